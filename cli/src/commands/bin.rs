@@ -70,7 +70,7 @@ pub(crate) async fn run(context: &Context, command: &BinCommand) -> Result<(), C
                 ..own.clone()
             })
             .collect();
-        context
+        let purged: BinEntries = context
             .engines
             .renewed()
             .call("cannot empty the bin", async |client| {
@@ -80,7 +80,11 @@ pub(crate) async fn run(context: &Context, command: &BinCommand) -> Result<(), C
                     })
                     .await
             })
-            .await?;
+            .await?
+            .into_inner();
+        for own in purged.entries.iter().filter(|own| !own.warning.is_empty()) {
+            remark(&format!("warning: {}", own.warning));
+        }
     }
     context.output.show(&BinView::new(&all, Some("Purged")))
 }

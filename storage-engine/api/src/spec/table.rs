@@ -79,8 +79,8 @@ settings! {
     bandwidth_per_gib: Rate = "bandwidth-per-gib", Some("none"), InPlace, Always, Label, ClassOnly("bandwidthPerGiB");
     /// The logical sector size of its block device in bytes: 512 or 4096.
     sector_size: SectorSize = "sector-size", Some("4096"), Fixed, Always, Label, ClassOnly("sectorSize");
-    /// How long it and its snapshots stay in the bin, from 0 to 365d. With 0, a deletion erases an encrypted volume's key at once. `default` is the
-    /// engines' setting, normally 3d.
+    /// How long it and its snapshots stay in the bin, from 0 to 365d. With 0, a deletion erases an encrypted volume's key at once, unless a clone,
+    /// its source or a remaining snapshot shares it. `default` is the engines' setting, normally 3d.
     bin_s: Retention = "bin", Some("default"), InPlace, Always, Record, Mutable("binRetention");
     /// Whether it gets a recovery point every minute; off drops those that it has.
     points: Switch = "points", Some("false"), InPlace, Always, Record, Mutable("recoveryPoints");

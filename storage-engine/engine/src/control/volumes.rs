@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 use super::{attach, bin};
 use crate::access;
 use crate::peers::attachment::client_name;
-use crate::peers::{feature_gates, lookup, route, standing, survey, volume_state};
+use crate::peers::{feature_gates, lookup, route, shared_key, standing, survey, volume_state};
 use crate::state::Engine;
 
 /// How long a deletion waits for the replicas to be dropped; the rest happens behind the scenes.
@@ -148,8 +148,12 @@ pub(super) async fn delete(
     while is_there(volume.group) && Instant::now() < deadline {
         tokio::time::sleep(PAUSE).await;
     }
+    let of_key: Option<String> = match binned {
+        Some(_) => None,
+        None => shared_key::warning(&catalogue, &engine.meta.view(), volume.group),
+    };
     Ok(api::DeleteVolumeReply {
-        warning: warning(&catalogue, &volume, is_recorded),
+        warning: warning(&catalogue, &volume, is_recorded, of_key),
         binned_until_unix_s: binned.map_or(0, |binned| binned.until_unix_s),
     })
 }
@@ -181,7 +185,7 @@ fn refuse_loss(
 }
 
 /// What whoever has deleted a volume has to know.
-fn warning(catalogue: &Catalogue, volume: &VolumeRecord, is_recorded: bool) -> String {
+fn warning(catalogue: &Catalogue, volume: &VolumeRecord, is_recorded: bool, of_key: Option<String>) -> String {
     let (name, mut sentences): (&str, Vec<String>) = (&volume.name, Vec::new());
     if volume_state::of(catalogue, volume, &survey::Survey::default()).role != Role::None {
         sentences.push(format!(
@@ -193,6 +197,7 @@ fn warning(catalogue: &Catalogue, volume: &VolumeRecord, is_recorded: bool) -> S
             "the replicas of volume '{name}' have no quorum, and have not recorded its deletion. If they return while the meta group is unreachable, they still serve it"
         ));
     }
+    sentences.extend(of_key);
     sentences.join("; ")
 }
 

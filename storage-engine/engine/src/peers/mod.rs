@@ -39,6 +39,7 @@ pub(crate) mod remains;
 pub(crate) mod report;
 pub(crate) mod requests;
 pub mod route;
+pub(crate) mod shared_key;
 pub(crate) mod snapshot_space;
 pub(crate) mod standing;
 pub mod survey;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::survey::{self, Survey};
-use super::{convert, feature_gates};
+use super::{convert, feature_gates, shared_key};
 use crate::audit::PURGE_EXPIRED;
 use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
@@ -44,6 +44,7 @@ pub(crate) fn entry(catalogue: &Catalogue, (binned, item): (Binned, Item)) -> Op
         volume: volume.name.clone(),
         tenant: volume.policy.terms.tenant.clone(),
         allocated_bytes: None,
+        warning: String::new(),
         snapshot: snapshot.map(|own| own.name.clone()).unwrap_or_default(),
         size_bytes: snapshot.map_or(volume.size_bytes, |own| own.size_bytes),
         claim: volume.policy.labels.get(labels::CLAIM).cloned().unwrap_or_default(),
@@ -66,7 +67,7 @@ pub(crate) async fn empty_bin(
 }
 
 async fn purge(engine: &Engine, request: api::BinEntries) -> Result<api::BinEntries, Status> {
-    engine.meta.barrier().await?;
+    let before: Arc<Catalogue> = engine.meta.barrier().await?;
     let mut entries: Vec<api::BinEntry> = Vec::new();
     for own in request.entries {
         let command: UndoCommand = UndoCommand::Purge(item(own.volume_id, own.snapshot_id), own.deleted_unix_s);
@@ -76,6 +77,10 @@ async fn purge(engine: &Engine, request: api::BinEntries) -> Result<api::BinEntr
             Err(error) => return Err(error.into()),
         }
         engine.signals.wake();
+    }
+    let after: Arc<Catalogue> = engine.meta.view();
+    for own in entries.iter_mut().filter(|own| own.snapshot_id == 0) {
+        own.warning = shared_key::warning(&before, &after, GroupId(own.volume_id)).unwrap_or_default();
     }
     Ok(api::BinEntries { entries })
 }

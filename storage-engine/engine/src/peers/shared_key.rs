@@ -1,0 +1,92 @@
+//! Names the volumes that still have the data key of one that was deleted.
+//!
+//! A clone has its source's data key for life, so volumes share a key if their origins lead to the same volume. That one may be gone.
+//! The catalogue forgets a purged volume's own origin, so a clone of a purged clone is not traced any further.
+
+use cairn_api::ids::GroupId;
+use cairn_catalogue::names::some_of;
+use cairn_catalogue::{Catalogue, VolumeRecord};
+
+/// The earliest known volume that had this one's data key. A restored volume has a new key.
+fn first_owner(catalogue: &Catalogue, mut group: GroupId) -> GroupId {
+    while let Some(origin) = catalogue.volumes.get(&group).and_then(|own| own.origin.as_ref())
+        && !origin.base().is_backup()
+    {
+        group = origin.group;
+    }
+    group
+}
+
+/// What to tell whoever has permanently deleted a volume between these two catalogues, if its data key has not gone with it.
+pub(crate) fn warning(before: &Catalogue, after: &Catalogue, group: GroupId) -> Option<String> {
+    let deleted: &VolumeRecord = before.volumes.get(&group).filter(|own| own.encryption.is_some())?;
+    let first: GroupId = first_owner(before, group);
+    let has_key = |own: &&VolumeRecord| {
+        own.encryption.as_ref().is_some_and(|key| !key.is_erased()) && first_owner(before, own.group) == first
+    };
+    let describe = |own: &VolumeRecord| match own.hidden {
+        true => format!("'{}' (in the bin, or kept for its snapshots)", own.name),
+        false => format!("'{}'", own.name),
+    };
+    let names: Vec<String> = after.volumes.values().filter(has_key).map(describe).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the data key of volume '{}' is not erased until these are permanently deleted: {}",
+            deleted.name,
+            some_of(&names)
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::limits::VolumeLimits;
+    use cairn_catalogue::samples::{add_volume, disk, node, planned, run, sample};
+    use cairn_catalogue::{CloneOrigin, Command};
+
+    use super::*;
+
+    #[test]
+    fn a_deletion_names_the_sources_clones_and_siblings_that_keep_its_key() {
+        let mut before: Catalogue = sample(1);
+        for (number, name) in (2..).zip(["source", "clone", "sibling", "stranger"]) {
+            let create: Command = Command::CreateVolume {
+                name: name.to_owned(),
+                size_bytes: 1 << 20,
+                places: vec![(node(1), disk(1))],
+                limits: VolumeLimits::default(),
+                encryption: Some(planned(number, 1)),
+                source: None,
+            };
+            run(&mut before, &create).unwrap();
+        }
+        let plain: GroupId = add_volume(&mut before, "plain", 1 << 20, &[1]);
+        let origin: CloneOrigin = CloneOrigin {
+            group: GroupId(2),
+            snapshot: cairn_api::ids::SnapshotId(1),
+            size_bytes: 1 << 20,
+            name: "source".to_owned(),
+            backup: String::new(),
+            whole: Vec::new(),
+            is_released: true,
+            is_lost: false,
+        };
+        for clone in [3, 4] {
+            before
+                .volumes
+                .update(GroupId(clone), |own| own.origin = Some(origin.clone()))
+                .unwrap();
+        }
+        let told = |before: &Catalogue, group: GroupId| {
+            let mut after: Catalogue = before.clone();
+            after.volumes.remove(&group);
+            warning(before, &after, group)
+        };
+        assert!(told(&before, GroupId(2)).unwrap().ends_with(": 'clone', 'sibling'"));
+        assert!(told(&before, GroupId(3)).unwrap().ends_with(": 'source', 'sibling'"));
+        assert_eq!((told(&before, GroupId(5)), told(&before, plain)), (None, None));
+        before.volumes.remove(&GroupId(2));
+        assert!(told(&before, GroupId(3)).unwrap().ends_with(": 'sibling'"));
+    }
+}
