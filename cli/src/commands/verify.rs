@@ -8,8 +8,11 @@ use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::views::VerificationView;
 
+const CHOOSE: &str = "the majority is not necessarily right: `cairn runbook ReplicasDiffer` says how to export each version and choose one";
+
 /// `cairn volume verify`. The timeout holds for each answer, since a large volume may take minutes.
 pub(crate) async fn verify(context: &Context, name: &str) -> Result<(), CliError> {
+    refuse_unserved(&context.volume(name).await.map_err(list_volumes_remedy)?)?;
     let request = control::VerifyVolumeRequest {
         name: name.to_owned(),
         request_id: getrandom::u64().unwrap_or_default(),
@@ -49,18 +52,53 @@ pub(crate) async fn verify(context: &Context, name: &str) -> Result<(), CliError
     ))
 }
 
+/// Fails if all replicas are set aside. None of them then leads a comparison.
+fn refuse_unserved(volume: &control::Volume) -> Result<(), CliError> {
+    let nodes: &[String] = &volume.set_aside_nodes;
+    let may_serve = |own: &control::Replica| !own.witness && !nodes.contains(&own.node);
+    if nodes.is_empty() || volume.replicas.iter().any(may_serve) {
+        return Ok(());
+    }
+    let problem: String = format!(
+        "volume '{}' is unavailable: its replicas on {} are all set aside, because they differ and it is unknown which version its clients have seen",
+        volume.name,
+        nodes.join(", ")
+    );
+    Err(CliError::failed(problem, CHOOSE))
+}
+
 /// Fails if any of these volumes has nodes whose replicas are set aside.
 pub(super) fn refuse_differences<'a>(volumes: impl Iterator<Item = (&'a str, String)>) -> Result<(), CliError> {
     let sentence = |(volume, nodes): (&str, String)| {
-        (!nodes.is_empty())
-            .then(|| format!("volume '{volume}' differs on {nodes} from the version that its clients use"))
+        (!nodes.is_empty()).then(|| format!("volume '{volume}' differs on {nodes} and serves no client from there"))
     };
     let sentences: Vec<String> = volumes.filter_map(sentence).collect();
     if sentences.is_empty() {
         return Ok(());
     }
-    Err(CliError::failed(
-        sentences.join("; "),
-        "the majority is not necessarily right: `cairn runbook ReplicasDiffer` says how to export each version and choose one",
-    ))
+    Err(CliError::failed(sentences.join("; "), CHOOSE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_unserved_only_if_all_its_data_replicas_are_set_aside() {
+        let replica = |(node, witness): (&str, bool)| control::Replica {
+            node: node.to_owned(),
+            witness,
+            ..Default::default()
+        };
+        let is_refused = |set_aside: &[&str]| {
+            let volume: control::Volume = control::Volume {
+                replicas: [("a", false), ("b", false), ("c", true)].map(replica).into(),
+                set_aside_nodes: set_aside.iter().map(|node| (*node).to_owned()).collect(),
+                ..Default::default()
+            };
+            refuse_unserved(&volume).is_err()
+        };
+        assert!(is_refused(&["a", "b"]));
+        assert!(!is_refused(&["b"]) && !is_refused(&[]));
+    }
 }
