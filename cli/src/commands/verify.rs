@@ -12,7 +12,7 @@ const CHOOSE: &str = "the majority is not necessarily right: `cairn runbook Repl
 
 /// `cairn volume verify`. The timeout holds for each answer, since a large volume may take minutes.
 pub(crate) async fn verify(context: &Context, name: &str) -> Result<(), CliError> {
-    refuse_unserved(&context.volume(name).await.map_err(list_volumes_remedy)?)?;
+    refuse_unserved(&context.volume(name).await?)?;
     let request = control::VerifyVolumeRequest {
         name: name.to_owned(),
         request_id: getrandom::u64().unwrap_or_default(),
