@@ -1601,6 +1601,9 @@ pub struct ExportVolumeRequest {
     /// Keeps an existing export's values for the fields left empty. Setting either CHAP credential replaces both.
     #[prost(bool, tag = "7")]
     pub keep: bool,
+    /// Allows the first export of a written volume whose sector size is not the target's, 512 bytes.
+    #[prost(bool, tag = "8")]
+    pub ignore_sector_size: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2915,6 +2918,9 @@ pub struct BinEntry {
     /// What the volume's content takes on one replica. Set only if the request names a tenant, and a replica answers.
     #[prost(uint64, optional, tag = "11")]
     pub allocated_bytes: ::core::option::Option<u64>,
+    /// In the reply of EmptyBin: a consequence that the user should know of. Empty if there is none.
+    #[prost(string, tag = "12")]
+    pub warning: ::prost::alloc::string::String,
 }
 /// Recycle bin entries. ListBin returns the oldest first.
 #[derive(serde::Serialize)]
