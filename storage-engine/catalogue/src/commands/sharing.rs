@@ -37,7 +37,7 @@ pub(crate) fn change(catalogue: &Catalogue, group: GroupId, change: &SharingChan
             }
         }
         (SharingChange::Read(client), None) if known.sharing.writer.is_none() => {
-            enlist(&mut sharing.readers, client, "the number of readers")?
+            enlist(&mut sharing.readers, client, "the number of readers")?;
         }
         (SharingChange::Attach { client, instead_of }, None) if known.sharing.readers.is_empty() => {
             attach(&mut sharing, name, client, *instead_of)?;
