@@ -168,8 +168,8 @@ pub enum TargetCommand {
     ///
     /// Credentials come from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN for s3, from
     /// GOOGLE_SERVICE_ACCOUNT_KEY for gcs, and from AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN for azure. They are saved
-    /// with the repository's key in ~/.config/cairn/backup-targets. Later commands prefer the variables if they are set,
-    /// unless the target has an --identity.
+    /// with the repository's key in ~/.config/cairn/backup-targets. Later commands use the saved ones, whatever the
+    /// variables are. To replace them, add the target again, for which you can leave out --recovery-key-file.
     #[command(after_help = "Examples:
   cairn backup target add vault s3 s3://backups/prod --region eu-central-1 --recovery-key-file vault.key
   cairn backup target add vault s3 https://s3.example.com/backups --recovery-key-file vault.key
@@ -247,7 +247,7 @@ pub struct TargetAddArgs {
     pub place: String,
     /// The recovery key: written for a new repository, read for an existing one; keep it outside the cluster
     #[arg(long, value_name = "FILE")]
-    pub recovery_key_file: PathBuf,
+    pub recovery_key_file: Option<PathBuf>,
     /// The S3 bucket's region
     #[arg(long, env = "AWS_REGION", hide_env_values = true, default_value = "us-east-1")]
     pub region: String,

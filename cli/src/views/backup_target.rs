@@ -37,18 +37,18 @@ pub struct TargetAddedView {
     pub target: TargetView,
     /// Whether its repository is new.
     pub created: bool,
-    /// What opens it.
-    pub recovery_key_file: String,
+    /// What opens it. None if a known target only got new credentials.
+    pub recovery_key_file: Option<String>,
 }
 
 impl View for TargetAddedView {
     fn table(&self) -> String {
-        let (TargetView { name, location, .. }, file) = (&self.target, &self.recovery_key_file);
-        match self.created {
-            true => format!(
+        let TargetView { name, location, .. } = &self.target;
+        match self.recovery_key_file.as_ref().filter(|_| self.created) {
+            Some(file) => format!(
                 "Target '{name}' is a new repository at {location}.\nKeep {file} away from this cluster and this machine: without it nobody can read the backups once they are lost."
             ),
-            false => format!(
+            None => format!(
                 "Target '{name}' is the repository at {location}. `cairn backup list {name}` shows what it has."
             ),
         }

@@ -31,6 +31,20 @@ fn wrong_names(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// For the target `s3` in `bucket/one`.
+fn keeps_its_key_until_it_is_added_again(cluster: &Cluster, url: &str) -> Result<()> {
+    let with_wrong_key = |words: &str| backup(cluster, words).env("AWS_SECRET_ACCESS_KEY", "wrong");
+    let again: String = format!("target add s3 s3 {url}/bucket/one");
+    refused(with_wrong_key(&again), 1, &["credentials are wrong"])?;
+    with_wrong_key("list s3").ok()?;
+    refused(
+        backup(cluster, &format!("target add s3 s3 {url}/bucket/two")),
+        2,
+        &["--recovery-key-file"],
+    )?;
+    backup(cluster, &again).ok().map(drop)
+}
+
 #[test]
 fn wrong_buckets_keys_credentials_and_clocks() -> Result<()> {
     with_fresh(&alone(), |cluster| {
@@ -68,11 +82,7 @@ fn wrong_buckets_keys_credentials_and_clocks() -> Result<()> {
         let data: Vec<u8> = noisy(cluster, "data", MIB)?;
         let create = || backup(cluster, "create data --to s3");
         create().ok()?;
-        refused(
-            create().env("AWS_SECRET_ACCESS_KEY", "wrong"),
-            1,
-            &["credentials are wrong"],
-        )?;
+        keeps_its_key_until_it_is_added_again(cluster, &gate.url)?;
         for (head, code, words) in [
             ("400 Bad Request", "ExpiredToken", "credentials have expired"),
             (

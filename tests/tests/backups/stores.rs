@@ -102,7 +102,11 @@ fn with_and_without_locks(cluster: &Cluster, mut store: Running, port: u16) -> R
     json(cluster, "create plain --to vault --name year --lock 365d")?;
     refused(backup(cluster, "delete vault/plain@year --force"), 6, &["locked until"])?;
     refused(
-        backup(cluster, "list plain").env("AWS_SECRET_ACCESS_KEY", "wrong"),
+        backup(
+            cluster,
+            &format!("target add plain s3 http://127.0.0.1:{port}/plain/prefix"),
+        )
+        .env("AWS_SECRET_ACCESS_KEY", "wrong"),
         1,
         &["credentials are wrong"],
     )
@@ -187,7 +191,8 @@ fn azurite() -> Result<()> {
             with(words, "", &token)
         })?;
         refused(with("create keyed --to keyed --lock 1d", "", ""), 2, &["cannot lock"])?;
-        refused(with("list keyed", "d3Jvbmc=", ""), 1, &["credentials"])?;
+        let again: String = format!("target add keyed azure {url}/keyed");
+        refused(with(&again, "d3Jvbmc=", ""), 1, &["credentials"])?;
         let absent: String = format!("target add absent azure {url}-absent --recovery-key-file key");
         refused(with(&absent, ACCOUNT_KEY, ""), 1, &["make the container"])
     })

@@ -1,7 +1,7 @@
 //! What the commands about backups have in common.
 
 use cairn_backup::restore::TargetSource;
-use cairn_backup::{Cluster, Credentials, Error, Location, Provider, Repository, Target};
+use cairn_backup::{Cluster, Error, Repository, Target};
 use tokio::runtime::Handle;
 
 use super::known::KnownTargets;
@@ -60,20 +60,8 @@ impl TargetSource for KnownTargets {
     }
 
     fn find(&self, name: &str) -> Result<Target, Error> {
-        let mut target: Target = self.holder(name)?.load(name)?;
-        if let Location::Bucket(bucket, kept) = &mut target.location
-            && !kept.is_identity()
-            && let Some(given) = credentials(bucket.provider())
-        {
-            *kept = given;
-        }
-        Ok(target)
+        self.holder(name)?.load(name)
     }
-}
-
-/// Those of the environment.
-pub(super) fn credentials(provider: Provider) -> Option<Credentials> {
-    Credentials::find(provider, |name| std::env::var(name).ok())
 }
 
 /// With its exit code.

@@ -1,4 +1,6 @@
 //! `cairn backup target …`.
+//!
+//! Only `add` reads credentials from the environment, since only there does the user name the store that they are for.
 
 use std::fmt;
 use std::fs::File;
@@ -6,11 +8,11 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf, absolute};
 
 use cairn_backup::{
-    Added, Bucket, Credentials, Error, Filesystem, Identity, KeyKeeper, Location, Provider, Target, check_name,
+    Added, Bucket, Credentials, Error, Filesystem, Identity, KeyKeeper, Location, Provider, Target, Targets, check_name,
 };
 use cairn_tls::pem;
 
-use super::job::{Job, credentials, to_cli_error};
+use super::job::{Job, to_cli_error};
 use crate::args::{IdentityKind, StoreKind, TargetAddArgs};
 use crate::contexts;
 use crate::error::{CliError, Kind};
@@ -98,7 +100,7 @@ fn bucket(args: &TargetAddArgs, provider: Provider) -> Result<Location, CliError
     let given: Option<Credentials> = match args.identity {
         Some(IdentityKind::Workload) => Some(Identity::Workload.into()),
         Some(IdentityKind::Instance) => Some(Identity::Instance.into()),
-        None => credentials(provider),
+        None => Credentials::find(provider, |name| std::env::var(name).ok()),
     };
     let given: Credentials = given.ok_or_else(|| {
         CliError::new(
@@ -132,7 +134,9 @@ fn location(args: &TargetAddArgs) -> Result<Location, CliError> {
             "mount it and name the path, or write s3, gcs or azure for a bucket",
         )
     })?;
-    keep_apart(&args.recovery_key_file, &path)?;
+    if let Some(file) = &args.recovery_key_file {
+        keep_apart(file, &path)?;
+    }
     Ok(Location::Dir(path))
 }
 
@@ -150,10 +154,38 @@ fn keep_apart(key_file: &Path, directory: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Gives a known target new credentials. That needs no recovery key, which is meant to be kept elsewhere.
+fn renew(job: &Job<'_>, args: &TargetAddArgs, location: Location) -> Result<(), CliError> {
+    let name: &str = &args.name;
+    let holder: &Targets = job.targets.holder(name).map_err(to_cli_error)?;
+    let known: Option<Target> = holder.load(name).ok();
+    let mut target: Target = known
+        .filter(|known| known.location.to_string() == location.to_string())
+        .ok_or_else(|| {
+            CliError::new(
+                Kind::Usage,
+                format!("there is no target '{name}' at {location} yet, so its recovery key is needed"),
+                "add --recovery-key-file FILE",
+            )
+        })?;
+    target.location = location;
+    target.allows_local_sleep |= args.allow_local_sleep;
+    target.open(job.runtime, job.global.timeout).map_err(to_cli_error)?;
+    holder.save(name, &target).map_err(to_cli_error)?;
+    job.output.show(&TargetAddedView {
+        target: TargetView::new(name, &target),
+        created: false,
+        recovery_key_file: None,
+    })
+}
+
 pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
     let name: &str = &args.name;
     check_name("target", name).map_err(to_cli_error)?;
     let location: Location = location(args)?;
+    let Some(key_file) = &args.recovery_key_file else {
+        return renew(job, args, location);
+    };
     let known: Option<Target> = job.targets.own.load(name).ok();
     match (&known, &location) {
         (Some(known), _) if known.location != location && known.location.to_string() != location.to_string() => {
@@ -189,7 +221,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         warnings,
     } = Target::add(
         &location,
-        &KeyFile(&args.recovery_key_file),
+        &KeyFile(key_file),
         known.as_ref(),
         job.targets.common.retired(),
         job.runtime,
@@ -204,7 +236,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
     job.output.show(&TargetAddedView {
         target: TargetView::new(name, &target),
         created,
-        recovery_key_file: args.recovery_key_file.display().to_string(),
+        recovery_key_file: Some(key_file.display().to_string()),
     })
 }
 
@@ -229,7 +261,7 @@ pub(super) fn add_key(job: &Job<'_>, name: &str, file: &Path) -> Result<(), CliE
     job.output.show(&TargetAddedView {
         target: TargetView::new(name, &target),
         created: false,
-        recovery_key_file: file.display().to_string(),
+        recovery_key_file: Some(file.display().to_string()),
     })
 }
 

@@ -148,16 +148,17 @@ impl Reply {
 
     /// Itself if it is a success. `doing` is what was asked for.
     pub(super) fn accepted(self, bucket: &Bucket, doing: &str) -> Result<Self> {
+        const RENEWAL: &str = "to `cairn backup target add`, or in the BackupTarget's Secret";
         if self.is_ok() {
             return Ok(self);
         }
         self.check_clock(bucket)?;
         let remedy: String = match (self.code().as_str(), self.header("x-amz-bucket-region")) {
-            ("AuthenticationFailed" | "InvalidAuthenticationInfo" | "AuthenticationRequired" | "NoAuthenticationInformation", _) => format!("the credentials are wrong or have expired: give others as {}", bucket.provider.variables()),
+            ("AuthenticationFailed" | "InvalidAuthenticationInfo" | "AuthenticationRequired" | "NoAuthenticationInformation", _) => format!("the credentials are wrong or have expired: give others as {} {RENEWAL}", bucket.provider.variables()),
             ("ContainerNotFound", _) => "make the container first".to_owned(),
             ("AuthorizationFailure" | "AuthorizationPermissionMismatch", _) => "see that the credentials are right and have that right, and that the account's firewall admits this machine".to_owned(),
-            ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => "the credentials have expired: give new ones as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN".to_owned(),
-            ("InvalidAccessKeyId" | "XAdminUserNotFound" | "SignatureDoesNotMatch", _) => "the credentials are wrong or were withdrawn: give others as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
+            ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => format!("the credentials have expired: give new ones as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN {RENEWAL}"),
+            ("InvalidAccessKeyId" | "XAdminUserNotFound" | "SignatureDoesNotMatch", _) => format!("the credentials are wrong or were withdrawn: give others as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY {RENEWAL}"),
             ("NoSuchBucket", _) => "make the bucket first".to_owned(),
             ("RequestTimeTooSkewed", _) => "set the clock that is wrong (NTP)".to_owned(),
             (_, Some(region)) if region != bucket.region => format!("give the target the region {region}"),
