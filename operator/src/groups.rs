@@ -4,6 +4,8 @@
 //! and pods that share a PVC join their groups. PVCs that no pod uses stay with those that they were last taken with, since their pod
 //! may start between two of them.
 //!
+//! A pod that has finished counts for as long as it exists, because it is all that shows between two runs which PVCs a `CronJob` uses.
+//!
 //! A generic ephemeral volume is in no group, since no later pod relies on it.
 
 use std::collections::BTreeSet;
@@ -12,16 +14,38 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
 
+use crate::conditions::{Finding, State};
+
 /// As many as a group snapshot can have.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Places in a list of PVCs.
 pub(crate) type Set = BTreeSet<usize>;
 
-/// Those that run, or are yet to.
+/// Also those that have finished.
 pub(crate) async fn pods(client: &Client, namespace: &str) -> kube::Result<Vec<Pod>> {
-    let live: ListParams = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
-    Ok(Api::namespaced(client.clone(), namespace).list(&live).await?.items)
+    let all: ListParams = ListParams::default();
+    Ok(Api::namespaced(client.clone(), namespace).list(&all).await?.items)
+}
+
+/// A schedule's `Ready` condition if pods connect more of these PVCs than can be taken at one instant.
+pub(crate) async fn too_large(client: &Client, namespace: &str, claims: &[&str]) -> kube::Result<Option<Finding>> {
+    if claims.len() <= MEMBERS_MAX {
+        return Ok(None);
+    }
+    Ok(judge(&pods(client, namespace).await?, claims))
+}
+
+fn judge(pods: &[Pod], claims: &[&str]) -> Option<Finding> {
+    let connected: Vec<Set> = join(pods.iter().map(|pod| places_of(pod, claims)));
+    let group: &Set = connected.iter().find(|group| group.len() > MEMBERS_MAX)?;
+    let users = |claim: &&str| pods.iter().filter(|pod| names(pod, claim)).count();
+    let busiest: &str = group.iter().map(|place| claims[*place]).max_by_key(users)?;
+    let message: String = format!(
+        "pods connect PVC {busiest} with {} others, and at most {MEMBERS_MAX} can be taken at one instant, so each PVC that several of these pods share is taken alone",
+        group.len() - 1
+    );
+    Some(Finding::new("Ready", State::Bad, "GroupTooLarge", message))
 }
 
 fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
@@ -31,6 +55,10 @@ fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
 fn names(pod: &Pod, claim: &str) -> bool {
     let mut sources = volumes(pod).filter_map(|volume| volume.persistent_volume_claim.as_ref());
     sources.any(|source| source.claim_name == claim)
+}
+
+fn places_of(pod: &Pod, claims: &[&str]) -> Set {
+    (0..claims.len()).filter(|place| names(pod, claims[*place])).collect()
 }
 
 /// Whether the pod names the PVC, or has it as a generic ephemeral volume.
@@ -53,7 +81,8 @@ pub(crate) fn join(sets: impl Iterator<Item = Set>) -> Vec<Set> {
     joined
 }
 
-/// `earlier` names the PVCs of each group that was last taken. If shared PVCs would make a group too large, each of them is taken alone.
+/// `earlier` names the PVCs of each group that was last taken. If shared PVCs would make a group too large, each of them is taken alone,
+/// which [`too_large`] reports.
 pub(crate) fn split<'a, T>(
     pods: &[Pod],
     earlier: &[Vec<&str>],
@@ -61,20 +90,20 @@ pub(crate) fn split<'a, T>(
     name: impl Fn(&T) -> &str,
 ) -> Vec<Vec<&'a T>> {
     let places = || 0..claims.len();
-    let of_pod = |pod: &Pod| places().filter(|place| names(pod, name(&claims[*place]))).collect();
-    let mut links: Vec<Set> = pods.iter().map(of_pod).collect();
+    let named: Vec<&str> = claims.iter().map(name).collect();
+    let mut links: Vec<Set> = pods.iter().map(|pod| places_of(pod, &named)).collect();
     let users: Vec<usize> = places()
         .map(|place| links.iter().filter(|own| own.contains(&place)).count())
         .collect();
     links.extend(earlier.iter().map(|group| {
         places()
-            .filter(|place| users[*place] == 0 && group.contains(&name(&claims[*place])))
+            .filter(|place| users[*place] == 0 && group.contains(&named[*place]))
             .collect()
     }));
-    let too_large = join(links.iter().cloned())
+    let oversized = join(links.iter().cloned())
         .into_iter()
         .filter(|group| group.len() > MEMBERS_MAX);
-    let shared: Set = too_large.flatten().filter(|place| users[*place] > 1).collect();
+    let shared: Set = oversized.flatten().filter(|place| users[*place] > 1).collect();
     let alone = places().map(|place| Set::from([place]));
     let groups: Vec<Set> = join(alone.chain(links.iter().map(|own| own - &shared)));
     let members = |group: Set| group.into_iter().map(|place| &claims[place]).collect();
@@ -83,9 +112,12 @@ pub(crate) fn split<'a, T>(
 
 #[cfg(test)]
 mod tests {
+    use axum::Router;
+    use axum::http::Uri;
     use serde_json::json;
 
     use super::*;
+    use crate::fakes;
 
     fn pod(claims: [&str; 2]) -> Pod {
         let volumes = claims.map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
@@ -123,6 +155,20 @@ mod tests {
             let claims: Vec<String> = (0..count).map(|number| number.to_string()).collect();
             let pods: Vec<Pod> = claims[1..].iter().map(|own| pod([own, "0"])).collect();
             assert_eq!(split(&pods, &[], &claims, |claim| claim).len(), groups);
+            let named: Vec<&str> = claims.iter().map(String::as_str).collect();
+            let reason = judge(&pods, &named).map(|finding| finding.reason);
+            assert_eq!(reason, (groups > 1).then_some("GroupTooLarge"));
         }
+    }
+
+    #[tokio::test]
+    async fn the_claims_of_a_finished_pod_are_one_group() {
+        let server: Router = Router::new().fallback(|uri: Uri| {
+            let is_filtered: bool = uri.query().is_some_and(|query| query.contains("fieldSelector"));
+            let finished: Vec<Pod> = Vec::from_iter((!is_filtered).then(|| pod(["a", "b"])));
+            std::future::ready(json!({"metadata": {}, "items": finished}).to_string())
+        });
+        let found: Vec<Pod> = pods(&fakes::client_of(server), "shop").await.unwrap();
+        assert_eq!(split(&found, &[], &["a", "b"], |claim| claim).len(), 1);
     }
 }

@@ -137,13 +137,12 @@ async fn follow(
     let failure: Option<&str> = worker.failure(&owner);
     let mut findings: Vec<Finding> = judge(&plan, &open.backups, status, failure);
     let names: Vec<&str> = plan.claims.iter().map(|claim| claim.name.as_str()).collect();
-    if findings[0].state != State::Bad
-        && let Some(hook) = pod
-            .hooks
-            .failure(&schedule.namespace().unwrap_or_default(), &names)
-            .await?
-    {
-        findings[0] = hook;
+    let namespace: String = schedule.namespace().unwrap_or_default();
+    if findings[0].state != State::Bad {
+        let hook: Option<Finding> = pod.hooks.failure(&namespace, &names).await?;
+        if let Some(finding) = hook.or(groups::too_large(&pod.client, &namespace, &names).await?) {
+            findings[0] = finding;
+        }
     }
     let due: Vec<Claim> = plan.lacking(&open.backups).into_iter().cloned().collect();
     let is_due: bool = failure.is_some() || !due.is_empty() || !plan.unproved(&open.backups).is_empty();
@@ -154,7 +153,7 @@ async fn follow(
         );
         let hooks: Hooks = pod.hooks.clone();
         worker.offer(Job {
-            namespace: schedule.namespace().unwrap_or_default(),
+            namespace,
             owner,
             occasion,
             target: schedule.spec.target.clone(),

@@ -30,7 +30,7 @@ pub(crate) use self::snapshot::ScheduledSnapshot;
 use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{SnapshotSchedule, SnapshotScheduleStatus};
-use crate::decoding;
+use crate::{decoding, groups};
 
 /// The manager of the fields that this controller writes.
 const MANAGER: &str = "cairn-operator-schedule";
@@ -125,6 +125,7 @@ async fn carry_out(
         failure.get_or_insert(error);
         None
     });
+    let too_large: Option<Finding> = groups::too_large(&context.client, &namespace, &names).await?;
     status.claims = count(claims.len());
     status.snapshots = count(taken.len());
     status.next = calendar.next(now).filter(|_| !spec.suspend).map(Time);
@@ -136,7 +137,9 @@ async fn carry_out(
     let recent: Finding = failure.map_or(recent, |error| {
         Finding::new("Recent", State::Bad, "Failed", format!("{error:#}"))
     });
-    let good: Finding = hook.unwrap_or_else(|| outlook(status.next.as_ref(), spec.suspend));
+    let good: Finding = hook
+        .or(too_large)
+        .unwrap_or_else(|| outlook(status.next.as_ref(), spec.suspend));
     let until = status.next.as_ref().map(|next| next.0.duration_since(now));
     let until = until.and_then(|until| Duration::try_from(until).ok()).unwrap_or(LATER);
     Ok((
