@@ -5,8 +5,9 @@
 //! It also has the time for which the backup was due, and the members of a group share the name. If only some of them have it and their
 //! instant cannot be completed, all are backed up again under a later time, which then is the one that each needs.
 //!
-//! PVCs that join a group after its instant are backed up apart, under a later time, until the schedule is due again. Another backup of
-//! the whole group would count against `keep.latest`, so that a PVC for each run of a job would push out the history of the others.
+//! The same happens when a PVC joins a group after its instant, or two groups merge, because a restore takes the newest backup of each.
+//! A PVC for each run of a job would then push out the history of the others. So `keep` is applied twice: to all backups of a volume, and
+//! to the first good one after each scheduled time. What either keeps stays, so a change of the schedule's times deletes nothing early.
 
 #[cfg(test)]
 mod tests;
@@ -104,39 +105,47 @@ impl Plan {
         };
         let earlier: Vec<Vec<&str>> = self.claims.iter().filter_map(last_group).collect();
         let found: Vec<Vec<&Claim>> = groups::split(pods, &earlier, &self.claims, |claim| &claim.name);
-        self.groups.clear();
-        for group in found {
-            let (taken, waiting): (Vec<Vec<Claim>>, Vec<Claim>) = self.divide(all, &group);
-            let later = taken.iter().map(|others| self.instant(all, others) + 1);
-            let arrivals = waiting
-                .iter()
-                .filter(|claim| !Calendar::is_ahead(claim.since, self.now))
-                .map(|claim| claim.since.as_second().cast_unsigned());
-            let unix_s: u64 = later.chain(arrivals).max().unwrap_or(0);
+        let found: Vec<Vec<Claim>> = found
+            .into_iter()
+            .map(|group| group.into_iter().cloned().collect())
+            .collect();
+        self.earliest_unix_s.clear();
+        for group in &found {
+            let unix_s: u64 = self.earliest(all, group);
             self.earliest_unix_s
-                .extend(waiting.iter().map(|claim| (claim.volume.clone(), unix_s)));
-            self.groups.extend(taken);
-            self.groups.extend((!waiting.is_empty()).then_some(waiting));
+                .extend(group.iter().map(|claim| (claim.volume.clone(), unix_s)));
         }
+        self.groups = found;
     }
 
-    /// The parts of a group that have had an instant since the schedule was due, complete or not, and the claims that were in none.
-    fn divide(&self, all: &[Listed], group: &[&Claim]) -> (Vec<Vec<Claim>>, Vec<Claim>) {
-        let (places, due_s) = (|| 0..group.len(), self.due.as_second().cast_unsigned());
+    /// A group's next instant is after those that only parts of it have had, and not before the arrival of a claim that has had none.
+    fn earliest(&self, all: &[Listed], group: &[Claim]) -> u64 {
+        let parts: Vec<Set> = self.served_parts(all, group);
+        let is_divided: bool = parts.iter().any(|part| part.len() < group.len());
+        (0..group.len())
+            .filter(|place| !parts.iter().any(|part| part.contains(place)))
+            .map(|place| group[place].since)
+            .filter(|since| !Calendar::is_ahead(*since, self.now))
+            .map(|since| since.as_second().cast_unsigned())
+            .chain(is_divided.then(|| self.instant(all, group) + 1))
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// The parts of a group that have had an instant since the schedule was due, complete or not.
+    fn served_parts(&self, all: &[Listed], group: &[Claim]) -> Vec<Set> {
+        let due_s: u64 = self.due.as_second().cast_unsigned();
         let served = group
             .iter()
             .filter(|claim| self.times(all, claim).iter().any(|unix_s| *unix_s >= due_s));
-        let parts: Vec<Set> = groups::join(served.map(|claim| {
+        groups::join(served.map(|claim| {
             // Without its manifest, any of the others may be missing from its instant.
             let together: Option<&[String]> = self.last_group(all, claim);
             let is_with = |volume: &String| *volume == claim.volume || together.is_none_or(|own| own.contains(volume));
-            places().filter(|place| is_with(&group[*place].volume)).collect()
-        }));
-        let rest: Set = places()
-            .filter(|place| !parts.iter().any(|part| part.contains(place)))
-            .collect();
-        let members = |part: &Set| -> Vec<Claim> { part.iter().map(|place| group[*place].clone()).collect() };
-        (parts.iter().map(members).collect(), members(&rest))
+            (0..group.len())
+                .filter(|place| is_with(&group[*place].volume))
+                .collect()
+        }))
     }
 
     /// The times in the names of a claim's backups, without those in the future.
@@ -297,6 +306,11 @@ impl Plan {
             // That a backup lacks blocks is certain, and it may be so every night for months.
             let incomplete = backups.iter().filter(|backup| backup.lost_bytes > 0);
             unneeded.extend(incomplete.map(|backup| backup.id.name.clone()));
+            let scheduled: Vec<&Listed> = self.first_of_each_time(backups);
+            let outdated: BTreeSet<String> = self.beyond_keep(&scheduled, false);
+            for backup in scheduled.iter().filter(|backup| !outdated.contains(&backup.id.name)) {
+                unneeded.remove(&backup.id.name);
+            }
             let names: BTreeSet<String> = &self.beyond_keep(backups, true) & &unneeded;
             let spared: [Option<&BackupId>; 2] =
                 [false, true].map(|verified| self.newest(all, &backups[0].id.volume, verified));
@@ -319,6 +333,20 @@ impl Plan {
             expired.retain(|id| !is_member(id) || is_whole && !kept.contains(&id.name));
         }
         expired
+    }
+
+    /// Of the good backups of one volume, the first after each scheduled time.
+    fn first_of_each_time<'a>(&self, backups: &[&'a Listed]) -> Vec<&'a Listed> {
+        let (mut firsts, mut next): (Vec<&Listed>, Option<Timestamp>) = (Vec::new(), Some(Timestamp::MIN));
+        for backup in backups.iter().copied().filter(|backup| backup.is_good()) {
+            let due: Option<Timestamp> = ScheduledName::parse(&backup.id.name).map(|name| time(name.due_unix_s).0);
+            let is_first = |due: &Timestamp| next.is_some_and(|next| *due >= next);
+            if let Some(due) = due.filter(|due| is_first(due) && !Calendar::is_ahead(*due, self.now)) {
+                firsts.push(backup);
+                next = self.calendar.next(due);
+            }
+        }
+        firsts
     }
 
     /// The names of a group's backups that stay for all members: those that any member keeps, and the last that all have undamaged.

@@ -179,27 +179,53 @@ fn plan_after(together: &[&str], all: &[Listed]) -> Plan {
 }
 
 #[test]
-fn a_newcomer_is_backed_up_alone_under_another_name_until_the_schedule_is_due() {
+fn a_newcomer_has_its_whole_group_backed_up_once() {
     let all = backups("a", 4);
-    let mut plan = plan_after(&[], &all);
-    let instants: Vec<u64> = plan.groups().iter().map(|group| plan.instant(&all, group)).collect();
-    assert_eq!(instants, [4 * DAY_S, 4 * DAY_S + 1]);
-    assert_eq!(plan.lacking(&all).len(), 1);
+    let mut plan = plan_after(&["a"], &all);
+    assert_eq!((plan.groups().len(), plan.lacking(&all).len()), (1, 2));
+    assert_eq!(plan.instant(&all, &plan.claims), 4 * DAY_S + 1);
 
-    let mut new = backups("b", 4).pop().unwrap();
-    new.id.name = plan.name(instants[1]);
-    let all = [all, vec![new.clone()]].concat();
-    assert!(plan.lacking(&all).is_empty());
-    plan.subjects = Subjects::with(&all[4].id, Subject::default())
-        .and(&new.id, Subject::default())
-        .into();
+    let [a, b] = ["a", "b"].map(|volume| extra(volume, 1));
+    let together = Subject {
+        together: vec!["a".to_owned(), "b".to_owned()],
+        ..Subject::default()
+    };
+    plan.subjects = Subjects::with(&a.id, together.clone()).and(&b.id, together).into();
+    let mut all = [all, vec![a]].concat();
     plan.group(&[pod()], &all);
-    assert!(plan.lacking(&all).is_empty(), "its later time is not the group's");
+    assert_eq!(plan.lacking(&all).len(), 1, "the instant is completed");
+    all.push(b);
+    plan.group(&[pod()], &all);
+    assert!(plan.lacking(&all).is_empty());
+}
 
-    let mut next = plan_of_pod(5);
-    next.subjects = plan.subjects;
-    next.group(&[pod()], &all);
-    assert_eq!((next.groups().len(), next.lacking(&all).len()), (1, 2));
+#[test]
+fn claims_that_were_backed_up_apart_get_one_instant_when_a_pod_joins_them() {
+    let (mut plan, all) = (plan_of_pod(4), [backups("a", 4), backups("b", 4)].concat());
+    plan.subjects = Subjects::with(&all[4].id, Subject::default())
+        .and(&all[9].id, Subject::default())
+        .into();
+    plan.group(&[], &all);
+    assert!(plan.lacking(&all).is_empty());
+    plan.group(&[pod()], &all);
+    assert_eq!(plan.lacking(&all).len(), 2);
+}
+
+/// A backup so many seconds after that of day 4.
+fn extra(volume: &str, seconds: u64) -> Listed {
+    let mut backup: Listed = backups(volume, 4).pop().unwrap();
+    backup.id.sequence += seconds;
+    backup.id.created_unix_s += seconds;
+    backup.id.name = plan("here", 4).name(backup.id.created_unix_s);
+    backup
+}
+
+#[test]
+fn backups_between_two_scheduled_times_push_no_scheduled_one_out() {
+    let mut plan: Plan = plan("here", 4);
+    plan.schedule.spec.together = false;
+    let all: Vec<Listed> = [backups("a", 4), [1, 2, 3].map(|seconds| extra("a", seconds)).into()].concat();
+    assert_eq!(days(&plan.expired(&all)), [1, 2, 5]);
 }
 
 #[test]
