@@ -1,5 +1,7 @@
 //! One run of a backup schedule: back up, verify by test restore, apply retention. A failure for one group of PVCs does not block the others.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result};
 use cairn_backup::{
     AroundCut, BackupId, Cluster, Error, KUBERNETES_LABEL, Listed, Made, Order, Repository, Target, now_unix_s,
@@ -14,7 +16,7 @@ use crate::hooks::{Budget, Hooks, Quiesced};
 
 /// `due` are the PVCs that lacked a backup in the last listing.
 pub(super) fn run(
-    plan: &Plan,
+    plan: &mut Plan,
     due: &[Claim],
     cluster: &Cluster,
     target: &Target,
@@ -25,6 +27,8 @@ pub(super) fn run(
     if plan.schedule.spec.lock_days > 0 {
         target.location.require_locks(runtime, TIMEOUT)?;
     }
+    plan.differing = differing(&plan.claims, cluster);
+    let plan: &Plan = plan;
     let mut listed: Vec<Listed> = repository.list(None)?;
     let budget: Budget = hooks.budget();
     let mut results: Vec<Result<()>> = Vec::new();
@@ -63,6 +67,23 @@ pub(super) fn run(
         }
     }
     results.into_iter().collect()
+}
+
+/// The volumes that have replicas set aside, and those of which the engines do not say.
+fn differing(claims: &[Claim], cluster: &Cluster) -> BTreeSet<String> {
+    let may_differ = |name: &&String| match cluster.volume(name) {
+        Ok(volume) => !volume.set_aside_nodes.is_empty(),
+        Err(error) => {
+            tracing::warn!(%error, "the volume's backups do not expire in this run");
+            true
+        }
+    };
+    claims
+        .iter()
+        .map(|claim| &claim.volume)
+        .filter(may_differ)
+        .cloned()
+        .collect()
 }
 
 fn bytes_per_s(plan: &Plan) -> Option<u64> {

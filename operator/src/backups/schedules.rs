@@ -125,7 +125,7 @@ async fn follow(
     status: &mut BackupScheduleStatus,
 ) -> Result<Vec<Finding>> {
     let (cluster, now): (Cluster, Timestamp) = (pod.cluster().await?, Timestamp::now());
-    let plan: Plan = plan(pod, &cluster, schedule, calendar, open).await?;
+    let mut plan: Plan = plan(pod, &cluster, schedule, calendar, open).await?;
     [status.last_success, status.last_verified] = [false, true].map(|verified| oldest(&plan, &open.backups, verified));
     status.next = plan.calendar.next(now).filter(|_| !schedule.spec.suspend).map(Time);
     if looked <= Some(open.listed)
@@ -157,7 +157,7 @@ async fn follow(
             owner,
             occasion,
             target: schedule.spec.target.clone(),
-            work: Box::new(move |runtime| round::run(&plan, &due, &cluster, &target, &hooks, runtime)),
+            work: Box::new(move |runtime| round::run(&mut plan, &due, &cluster, &target, &hooks, runtime)),
         });
     }
     Ok(findings)

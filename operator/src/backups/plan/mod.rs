@@ -44,6 +44,8 @@ pub(super) struct Plan {
     earliest_unix_s: BTreeMap<String, u64>,
     /// The names of those that wait for a confirmation ([`Subjects::is_suspect`]).
     pub(super) suspects: Vec<String>,
+    /// The volumes whose replicas may differ. Their new backups may be of the wrong version, so none of theirs expires.
+    pub(super) differing: BTreeSet<String>,
     pub(super) subjects: Arc<Subjects>,
     pub(super) is_all_asleep: bool,
     /// The last time that it was time.
@@ -78,6 +80,7 @@ impl Plan {
             now,
             owner,
             suspects,
+            differing: BTreeSet::new(),
             sleepers: claims.iter().filter(|claim| claim.is_asleep).cloned().collect(),
             subjects,
             groups: (claims.iter().filter(|claim| !claim.is_asleep))
@@ -321,6 +324,7 @@ impl Plan {
                     .filter(|id| names.contains(&id.name) && !spared.contains(&Some(id))),
             );
         }
+        expired.retain(|id| !self.differing.contains(&id.volume));
         let is_one_group: bool = self.schedule.spec.together;
         for group in self
             .groups()

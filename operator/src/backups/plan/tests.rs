@@ -96,6 +96,15 @@ fn backups_that_lack_blocks_push_no_complete_one_out() {
 }
 
 #[test]
+fn nothing_of_a_volume_or_its_group_expires_while_its_replicas_differ() {
+    let (mut plan, all): (Plan, Vec<Listed>) = (plan("here", 4), [backups("a", 4), backups("b", 4)].concat());
+    plan.differing.insert("a".to_owned());
+    assert!(plan.expired(&all).is_empty());
+    plan.schedule.spec.together = false;
+    assert_eq!(plan.expired(&all), [&all[6].id, &all[7].id]);
+}
+
+#[test]
 fn a_restore_is_due_a_week_after_the_last_one() {
     assert_eq!(
         days(&plan("here", 7).unproved(&[backups("a", 6), backups("b", 7)].concat())),
