@@ -5,6 +5,9 @@
 //! gets another location, the key is retired: it stays without the credentials, and opens the repository for a later target
 //! whose recovery key does not.
 //!
+//! An edit that points a target at an empty location may be a typing error, after which no restore would find the backups. It starts a
+//! repository only if an annotation names that location, so the annotation confirms no later edit.
+//!
 //! Tools replace the user's Secret. So the shared one also has each target's recovery key, once that has opened the repository, and a
 //! Secret without one gets it back.
 
@@ -28,6 +31,8 @@ use crate::crds::{BackupTarget, TargetIdentity};
 const TARGETS: &str = "cairn-backup-targets";
 const DEFAULT: &str = "cairn-backup";
 const RECOVERY_KEY: &str = "recoveryKey";
+/// The annotation of a target that confirms a new repository at the URL or directory that is its value.
+const NEW_REPOSITORY: &str = "cairn.storage/new-repository";
 /// How long a look waits for a store that stops answering.
 pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -98,6 +103,13 @@ impl KeyKeeper for Given {
 
 pub(super) fn name_of(wished: &BackupTarget) -> &str {
     wished.spec.secret_name.as_deref().unwrap_or(DEFAULT)
+}
+
+/// The URL or directory of a target that was edited, unless a new repository is confirmed there. One that was created anew needs no confirmation.
+fn unconfirmed_place(wished: &BackupTarget) -> Option<&String> {
+    let place: &String = wished.spec.url.as_ref().or(wished.spec.directory.as_ref())?;
+    let is_confirmed: bool = wished.annotations().get(NEW_REPOSITORY) == Some(place);
+    (wished.metadata.generation != Some(1) && !is_confirmed).then_some(place)
 }
 
 /// The entry with the recovery key, beside the entry of a target.
@@ -201,9 +213,19 @@ impl Kept {
     }
 
     /// Opens or creates the repository at a location that is new to its target.
-    async fn add(&self, location: Location, given: Given) -> Result<Added> {
+    async fn add(&self, wished: &BackupTarget, location: Location, given: Given) -> Result<Added> {
         if let Location::Dir(path) = &location {
             std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
+        }
+        let name: String = wished.name_any();
+        if let Some((old, place)) = self.known(&format!("{name}.json")).zip(unconfirmed_place(wished)) {
+            let new: Location = location.clone();
+            if blocking(move |runtime| new.is_empty(runtime, LOOK_TIMEOUT)).await? {
+                bail!(
+                    "{location} is empty, and the target's repository is at {}: correct the spec, copy the repository there, or start a new one with `kubectl annotate --overwrite backuptarget {name} {NEW_REPOSITORY}={place}`",
+                    old.location
+                );
+            }
         }
         // A target that was renamed is retired in this very look, and so still under its old name here.
         let former: Vec<Target> = self.1.keys().filter_map(|file| self.known(file)).collect();
@@ -234,7 +256,7 @@ impl Kept {
                 known
             }
             None => {
-                let added: Added = self.add(location, given).await?;
+                let added: Added = self.add(wished, location, given).await?;
                 for warning in added.warnings {
                     pod.judge(
                         wished,
@@ -262,5 +284,21 @@ impl Kept {
         }
         pod.files.save(&name, &target)?;
         Ok((target, recovery))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edit_is_confirmed_only_by_an_annotation_with_its_url() {
+        let is_confirmed = |generation: i64, annotation: &str| {
+            let metadata: Value = json!({"generation": generation, "annotations": {NEW_REPOSITORY: annotation}});
+            let wished: Value = json!({"metadata": metadata, "spec": {"url": "s3://new"}});
+            unconfirmed_place(&serde_json::from_value(wished).unwrap()).is_none()
+        };
+        assert!(is_confirmed(1, "") && is_confirmed(2, "s3://new"));
+        assert!(!is_confirmed(2, "") && !is_confirmed(3, "s3://old"));
     }
 }

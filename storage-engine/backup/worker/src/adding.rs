@@ -67,6 +67,16 @@ fn rescue(store: &Arc<dyn Store>, (recovery, key): &Kept, known: Option<&Target>
         .transpose()
 }
 
+impl Location {
+    /// Whether adding a target there would create a repository.
+    pub fn is_empty(&self, runtime: &Handle, patience: Duration) -> Result<bool> {
+        match contents(&*self.open(runtime, patience)?) {
+            Err(Error::Conflict(_)) => Ok(false),
+            found => Ok(found? == Contents::Empty),
+        }
+    }
+}
+
 impl Target {
     /// Tries the store, and opens its repository or makes one. A new one takes the recovery key that is there, if there is one. `known` is
     /// the target that was at this place before. If the recovery key does not open the repository, one of the `former` targets may.

@@ -161,6 +161,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
 
     come_back(cluster, &url)?;
     outlive_the_recovery_key(cluster, &url)?;
+    point_at_an_empty_place(cluster, &url)?;
     ["database", "offsite", "target", "s3"]
         .iter()
         .try_for_each(|manifest| delete(cluster, manifest))?;
@@ -188,6 +189,19 @@ fn outlive_the_recovery_key(cluster: &Cluster, url: &str) -> Result<()> {
     apply_target(cluster, "again", url)?;
     await_fields(cluster, "backuptarget/again", READY, "RecoveryKeyLost")?;
     await_fields(cluster, "backuptarget/again", "{.status.backups}", "2")
+}
+
+/// The edit starts no repository until it is confirmed.
+fn point_at_an_empty_place(cluster: &Cluster, url: &str) -> Result<()> {
+    let (target, empty): (&str, String) = ("backuptarget/again", format!("{url}/empty"));
+    let patch: Value = json!({"spec": {"url": empty}});
+    typed(cluster, &format!("patch {target} --type=merge --patch {patch}"))?;
+    await_fields(cluster, target, READY, "Unusable")?;
+    typed(
+        cluster,
+        &format!("annotate {target} cairn.storage/new-repository={empty}"),
+    )?;
+    await_fields(cluster, target, READY, "Open")
 }
 
 /// All that is left is the bucket and the recovery key.
