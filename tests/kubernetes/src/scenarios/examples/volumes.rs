@@ -93,7 +93,13 @@ fn backup_tools(page: &mut Example, cluster: &Cluster) -> Result<()> {
         "annotate pods -n cairn-system -l app.kubernetes.io/component=csi-controller --overwrite targets=new",
     )?;
     page.run_rest(cluster)?;
-    unprinted(cluster, "kubectl -n shop delete volumesnapshot offsite")
+    let content: String = typed(
+        cluster,
+        "get volumesnapshot offsite -n shop -o jsonpath={.status.boundVolumeSnapshotContentName}",
+    )?;
+    unprinted(cluster, "kubectl -n shop delete volumesnapshot offsite")?;
+    shows(cluster, "kubectl cairn backup list vault", "@snapshot-", 1)?;
+    unprinted(cluster, &format!("kubectl delete volumesnapshotcontent {content}"))
 }
 
 fn credentials(page: &mut Example, cluster: &Cluster) -> Result<()> {
