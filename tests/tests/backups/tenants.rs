@@ -230,6 +230,28 @@ fn a_restore_and_a_test_restore_keep_zones_and_master_key() -> Result<()> {
 }
 
 #[test]
+fn with_metering_a_backup_is_measured_without_a_quota_or_a_collection() -> Result<()> {
+    with_fresh(
+        &ClusterOptions {
+            settings: "usage_interval_s = 3600\n",
+            ..alone()
+        },
+        |cluster| {
+            noisy(cluster, "v", MIB)?;
+            add_vault(cluster)?;
+            typed(cluster, "volume set v --tenant shop")?;
+            typed(cluster, "backup create v --to vault")?;
+            let shop: Value = typed(cluster, "tenant list shop")?;
+            ensure!(
+                shop["tenants"][0]["used"]["backup-space"].as_u64() >= Some(MIB),
+                "{shop}"
+            );
+            Ok(())
+        },
+    )
+}
+
+#[test]
 fn requests_that_were_not_sampled_survive_a_restart() -> Result<()> {
     with_fresh(
         &ClusterOptions {

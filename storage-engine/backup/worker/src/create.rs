@@ -421,7 +421,7 @@ impl Cluster {
         made.warnings.extend(
             self.note_space(repository, &snapshot.volume)
                 .err()
-                .map(|error| format!("it does not count for its quota yet: {error}")),
+                .map(|error| format!("it does not count for quotas and usage reports yet: {error}")),
         );
         made.warnings.extend(memory_warning(&made.manifest));
         let ended = look(IDLE_MAX).and_then(|look| repository.give_up_idle(&snapshot.volume, look));

@@ -93,10 +93,23 @@ impl Cluster {
         }
     }
 
-    /// After a backup. Without a limit, the next collection suffices.
+    /// After a backup. Without a limit or metering, the next collection suffices: measuring reads all of the volume's manifests.
     pub(crate) fn note_space(&self, repository: &Repository, volume: &str) -> Result<()> {
-        self.quota(volume)?
-            .map_or(Ok(()), |_| self.measure_space(repository, Some(volume)))
+        if self.quota(volume)?.is_some() || self.is_metering()? {
+            self.measure_space(repository, Some(volume))?;
+        }
+        Ok(())
+    }
+
+    fn is_metering(&self) -> Result<bool> {
+        let without_rows: api::GetUsageRequest = api::GetUsageRequest {
+            month: 0,
+            skip: u32::MAX,
+        };
+        let report: api::UsageReport = self.call("cannot ask whether usage is metered", async |client| {
+            if_known(client.get_usage(without_rows).await)
+        })?;
+        Ok(report.is_metering)
     }
 
     /// The volume's tenant, if it has one.

@@ -716,8 +716,7 @@ impl Control for ControlService {
 
     async fn get_usage(&self, request: Request<api::GetUsageRequest>) -> Reply<api::UsageReport> {
         on_leader!(&self.engine, request, get_usage, |engine, request| usage::get(
-            &engine.meta,
-            request
+            &engine, request
         ))
     }
 

@@ -10,7 +10,6 @@ use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Accounts, BackupReport, BackupSpace, Catalogue, Month, TenancyCommand, UsageRow};
 use tonic::Status;
 
-use crate::meta::group::Meta;
 use crate::peers::feature_gates;
 use crate::state::Engine;
 
@@ -35,8 +34,8 @@ fn row((key, own): (&String, &UsageRow)) -> api::UsageRow {
     }
 }
 
-pub(super) async fn get(meta: &Meta, request: api::GetUsageRequest) -> Result<api::UsageReport, Status> {
-    let catalogue: Arc<Catalogue> = meta.barrier().await?;
+pub(super) async fn get(engine: &Engine, request: api::GetUsageRequest) -> Result<api::UsageReport, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let accounts: &Accounts = &catalogue.accounts;
     let usage: Arc<Month> = accounts.months.get(&request.month).cloned().unwrap_or_default();
     let idle = catalogue.visible_volumes().filter_map(|volume| {
@@ -50,6 +49,7 @@ pub(super) async fn get(meta: &Meta, request: api::GetUsageRequest) -> Result<ap
     Ok(api::UsageReport {
         month: request.month,
         months: accounts.months.keys().copied().collect(),
+        is_metering: engine.config.usage_interval_s > 0,
         metered_s: usage.metered_s,
         sampled_unix_s: accounts.sampled_unix_s(),
         rows: usage.rows.iter().skip(skip).take(PAGE_ROWS as usize).map(row).collect(),
