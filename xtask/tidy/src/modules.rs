@@ -85,11 +85,11 @@ const COMMANDS_ROWS: Rows = &[
 
 const OPERATOR: &str = "operator/src";
 const OPERATOR_ROWS: Rows = &[
-    &["drain_verdict", "fakes", "groups", "hash"],
+    &["drain_verdict", "fakes", "hash"],
     &["binding"],
     &["backup_owner"],
     &["args", "backoff", "conditions", "crds", "error", "pods"],
-    &["decoding"],
+    &["decoding", "groups"],
     &["objects"],
     &["field_managers"],
     &["claims"],
