@@ -7,6 +7,10 @@ const POINT_SHIFT: u32 = 62;
 const TAG_BITS: u32 = 28;
 const TAG_MAX: u64 = (1 << TAG_BITS) - 1;
 const POINT_PREFIX: &str = "point-";
+/// How many snapshots a volume can have, with its points and those in the bin.
+pub const SNAPSHOTS_MAX: usize = 1000;
+/// How many volumes the bin holds.
+pub const BIN_VOLUMES_MAX: usize = 2000;
 /// How far back points reach.
 pub const POINTS_S: u64 = 86_400;
 /// Their distance beyond the last hour.

@@ -4,7 +4,7 @@
 //! - **Something waits for the space.** A leader reports a write that it cannot admit to the engine of each disk that is too full, and a
 //!   replica reports that it cannot catch up. Fullness alone is no reason, since nobody may ever write again. The write waits longer than
 //!   the bin takes to give way, so the bin's space is as good as free, and counts in no figure or limit. An undeletion is checked instead.
-//! - **The catalogue's limits**: [`VOLUMES_MAX`], [`SNAPSHOTS_EACH_MAX`], and a new snapshot that has no other place.
+//! - **The catalogue's limits**: [`VOLUMES_MAX`], and a new snapshot that has no other place.
 //! - **A user's request**, with its flag.
 //!
 //! Losing or removing a node is none of these. A volume without a quorum stays until it expires, because its nodes may return, and one
@@ -26,7 +26,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
-use cairn_core::SNAPSHOTS_MAX;
 use cairn_core::event::Member;
 
 use crate::VolumeKey;
@@ -35,9 +34,7 @@ use crate::commands::bin::shed;
 use crate::undo::{Binned, Item};
 
 /// Each costs as much as an idle volume.
-pub const VOLUMES_MAX: usize = 2000;
-/// Of a volume that is in use.
-pub const SNAPSHOTS_EACH_MAX: usize = 100;
+pub const VOLUMES_MAX: usize = cairn_api::history::BIN_VOLUMES_MAX;
 /// An entry must also have looked expired for this part of its time, on a monotonic clock.
 const GRACE_PART: u64 = 24;
 /// A tenant that goes on creating or deleting volumes is spared only while older entries hold so many times as much as its own. So it
@@ -71,29 +68,12 @@ impl Expiry {
     }
 }
 
-/// How many of a volume's snapshots the bin may hold.
-fn snapshots_max(catalogue: &Catalogue, group: GroupId) -> usize {
-    match catalogue.volumes.get(&group) {
-        Some(volume) if volume.hidden => SNAPSHOTS_MAX,
-        _ => SNAPSHOTS_EACH_MAX,
-    }
-}
-
-/// The entries beyond the limits.
-fn overflow(catalogue: &Catalogue) -> impl Iterator<Item = (Binned, Item)> {
-    let (volumes, snapshots): (Vec<_>, Vec<_>) = catalogue
-        .bin()
-        .into_iter()
-        .partition(|(_, item)| item.snapshot.is_none());
+/// The volumes beyond the limit.
+fn overflow(catalogue: &Catalogue) -> Vec<(Binned, Item)> {
+    let mut volumes: Vec<(Binned, Item)> = catalogue.bin();
+    volumes.retain(|(_, item)| item.snapshot.is_none());
     let excess: u64 = volumes.len().saturating_sub(VOLUMES_MAX) as u64;
-    let mut places: BTreeMap<GroupId, usize> = BTreeMap::new();
-    let oldest = snapshots.into_iter().rev().filter(move |(_, item)| {
-        let left: &mut usize = places
-            .entry(item.group)
-            .or_insert_with(|| snapshots_max(catalogue, item.group));
-        std::mem::replace(left, left.saturating_sub(1)) == 0
-    });
-    oldest.chain(evict(catalogue, volumes.into_iter().map(|entry| (entry, 1)), excess))
+    evict(catalogue, volumes.into_iter().map(|entry| (entry, 1)), excess)
 }
 
 /// One tenant's part of the bin. Volumes without a tenant count as one.

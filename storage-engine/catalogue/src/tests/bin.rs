@@ -7,7 +7,7 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
 use proptest::prelude::*;
 
-use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX, VOLUMES_MAX, evict};
+use crate::bin::{Expiry, VOLUMES_MAX, evict};
 use crate::commands::deletion::is_needed;
 use crate::planner::displacement::displaced;
 use crate::samples::{add_volume, commands, run, sample, undo_commands};
@@ -86,10 +86,10 @@ proptest! {
 }
 
 #[test]
-fn entries_go_beyond_the_limit_or_once_they_have_looked_expired_for_a_while() {
+fn many_snapshots_stay_until_they_have_looked_expired_for_a_while() {
     let mut catalogue: Catalogue = sample(3);
     let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
-    for deleted_unix_s in 0..=SNAPSHOTS_EACH_MAX as u64 {
+    for deleted_unix_s in 0..300_u64 {
         let item: Item = Item {
             group,
             snapshot: Some(add_snapshot(&mut catalogue, group, "s")),
@@ -109,7 +109,7 @@ fn entries_go_beyond_the_limit_or_once_they_have_looked_expired_for_a_while() {
         .unwrap();
     }
     let mut expiry: Expiry = Expiry::default();
-    for (unix_s, now_s, count) in [(u64::MAX, 0, 1), (200, 99, 1), (2402, 200, 1), (2500, 300, 3)] {
+    for (unix_s, now_s, count) in [(u64::MAX, 0, 0), (200, 99, 0), (2402, 200, 0), (2500, 300, 3)] {
         let due: BTreeSet<(Binned, Item)> = expiry
             .due(&catalogue, unix_s, Duration::from_secs(now_s))
             .into_iter()

@@ -31,7 +31,7 @@ use crate::event::{CommandError, CommandId, CommandReply};
 /// Snapshots of one volume. Each costs a look while what it keeps is read, and some memory; and all of them must fit the
 /// state that is given to a replica which is behind the log, those included that were asked for at the same time. Should there
 /// ever be more, no state is given until some are deleted.
-pub const SNAPSHOTS_MAX: usize = 1000;
+pub const SNAPSHOTS_MAX: usize = cairn_api::history::SNAPSHOTS_MAX;
 const _: () = assert!(SNAPSHOTS_MAX + 20 <= cairn_format::volume_state::STATE_SNAPSHOTS_MAX);
 
 /// The answer to a request for a snapshot whose number is spent.
