@@ -204,7 +204,8 @@ fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> R
         Client::connect(&cluster.engines[outsider].nbd_tcp(), VOLUME)?.write(0, &[7; 4096])?;
         scene::in_step(cluster, &[0, 1, 2, outsider])?;
         (0..3).try_for_each(|engine| cluster.engines[engine].kill())?;
-        stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
+        let told: String = stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?.text();
+        ensure!(told.contains("All recorded usage is lost"), "{told}");
         stalls::ok(|| cluster.cairn().args(["snapshot", "create", VOLUME, "--name", "s"]))?;
         // The new log alone has the catalogue.
         cluster.engines[outsider].kill()?;

@@ -409,6 +409,11 @@ fn consequences(best: &Catalogue, left: &Left) -> Vec<String> {
     let missing: BTreeSet<&str> = missing.map(|node| node.name.as_str()).collect();
     let missing: String = Vec::from_iter(missing).join(", ");
     let volumes: String = counted(best.visible_volumes().count(), "volume");
+    let usage: &str = if best.accounts.months.is_empty() {
+        "That copy has no usage records, which only members of the meta group keep. All recorded usage is lost, also that of past months."
+    } else {
+        "Usage that was recorded after that revision is lost."
+    };
     vec![
         format!(
             "These nodes do not answer, or have no disk that does: {missing}. If they are still running elsewhere, stop them first."
@@ -417,6 +422,7 @@ fn consequences(best: &Catalogue, left: &Left) -> Vec<String> {
             "The most recent copy of the catalogue has revision {} and {volumes}. Later changes, such as deletions, labels and limits, are lost.",
             best.applied
         ),
+        usage.to_owned(),
         "The former members of the meta group are fenced. No volume's data changes.".to_owned(),
     ]
 }
