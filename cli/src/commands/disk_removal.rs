@@ -23,6 +23,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveDiskArgs) -> Result<(
     let request = control::RemoveDiskRequest {
         disk_id: disk::resolve(context, &args.disk).await?,
         cancel: args.cancel,
+        force: args.force,
     };
     let id: &str = &request.disk_id;
     let doing: String = format!(

@@ -5,17 +5,19 @@
 //! donor's help. A replica that was merely replaced, and left a redundant volume behind, goes at once.
 //!
 //! While the leader lists lost blocks, every donor stays unless its disk is needed. One that cannot supply them now may only have read
-//! errors that pass, and its bytes may be the last that anybody can recover.
+//! errors that pass, and its bytes may be the last that anybody can recover. Only the volume's own rebuild outweighs that. The removal
+//! of its disk and the retirement of its node wait ([`last_copies`]), also if the loss is found only while the disk is emptied.
 //!
 //! Nothing of this is stored. The donor's engine decides from the catalogue and the leader's report, so a restart of either only
 //! repeats a verification.
 
-use cairn_api::ids::DiskId;
-use cairn_core::event::GroupStatus;
+use cairn_api::ids::{DiskId, GroupId};
+use cairn_core::event::{GroupStatus, Member};
 
 use crate::catalogue::Catalogue;
 use crate::commands::deletion::clones_of;
-use crate::observation::ReplicaReport;
+use crate::group::Group;
+use crate::observation::{Observation, ReplicaReport};
 use crate::records::VolumeRecord;
 
 /// What becomes of a donor now.
@@ -52,21 +54,17 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
         return Verdict::Drop;
     }
     let Some(leader) = leader else {
-        // The volume may need it more than ever. Only a person's request to remove the disk overrides that.
-        return if view.is_leaving(donor.disk) {
-            Verdict::Drop
-        } else {
-            Verdict::Keep
-        };
+        // The volume may need it more than ever.
+        return Verdict::Keep;
     };
     let is_rebuilt: bool = volume.shape().data >= volume.replicas_wanted()
         && !volume.member_changes.is_under_way()
         && leader.lagging.is_empty();
-    let is_useful: bool =
-        leader.has_lost_blocks || donor.is_fenced && (!is_rebuilt || is_only_base(view, volume, donor.disk));
+    let is_useful: bool = donor.is_fenced && (!is_rebuilt || is_only_base(view, volume, donor.disk));
+    let is_needed: bool = donor.is_obstacle || volume.members_and_coming().any(|member| member.disk == donor.disk);
     // A rebuild has read every block. A volume whose count was lowered to one has had none.
     let is_read: bool = volume.shape().data > 1 && (is_rebuilt || !donor.is_fenced);
-    if is_useful && !is_in_the_way(view, volume, donor) {
+    if !is_needed && (leader.has_lost_blocks || is_useful && !is_departing(view, donor.disk)) {
         Verdict::Keep
     } else if is_read && !leader.has_lost_blocks {
         Verdict::Drop
@@ -78,15 +76,53 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
     }
 }
 
-fn is_in_the_way(view: &Catalogue, volume: &VolumeRecord, donor: Donor) -> bool {
-    donor.is_obstacle
-        || view.is_leaving(donor.disk)
+/// Whether the disk is being removed or replaced, or its node retires.
+fn is_departing(view: &Catalogue, disk: DiskId) -> bool {
+    view.is_leaving(disk)
         || view
             .replacements
-            .get(&donor.disk)
+            .get(&disk)
             .is_some_and(|replacement| !replacement.is_spread())
-        || view.node_of(donor.disk).is_some_and(|node| node.drain.retires())
-        || volume.members_and_coming().any(|member| member.disk == donor.disk)
+        || view.node_of(disk).is_some_and(|node| node.drain.retires())
+}
+
+/// The volumes that may have their last intact copy of a block in a donor on this disk, each with the reason and the remedy.
+/// A disk that does not serve has nothing to give, and one that was removed all the same holds nothing up any more.
+pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
+    let Some(node) = view
+        .node_of(disk)
+        .filter(|_| seen.serves(disk) && !view.is_taken_out(disk))
+    else {
+        return Vec::new();
+    };
+    let told = |group: Group<'_>| {
+        let has_losses = |member: &Member| {
+            seen.replicas
+                .get(&member.replica)
+                .is_some_and(|own| own.has_lost_blocks)
+        };
+        let (why, remedy): (&str, &str) = match seen.leader(&group) {
+            None if !seen.has_quorum(&group) => ("has no quorum", "start its other nodes"),
+            // During an election, any member may be the next leader.
+            leader if leader.map_or_else(|| group.members.iter().any(has_losses), |(_, own)| own.has_lost_blocks) => {
+                ("has lost blocks", "repair them (`cairn runbook BlocksLost`)")
+            }
+            _ => return None,
+        };
+        let text: String = format!(
+            "{} {why}, and its former replica on {} may have the last intact copy of a block: {remedy}, or give that replica up with \
+             `cairn disk remove {} --force`",
+            view.group_name(group.id),
+            node.name,
+            disk.whole()
+        );
+        Some((group.id, text))
+    };
+    view.removed_from(disk)
+        .filter(|(group, member)| *group != GroupId::META && !member.is_witness())
+        .filter_map(|(group, _)| view.group(group))
+        .filter_map(told)
+        .collect()
 }
 
 /// Whether a clone on the disk needs a snapshot that the salvage has lost, and that the donor may have.

@@ -101,7 +101,7 @@ fn a_disk_with_many_bad_blocks_is_evacuated_also_after_a_restart() -> Result<()>
 }
 
 #[test]
-fn the_removal_of_an_evacuated_disk_names_the_volume_whose_lost_blocks_it_had() -> Result<()> {
+fn the_removal_of_an_evacuated_disk_that_may_have_lost_blocks_needs_its_flag() -> Result<()> {
     with_fresh(&options(), |cluster| {
         rot::corrupt(&fill(cluster, "1")?, &block())?;
         let disk: String = cluster.disk_id(0)?;
@@ -114,8 +114,11 @@ fn the_removal_of_an_evacuated_disk_names_the_volume_whose_lost_blocks_it_had() 
             ensure!(cluster.engines[0].log().contains("a former replica is kept"));
             Ok(())
         })?;
-        let told: String = cluster.run(&["disk", "remove", &disk, "--no-wait"])?.stderr;
-        ensure!(told.contains(&format!("volume '{VOLUME}' has lost blocks")), "{told}");
+        let refused = cluster.run(&["disk", "remove", &disk, "--no-wait"])?;
+        let is_named: bool = refused.stderr.contains(&format!("volume '{VOLUME}' has lost blocks"));
+        ensure!(refused.code != Some(0) && is_named, "{}", refused.text());
+        let removed: Value = cluster.json(&["disk", "remove", &disk, "--force", "--timeout", "120s"])?;
+        ensure!(removed["done"] == true, "{removed}");
         Ok(())
     })
 }

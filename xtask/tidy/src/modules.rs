@@ -64,8 +64,8 @@ const CATALOGUE_ROWS: Rows = &[
     &["codec", "limits", "observation", "quota"],
     &["layout", "quorum", "redundancy"],
     &["commands", "compaction", "placement"],
-    &["bin", "decide"],
-    &["donors", "planner", "salvage", "samples"],
+    &["bin", "decide", "donors"],
+    &["planner", "salvage", "samples"],
     &["lib"],
 ];
 

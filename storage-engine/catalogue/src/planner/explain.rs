@@ -7,7 +7,7 @@ use cairn_api::units::ByteSize;
 use cairn_core::event::Member;
 
 use super::targets::Targets;
-use super::{PAUSED, Planner, admission, counts, forecast, needs};
+use super::{PAUSED, Planner, admission, counts, forecast, needs, permits};
 use crate::catalogue::Catalogue;
 use crate::group::Group;
 use crate::layout::Candidate;
@@ -342,6 +342,13 @@ pub fn what_if_drained(
                 .insert(group, format!("{name} would continue with fewer members")),
             Err(why) => result.blocked.insert(group, why),
         };
+    }
+    let record = catalogue.nodes.get(&node).into_iter();
+    for (group, why) in record.flat_map(|record| permits::endangered(catalogue, seen, record, retires)) {
+        if !result.moved.contains_key(&group) {
+            result.degraded.remove(&group);
+            result.blocked.entry(group).or_insert(why);
+        }
     }
     Ok(result)
 }

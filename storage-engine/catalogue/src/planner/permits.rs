@@ -6,6 +6,8 @@
 //! therefore cannot combine to break a quorum, whoever asks and whoever leads. From then on, the catalogue does not place a quorum of
 //! new replicas on approved nodes (disk replacement does not check this).
 //!
+//! Nor is a node approved while data would go with it ([`endangered`]).
+//!
 //! Every request is checked again as long as the node is online: if another node fails in the meantime, a caller that has not yet
 //! stopped this one is told to wait. A node that returns to service needs no special rule, because its replicas count only once they
 //! have caught up.
@@ -13,13 +15,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_api::ids::NodeId;
+use cairn_api::ids::{GroupId, NodeId};
 use cairn_core::event::Member;
 
 use super::explain::about_difference;
 use super::{PAUSED, Planner, Proposal};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
+use crate::donors;
 use crate::group::Group;
 use crate::mutation::mutated;
 use crate::observation::Observation;
@@ -79,7 +82,8 @@ impl Planner {
         if node.drain.is_permitted && !node.disks.iter().any(|disk| seen.serves(disk.id)) {
             return Permit::Granted;
         }
-        if let Some(reason) = quorum_obstacle(catalogue, seen, &groups, node, &paused) {
+        let loss: Option<String> = endangered(catalogue, seen, node, retires).pop().map(|(_, why)| why);
+        if let Some(reason) = loss.or_else(|| quorum_obstacle(catalogue, seen, &groups, node, &paused)) {
             return Permit::Withheld(reason);
         }
         if !node.drain.is_permitted {
@@ -126,6 +130,20 @@ impl Planner {
         }
         proposals
     }
+}
+
+/// The groups that would lose data for good if the node stopped, each with the reason.
+pub(super) fn endangered(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    node: &NodeRecord,
+    retires: bool,
+) -> Vec<(GroupId, String)> {
+    let mut found: Vec<(GroupId, String)> = Vec::new();
+    for disk in node.disks.iter().filter(|_| retires) {
+        found.extend(donors::last_copies(catalogue, seen, disk.id));
+    }
+    found
 }
 
 /// Why one of these groups cannot do without the node. A difference is named first, because no waiting ends it.

@@ -1,4 +1,7 @@
 //! Starts or cancels a disk's removal on the meta leader, and reports its progress. The planner moves the replicas.
+//!
+//! A former replica that may have the last copy of a block holds the removal up ([`donors::last_copies`]). `force` is not stored: a
+//! request that has it takes the disk out once no member is left there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,13 +9,14 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::reason::Reason;
+use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
-use cairn_catalogue::{Catalogue, PlacementCommand};
+use cairn_catalogue::{Catalogue, PlacementCommand, donors};
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use super::lost;
-use crate::peers::{convert, feature_gates};
+use crate::peers::{convert, feature_gates, observe};
 use crate::state::Engine;
 
 pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskRequest) -> Result<api::DiskRemoval, Status> {
@@ -25,7 +29,6 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
         )));
     }
     let is_done: bool = regions.iter().all(|region| catalogue.is_taken_out(*region));
-    let mut drops_donors_of: Vec<String> = Vec::new();
     if request.cancel {
         // A region that is out already stays out, unless all are: then the refusal says so.
         for region in regions
@@ -41,9 +44,11 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
         .iter()
         .all(|region| catalogue.is_leaving(*region) || catalogue.is_taken_out(*region))
     {
-        drops_donors_of = lost::with_donors_on(engine, &catalogue, &regions).await;
         let turn: Turn<'_> = turn(engine).await?;
         admission::disk_removal(&turn.catalogue, &turn.seen, &regions).map_err(Status::failed_precondition)?;
+        if !request.force {
+            refuse_last_copy(&turn.catalogue, &turn.seen, &regions)?;
+        }
         for region in &regions {
             engine
                 .meta
@@ -52,14 +57,54 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
         }
         tracing::info!(%disk, "a disk is to be removed");
     }
+    progress(engine, &regions, request.force).await
+}
+
+fn last_copy(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> Option<String> {
+    let mut all = regions
+        .iter()
+        .flat_map(|region| donors::last_copies(catalogue, seen, *region));
+    all.next().map(|(_, why)| why)
+}
+
+/// Refuses to part with a disk that may have the last copy of a block.
+pub(super) fn refuse_last_copy(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> Result<(), Status> {
+    last_copy(catalogue, seen, regions).map_or(Ok(()), |why| Err(Reason::NeedsForce.refusal(why)))
+}
+
+/// Why a leaving disk without members is not taken out, if that will not end automatically.
+async fn held_up(engine: &Arc<Engine>, view: &Catalogue, regions: &[DiskId]) -> Option<String> {
+    let leaving: DiskId = regions.iter().copied().find(|region| view.is_leaving(*region))?;
+    let seen: Observation = observe::around(engine, view, view.node_of(leaving)?.id).await;
+    last_copy(view, &seen, regions)
+}
+
+async fn progress(engine: &Arc<Engine>, regions: &[DiskId], force: bool) -> Result<api::DiskRemoval, Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let groups: BTreeSet<GroupId> = regions.iter().flat_map(|region| view.groups_on(*region)).collect();
-    let planner = engine.planning.lock_planner().await;
-    let waiting: Option<&String> = groups.iter().find_map(|group| planner.findings().waiting.get(group));
+    let mut waiting: Option<String> = if groups.is_empty() {
+        held_up(engine, &view, regions).await
+    } else {
+        let planner = engine.planning.lock_planner().await;
+        groups
+            .iter()
+            .find_map(|group| planner.findings().waiting.get(group))
+            .cloned()
+    };
+    if let Some(why) = waiting.take_if(|_| force && groups.is_empty()) {
+        tracing::warn!(why, "a disk's removal is forced");
+        for region in regions.iter().filter(|region| view.is_leaving(**region)) {
+            engine
+                .meta
+                .execute(&PlacementCommand::RemoveDisk(*region).into())
+                .await?;
+        }
+    }
+    let view: Arc<Catalogue> = engine.meta.view();
     Ok(api::DiskRemoval {
         done: regions.iter().all(|region| view.is_taken_out(*region)),
         replicas: u32::try_from(groups.len()).unwrap_or(u32::MAX),
-        waiting: waiting.cloned().unwrap_or_default(),
-        drops_donors_of,
+        waiting: waiting.unwrap_or_default(),
+        drops_donors_of: Vec::new(),
     })
 }

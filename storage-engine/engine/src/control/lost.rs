@@ -1,11 +1,10 @@
 //! Which blocks volumes have lost, and marking those that a backup lacks in the volume that it is written to.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
-use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_api::ids::{GroupId, NodeId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::RestoreStep;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, LBA_END_MAX};
@@ -72,16 +71,6 @@ pub(super) fn deleted_with_losses(catalogue: &Catalogue, seen: &Survey) -> Vec<S
         .values()
         .filter(|volume| volume.hidden && !volume.deleting && has_losses(volume, seen));
     kept.map(|volume| volume.name.clone()).collect()
-}
-
-/// The names of the volumes that have lost blocks, and a former replica on one of these disks.
-pub(super) async fn with_donors_on(engine: &Arc<Engine>, catalogue: &Catalogue, disks: &[DiskId]) -> Vec<String> {
-    let former = disks.iter().flat_map(|disk| catalogue.removed_from(*disk));
-    let groups: BTreeSet<GroupId> = former.map(|(group, _)| group).collect();
-    let mut volumes: Vec<&VolumeRecord> = groups.iter().filter_map(|group| catalogue.volumes.get(group)).collect();
-    let seen: Survey = survey::survey_volumes(engine, catalogue, &volumes, |_, holds| holds).await;
-    volumes.retain(|volume| has_losses(volume, &seen));
-    volumes.iter().map(|volume| volume.name.clone()).collect()
 }
 
 /// Serves `MarkLost` on any engine.

@@ -22,6 +22,7 @@ use cairn_client::regions;
 use tonic::{Code, Status};
 
 use super::admission::{Turn, turn};
+use super::disk_removal::refuse_last_copy;
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, fates, feature_gates, node, route};
@@ -85,6 +86,7 @@ async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId, force: bool) -> R
             check(engine, &catalogue, (old, new), owed, taken.entry(new).or_default()).await?;
             if !force {
                 refuse_crowding(&catalogue, old, new)?;
+                refuse_last_copy(&catalogue, &turn.seen, &[old])?;
             }
             commands.push(command);
         }

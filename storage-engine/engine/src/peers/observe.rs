@@ -7,6 +7,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, NodeId};
+use cairn_catalogue::group::Group;
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::{Catalogue, NodeRecord};
 
@@ -184,7 +185,8 @@ pub(crate) async fn everything(engine: &Arc<Engine>, catalogue: &Catalogue) -> O
 /// The same for the nodes that share a group with one. No report stands in, because a drain approval must not rest on an old one.
 pub(crate) async fn around(engine: &Arc<Engine>, catalogue: &Catalogue, node: NodeId) -> Observation {
     let mut nodes: BTreeSet<NodeId> = BTreeSet::from([node]);
-    for group in catalogue.groups().filter(|group| group.is_on(node)) {
+    let was_on = |group: &Group<'_>| group.changes.removed.iter().any(|member| member.node == node);
+    for group in catalogue.groups().filter(|group| group.is_on(node) || was_on(group)) {
         nodes.extend(
             group
                 .all()

@@ -69,6 +69,7 @@ impl Task for DonorDriver {
                         verify: verdict == Verdict::Verify,
                     };
                     self.offer(engine, status.replica, leader, request).await
+                        && may_still_go(engine, &view, volume, donor).await
                 }
             };
             let name: String = view.group_name(volume.group);
@@ -108,6 +109,13 @@ impl DonorDriver {
             }
         }
     }
+}
+
+/// A verification may have found lost blocks after the leader's last report.
+async fn may_still_go(engine: &Arc<Engine>, view: &Catalogue, volume: &VolumeRecord, donor: Donor) -> bool {
+    let seen: Survey = survey::survey_volumes(engine, view, &[volume], |_, holds| holds).await;
+    let report: Option<ReplicaReport> = survey::leader_of(volume, &seen).map(|(_, own)| convert::replica_report(own));
+    donors::judge(view, volume, donor, report.as_ref()) != Verdict::Keep
 }
 
 /// Fences the donors on this engine's disks, and returns them.

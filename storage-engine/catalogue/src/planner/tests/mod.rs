@@ -46,6 +46,7 @@ struct Scene {
     /// The node that uses all volumes.
     user: Option<NodeId>,
     is_slowing_writes: bool,
+    has_lost_blocks: bool,
 }
 
 impl Scene {
@@ -71,6 +72,7 @@ impl Scene {
             without_witness: BTreeSet::new(),
             user: None,
             is_slowing_writes: false,
+            has_lost_blocks: false,
             stored_bytes: 0,
             written: BTreeMap::new(),
             binned: BTreeMap::new(),
@@ -197,6 +199,7 @@ impl Scene {
                         role,
                         holder: self.user,
                         is_slowing_writes: self.is_slowing_writes,
+                        has_lost_blocks: self.has_lost_blocks,
                         stored_bytes: self.written.get(&group.id).copied().unwrap_or(self.stored_bytes),
                         allocated_bytes: if group.volume.is_some_and(|volume| volume.origin.is_none()) {
                             self.stored_bytes

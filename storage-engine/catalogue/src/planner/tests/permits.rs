@@ -8,7 +8,7 @@ use super::promises::advance;
 use crate::member_changes::MoveStep;
 use crate::planner::{Permit, what_if};
 use crate::samples::{disk, node, record, run, set_aside};
-use crate::{Command, DrainRequest, MaintenanceCommand};
+use crate::{Command, DrainRequest, MaintenanceCommand, PlacementCommand};
 
 const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
@@ -196,4 +196,26 @@ fn a_difference_is_named_with_the_way_out_where_waiting_does_not_help() {
     assert!(reason.contains("n1 does not answer"), "{reason}");
     scene.silence(&[]);
     assert_eq!(drain(&mut scene, 3, false), Ok(()));
+}
+
+#[test]
+fn a_retirement_waits_for_a_former_replica_that_may_have_the_last_copy_of_a_block() {
+    let mut scene: Scene = Scene::new(5, &[&[4]]);
+    scene.made();
+    set_drain(&mut scene, 4, Some(true));
+    scene.look(0);
+    scene.end_moves();
+    scene.has_lost_blocks = true;
+    let reason: String = drain(&mut scene, 4, true).unwrap_err();
+    assert!(
+        reason.starts_with("volume 'v0' has lost blocks") && reason.contains("--force"),
+        "{reason}"
+    );
+    scene.has_lost_blocks = false;
+    let holder: Vec<u8> = scene.nodes_of(FIRST);
+    scene.silence(&holder);
+    assert!(drain(&mut scene, 4, true).unwrap_err().contains("has no quorum"));
+    scene.run(PlacementCommand::EmptyDisk(disk(4)));
+    scene.run(PlacementCommand::RemoveDisk(disk(4)));
+    drain(&mut scene, 4, true).unwrap();
 }

@@ -120,7 +120,7 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
         "one replica is left"
     );
     scene.run(PlacementCommand::EmptyDisk(former.disk));
-    assert_eq!(verdicts(&scene, true, false), [verify, verify, drop]);
+    assert_eq!(verdicts(&scene, true, false), [verify, keep, keep]);
     scene.run(PlacementCommand::CancelEmptying(former.disk));
     scene.look(0);
     assert_eq!(verdicts(&scene, true, false), [keep, keep, keep], "while it is rebuilt");
