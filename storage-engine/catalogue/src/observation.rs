@@ -180,6 +180,8 @@ pub struct Observation {
     pub failed: BTreeSet<DiskId>,
     /// Disks that serve, and that their engines expect to fail. They take no replicas, and are evacuated.
     pub failing: BTreeSet<DiskId>,
+    /// Those of them that may not open again once their engine has stopped.
+    pub fragile: BTreeSet<DiskId>,
     /// What each node's watchers say.
     pub verdicts: BTreeMap<NodeId, Verdict>,
     /// Nodes that answer, but are cut off from the replication network. They take no replicas.

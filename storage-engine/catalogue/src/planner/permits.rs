@@ -6,7 +6,8 @@
 //! therefore cannot combine to break a quorum, whoever asks and whoever leads. From then on, the catalogue does not place a quorum of
 //! new replicas on approved nodes (disk replacement does not check this).
 //!
-//! Nor is a node approved while data would go with it ([`endangered`]).
+//! Nor is a node approved while a replica would go with it for good ([`endangered`]): one on a disk that may not open again, or a
+//! former one that may have the last copy of a block.
 //!
 //! Every request is checked again as long as the node is online: if another node fails in the meantime, a caller that has not yet
 //! stopped this one is told to wait. A node that returns to service needs no special rule, because its replicas count only once they
@@ -20,6 +21,7 @@ use cairn_core::event::Member;
 
 use super::explain::about_difference;
 use super::{PAUSED, Planner, Proposal};
+use crate::bin::spare_replica;
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
 use crate::donors;
@@ -140,8 +142,27 @@ pub(super) fn endangered(
     retires: bool,
 ) -> Vec<(GroupId, String)> {
     let mut found: Vec<(GroupId, String)> = Vec::new();
-    for disk in node.disks.iter().filter(|_| retires) {
+    for disk in node
+        .disks
+        .iter()
+        .filter(|disk| retires || seen.fragile.contains(&disk.id))
+    {
         found.extend(donors::last_copies(catalogue, seen, disk.id));
+        // A retirement moves all members first. A volume in the bin can do without one of several replicas.
+        let members = catalogue
+            .groups_on(disk.id)
+            .filter(|group| !retires && spare_replica(catalogue, *group, disk.id).is_none());
+        found.extend(members.map(|group| {
+            let why: String = format!(
+                "disk {} of {} may not open again after a restart, and has a replica of {}: wait until it is evacuated, or add a \
+                 disk and run `cairn disk replace {} NEW`",
+                disk.path,
+                node.name,
+                catalogue.group_name(group),
+                disk.id.whole()
+            );
+            (group, why)
+        }));
     }
     found
 }

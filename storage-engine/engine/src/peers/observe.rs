@@ -106,6 +106,13 @@ pub(super) fn healthy_disks(info: &api::NodeInfo) -> impl Iterator<Item = (DiskI
     disks_that(info, |disk| disk.condition().serves())
 }
 
+/// Whether the disk serves, and may not open again.
+fn is_fragile(disk: &api::Disk) -> bool {
+    let fatal: [i32; 2] = [api::DiskSymptom::Unlinked, api::DiskSymptom::Unstartable].map(i32::from);
+    let mut symptoms = disk.health.iter().flat_map(|health| &health.symptoms);
+    disk.condition().serves() && symptoms.any(|symptom| fatal.contains(symptom))
+}
+
 /// The healthy disks of each node with the room that they have.
 fn reports(told: &[Answer]) -> Vec<NodeReport> {
     let free = |info: &api::NodeInfo| healthy_disks(info).map(|(id, disk)| (id, disk.free_bytes)).collect();
@@ -136,6 +143,10 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
         failing: infos()
             .flat_map(healthy_disks)
             .filter(|(_, disk)| disk.health.as_ref().is_some_and(|health| !health.symptoms.is_empty()))
+            .map(|(id, _)| id)
+            .collect(),
+        fragile: infos()
+            .flat_map(|info| disks_that(info, is_fragile))
             .map(|(id, _)| id)
             .collect(),
         verdicts: engine.planning.verdicts(),

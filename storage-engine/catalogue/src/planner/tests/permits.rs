@@ -219,3 +219,29 @@ fn a_retirement_waits_for_a_former_replica_that_may_have_the_last_copy_of_a_bloc
     scene.run(PlacementCommand::RemoveDisk(disk(4)));
     drain(&mut scene, 4, true).unwrap();
 }
+
+#[test]
+fn a_node_does_not_restart_with_a_replica_on_a_disk_that_may_not_open_again() {
+    let mut scene: Scene = Scene::new(7, &[&[4, 5, 6]]);
+    scene.made();
+    scene.failing = [disk(4)].into();
+    let judged = |scene: &mut Scene| {
+        let mut seen = scene.seen();
+        seen.fragile = [disk(4)].into();
+        scene.planner.permit(
+            &scene.catalogue,
+            &seen,
+            &scene.catalogue.nodes[&node(4)],
+            "test",
+            scene.now,
+        )
+    };
+    set_drain(&mut scene, 4, Some(false));
+    let permit: Permit = judged(&mut scene);
+    assert!(
+        matches!(&permit, Permit::Withheld(why) if why.contains("may not open again")),
+        "{permit:?}"
+    );
+    scene.settle();
+    assert!(matches!(judged(&mut scene), Permit::Due(_)));
+}
