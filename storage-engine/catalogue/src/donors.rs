@@ -8,8 +8,13 @@
 //! errors that pass, and its bytes may be the last that anybody can recover. Only the volume's own rebuild outweighs that. The removal
 //! of its disk and the retirement of its node wait ([`last_copies`]), also if the loss is found only while the disk is emptied.
 //!
+//! A fenced replica may also have the only copy of writes that the salvage has lost, and its engine starts before anybody can export
+//! them. So it is *retained* for as long as the bin would keep its volume, counted from its return, unless it is in the way.
+//!
 //! Nothing of this is stored. The donor's engine decides from the catalogue and the leader's report, so a restart of either only
-//! repeats a verification.
+//! repeats a verification, or begins the retention again.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_core::event::{GroupStatus, Member};
@@ -38,6 +43,8 @@ pub struct Donor {
     pub disk: DiskId,
     /// Whether it is from before the volume's last salvage.
     pub is_fenced: bool,
+    /// Whether it has been back for less than the bin's retention, and its disk has space to spare.
+    pub is_recent: bool,
     /// Whether the planner needs its disk for a rebuild ([`crate::planner::Findings::obstacles`]).
     pub is_obstacle: bool,
 }
@@ -60,7 +67,7 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
     let is_rebuilt: bool = volume.shape().data >= volume.replicas_wanted()
         && !volume.member_changes.is_under_way()
         && leader.lagging.is_empty();
-    let is_useful: bool = donor.is_fenced && (!is_rebuilt || is_only_base(view, volume, donor.disk));
+    let is_useful: bool = donor.is_fenced && (donor.is_recent || !is_rebuilt || is_only_base(view, volume, donor.disk));
     let is_needed: bool = donor.is_obstacle || volume.members_and_coming().any(|member| member.disk == donor.disk);
     // A rebuild has read every block. A volume whose count was lowered to one has had none.
     let is_read: bool = volume.shape().data > 1 && (is_rebuilt || !donor.is_fenced);
@@ -74,6 +81,24 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
         // Nobody can dial the disk until its node has registered it again.
         Verdict::Keep
     }
+}
+
+/// The volumes whose fenced replicas are still on a disk in service, by whole disk.
+pub fn fenced(view: &Catalogue) -> BTreeMap<DiskId, BTreeSet<&str>> {
+    let mut found: BTreeMap<DiskId, BTreeSet<&str>> = BTreeMap::new();
+    for (group, member) in view
+        .removed()
+        .filter(|(_, own)| !own.is_witness() && !view.is_given_up(own.disk))
+    {
+        let is_meant = |volume: &&VolumeRecord| {
+            let changes = &volume.member_changes;
+            !volume.deleting && !changes.is_salvaging() && member.replica <= changes.fenced
+        };
+        if let Some(volume) = view.volumes.get(&group).filter(is_meant) {
+            found.entry(member.disk.whole()).or_default().insert(&volume.name);
+        }
+    }
+    found
 }
 
 /// Whether the disk is being removed or replaced, or its node retires.

@@ -17,6 +17,8 @@ use crate::member_changes::MemberChanges;
 pub(super) fn find(targets: &mut Targets<'_>, waiting: impl Iterator<Item = GroupId>) -> BTreeSet<ReplicaId> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let mut found: BTreeSet<ReplicaId> = BTreeSet::new();
+    // A pause gives people the time to export a fenced replica.
+    let waiting = waiting.filter(|_| !catalogue.rebuilds().is_paused);
     for group in waiting.filter_map(|id| catalogue.group(id)) {
         let former = group.changes.removed.iter().filter(|member| seen.serves(member.disk));
         let mut gone: Vec<Member> = former.copied().collect();

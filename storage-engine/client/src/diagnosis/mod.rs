@@ -201,6 +201,25 @@ fn salvages(found: &mut Found, seen: &Observation) {
         let sentence: String = format!("The salvage of volume {word} is not complete");
         found.add("SalvageUnfinished", sentence, &[("VOLUME", word)]);
     }
+    for info in seen.cluster.nodes.iter().filter_map(|node| node.info.as_ref()) {
+        for fenced in &seen.health.fenced {
+            let disk = info.disks.iter().find(|disk| disk.disk_id == fenced.disk_id);
+            let (Some(disk), Some(first)) = (disk, fenced.volumes.first()) else {
+                continue;
+            };
+            let sentence: String = format!(
+                "Disk {} of node {} may have writes that a salvage has lost, until its fenced replicas are deleted: {}",
+                disk.path,
+                info.name,
+                fenced.volumes.join(", ")
+            );
+            found.add(
+                "FencedReplicasKept",
+                sentence,
+                &[("DISK", disk.path.as_str()), ("VOLUME", first.as_str())],
+            );
+        }
+    }
     if let Some(engine) = seen.engines.iter().find(|engine| !engine.rival.is_empty()) {
         let (node, rival): (&str, &str) = (&engine.node, &engine.rival);
         let sentence: String =

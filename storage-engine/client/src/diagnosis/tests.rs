@@ -65,6 +65,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("CatalogueUnwritten", |it| it.engines[0].catalogue_unwritten = true),
     ("EngineSilent", |it| it.cluster.nodes[0].reachable = false),
     ("RebuildsPaused", |it| it.health.rebuilds.get_or_insert_default().paused = true),
+    ("FencedReplicasKept", |it| it.health.fenced.push(api::FencedReplicas { disk_id: "d1".to_owned(), volumes: vec!["v".to_owned()] })),
     ("SalvageUnfinished", |it| it.health.salvaging.push("v".to_owned())),
     ("IscsiPortalDead", |it| portal(it, Some(""))),
     ("IscsiPortalDead", |it| { info(it).iscsi_address = Some(String::new()); volume(it).iscsi_target = "iqn".to_owned(); }),

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::planner::{self, Explanation, WhatIf};
-use cairn_catalogue::{Catalogue, NodeRecord};
+use cairn_catalogue::{Catalogue, NodeRecord, donors};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
@@ -36,6 +36,13 @@ fn findings<'a>(
         text: text.clone(),
     };
     texts.into_iter().map(finding).collect()
+}
+
+fn fenced_replicas((disk, volumes): (DiskId, BTreeSet<&str>)) -> api::FencedReplicas {
+    api::FencedReplicas {
+        disk_id: disk.to_string(),
+        volumes: volumes.into_iter().map(str::to_owned).collect(),
+    }
 }
 
 /// The vote and the planner's findings; no other engine is asked.
@@ -104,6 +111,7 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
         reported: engine.planning.problems().valid(engine.planning.now()),
         rebuilds: Some(convert::rebuild_settings(catalogue.rebuilds())),
         obstacles: Some(convert::obstacles(found)),
+        fenced: donors::fenced(catalogue).into_iter().map(fenced_replicas).collect(),
         salvaging: catalogue
             .groups_with(VolumeKey::Unsettled)
             .filter(|group| group.changes.is_salvaging())

@@ -21,7 +21,7 @@ use super::{repairs, replicas};
 use crate::compat;
 use crate::disks::DiskSet;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, on_leader};
+use crate::peers::{convert, node, on_leader};
 use crate::state::Engine;
 
 /// How long another engine may take.
@@ -34,6 +34,8 @@ const OFFER_PAUSE: Duration = Duration::from_secs(10);
 pub(super) struct DonorDriver {
     /// To which leader each donor was last offered, and when.
     offered: BTreeMap<ReplicaId, (ReplicaId, Instant)>,
+    /// When each donor was first found.
+    found: BTreeMap<ReplicaId, Instant>,
 }
 
 impl Task for DonorDriver {
@@ -45,16 +47,21 @@ impl Task for DonorDriver {
         let local: Vec<(DiskId, &VolumeRecord, GroupStatus)> = fence_all(&engine.disks, &view).await;
         let kept: BTreeSet<ReplicaId> = local.iter().map(|(.., status)| status.replica).collect();
         self.offered.retain(|replica, _| kept.contains(replica));
+        self.found.retain(|replica, _| kept.contains(replica));
         if local.is_empty() {
             return false;
         }
         let volumes: Vec<&VolumeRecord> = local.iter().map(|(_, volume, _)| *volume).collect();
         let seen: Survey = survey::survey_volumes(engine, &view, &volumes, |_, holds| holds).await;
         let obstacles: BTreeSet<ReplicaId> = obstacles(engine, kept).await;
+        let crowded: BTreeSet<DiskId> = nearly_full(engine).await;
         for (disk, volume, status) in local {
+            let found: Instant = *self.found.entry(status.replica).or_insert_with(Instant::now);
+            let retention_s: u64 = volume.policy.protection.bin_s.unwrap_or(engine.config.bin_retention_s);
             let donor: Donor = Donor {
                 disk,
                 is_fenced: donors::is_fenced(volume, &status),
+                is_recent: found.elapsed().as_secs() < retention_s && !crowded.contains(&disk),
                 is_obstacle: obstacles.contains(&status.replica),
             };
             let leader: Option<(Member, &api::ReplicaStatus)> = survey::leader_of(volume, &seen);
@@ -148,6 +155,20 @@ async fn fence_all<'a>(disks: &DiskSet, view: &'a Catalogue) -> Vec<(DiskId, &'a
         }
     }
     found
+}
+
+/// This engine's disks on which writes fail for lack of space, or soon will.
+async fn nearly_full(engine: &Engine) -> BTreeSet<DiskId> {
+    let disks = node::info(engine).await.disks.into_iter();
+    disks
+        .filter(|disk| {
+            matches!(
+                disk.condition(),
+                api::DiskCondition::NearlyFull | api::DiskCondition::Full
+            )
+        })
+        .filter_map(|disk| disk.disk_id.parse().ok())
+        .collect()
 }
 
 /// The donors whose disks the planner needs, out of `all`.

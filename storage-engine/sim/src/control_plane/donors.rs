@@ -20,6 +20,8 @@ impl World {
             .and_then(|leader| self.reach(node, leader)?.planner.as_ref());
         let donor: Donor = Donor {
             disk: disk_id(node),
+            // As with a retention of 0, so that a run comes to rest.
+            is_recent: false,
             is_obstacle: planner.is_some_and(|planner| planner.findings().obstacles.contains(&replica)),
             is_fenced: donors::is_fenced(volume, &self.engine(node).groups[&group]),
         };

@@ -12,7 +12,7 @@ use crate::duties::{self, Duty};
 use crate::observation::{Observation, ReplicaReport};
 use crate::samples::{disk, node};
 use crate::shape::WITNESS_POOL;
-use crate::{Command, PlacementCommand, SalvageCommand};
+use crate::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand};
 
 const VOLUME: GroupId = GroupId(2);
 
@@ -96,6 +96,7 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
         let donor: Donor = Donor {
             disk: former.disk,
             is_fenced,
+            is_recent: false,
             is_obstacle,
         };
         [Some(false), Some(true), None].map(|lost: Option<bool>| {
@@ -151,4 +152,42 @@ fn a_source_gets_its_data_and_its_witness_back_where_its_clone_has_them() {
             scene.waiting()
         );
     }
+}
+
+#[test]
+fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_the_way() {
+    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    let former: Member = salvage(&mut scene)[1];
+    assert_eq!(
+        Vec::from_iter(donors::fenced(&scene.catalogue).into_keys()),
+        [disk(2), disk(3)]
+    );
+    scene.settle();
+    assert_eq!(donors::fenced(&scene.catalogue).len(), 0);
+    let verdicts = [(true, false), (true, true), (false, false)].map(|(is_recent, is_obstacle)| {
+        let donor: Donor = Donor {
+            disk: former.disk,
+            is_fenced: true,
+            is_recent,
+            is_obstacle,
+        };
+        donors::judge(
+            &scene.catalogue,
+            &scene.catalogue.volumes[&VOLUME],
+            donor,
+            Some(&ReplicaReport::default()),
+        )
+    });
+    assert_eq!(verdicts, [Verdict::Keep, Verdict::Drop, Verdict::Drop]);
+}
+
+#[test]
+fn no_fenced_replica_makes_way_for_a_rebuild_that_is_paused() {
+    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    salvage(&mut scene);
+    scene.run(MaintenanceCommand::SetRebuilds {
+        bytes_per_s: None,
+        is_paused: Some(true),
+    });
+    assert_eq!(obstacles(&mut scene), 0);
 }
