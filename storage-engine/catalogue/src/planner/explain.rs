@@ -6,8 +6,9 @@ use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_core::event::Member;
 
+use super::endangered::endangered;
 use super::targets::Targets;
-use super::{PAUSED, Planner, admission, counts, forecast, needs, permits};
+use super::{PAUSED, Planner, admission, counts, forecast, needs};
 use crate::catalogue::Catalogue;
 use crate::group::Group;
 use crate::layout::Candidate;
@@ -344,7 +345,7 @@ pub fn what_if_drained(
         };
     }
     let record = catalogue.nodes.get(&node).into_iter();
-    for (group, why) in record.flat_map(|record| permits::endangered(catalogue, seen, record, retires)) {
+    for (group, why) in record.flat_map(|record| endangered(catalogue, seen, record, retires)) {
         if !result.moved.contains_key(&group) {
             result.degraded.remove(&group);
             result.blocked.entry(group).or_insert(why);

@@ -26,6 +26,7 @@ mod balance;
 mod cancel;
 mod counts;
 pub mod displacement;
+mod endangered;
 mod explain;
 mod filling;
 mod follow;

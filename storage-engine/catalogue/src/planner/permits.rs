@@ -6,7 +6,7 @@
 //! therefore cannot combine to break a quorum, whoever asks and whoever leads. From then on, the catalogue does not place a quorum of
 //! new replicas on approved nodes (disk replacement does not check this).
 //!
-//! Nor is a node approved while a replica would go with it for good ([`endangered`]): one on a disk that may not open again, or a
+//! Nor is a node approved while a replica would go with it for good: one on a disk that may not open again, or a
 //! former one that may have the last copy of a block.
 //!
 //! Every request is checked again as long as the node is online: if another node fails in the meantime, a caller that has not yet
@@ -16,15 +16,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::ids::NodeId;
 use cairn_core::event::Member;
 
+use super::endangered::endangered;
 use super::explain::about_difference;
 use super::{PAUSED, Planner, Proposal};
-use crate::bin::spare_replica;
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
-use crate::donors;
 use crate::group::Group;
 use crate::mutation::mutated;
 use crate::observation::Observation;
@@ -132,39 +131,6 @@ impl Planner {
         }
         proposals
     }
-}
-
-/// The groups that would lose data for good if the node stopped, each with the reason.
-pub(super) fn endangered(
-    catalogue: &Catalogue,
-    seen: &Observation,
-    node: &NodeRecord,
-    retires: bool,
-) -> Vec<(GroupId, String)> {
-    let mut found: Vec<(GroupId, String)> = Vec::new();
-    for disk in node
-        .disks
-        .iter()
-        .filter(|disk| retires || seen.fragile.contains(&disk.id))
-    {
-        found.extend(donors::last_copies(catalogue, seen, disk.id));
-        // A retirement moves all members first. A volume in the bin can do without one of several replicas.
-        let members = catalogue
-            .groups_on(disk.id)
-            .filter(|group| !retires && spare_replica(catalogue, *group, disk.id).is_none());
-        found.extend(members.map(|group| {
-            let why: String = format!(
-                "disk {} of {} may not open again after a restart, and has a replica of {}: wait until it is evacuated, or add a \
-                 disk and run `cairn disk replace {} NEW`",
-                disk.path,
-                node.name,
-                catalogue.group_name(group),
-                disk.id.whole()
-            );
-            (group, why)
-        }));
-    }
-    found
 }
 
 /// Why one of these groups cannot do without the node. A difference is named first, because no waiting ends it.

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, NodeId};
-use cairn_catalogue::group::Group;
 use cairn_catalogue::observation::{NodeReport, Observation};
-use cairn_catalogue::{Catalogue, NodeRecord};
+use cairn_catalogue::{Catalogue, Group, NodeRecord};
 
 use super::quorum;
 use super::{convert, feature_gates, node, route, survey};

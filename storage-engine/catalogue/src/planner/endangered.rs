@@ -1,0 +1,42 @@
+//! What a node would take with it for good. The quorum check misses that, since it counts on the node's return and looks only at members.
+
+use cairn_api::ids::GroupId;
+
+use crate::bin::spare_replica;
+use crate::catalogue::Catalogue;
+use crate::donors;
+use crate::observation::Observation;
+use crate::records::NodeRecord;
+
+/// The groups that could lose a replica for good if the node stopped, each with the reason.
+pub(super) fn endangered(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    node: &NodeRecord,
+    retires: bool,
+) -> Vec<(GroupId, String)> {
+    let mut found: Vec<(GroupId, String)> = Vec::new();
+    for disk in node
+        .disks
+        .iter()
+        .filter(|disk| retires || seen.fragile.contains(&disk.id))
+    {
+        found.extend(donors::last_copies(catalogue, seen, disk.id));
+        // A retirement moves all members first. A volume in the bin can do without one of several replicas.
+        let members = catalogue
+            .groups_on(disk.id)
+            .filter(|group| !retires && spare_replica(catalogue, *group, disk.id).is_none());
+        found.extend(members.map(|group| {
+            let why: String = format!(
+                "disk {} of {} may not open again after a restart, and has a replica of {}: wait until it is evacuated, or add a \
+                 disk and run `cairn disk replace {} NEW`",
+                disk.path,
+                node.name,
+                catalogue.group_name(group),
+                disk.id.whole()
+            );
+            (group, why)
+        }));
+    }
+    found
+}
