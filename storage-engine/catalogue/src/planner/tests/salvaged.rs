@@ -160,7 +160,7 @@ fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_
     let former: Member = salvage(&mut scene)[1];
     assert_eq!(
         Vec::from_iter(donors::fenced(&scene.catalogue).into_keys()),
-        [disk(2), disk(3)]
+        [2, 3].map(|number| disk(number).whole())
     );
     scene.settle();
     assert_eq!(donors::fenced(&scene.catalogue).len(), 0);
