@@ -1776,8 +1776,8 @@ pub struct ReplaceDiskRequest {
     /// The replacement disk. Pass `old_disk_id` to cancel a replacement.
     #[prost(string, tag = "2")]
     pub new_disk_id: ::prost::alloc::string::String,
-    /// Allows two replicas of a volume on one node, if no other node has a disk. Otherwise that fails with
-    /// FAILED_PRECONDITION (NEEDS_FORCE).
+    /// Allows two replicas of a volume on one node, if no other node has a disk, and an old disk with a former replica
+    /// that may have the last copy of a block. Otherwise these fail with FAILED_PRECONDITION (NEEDS_FORCE).
     #[prost(bool, tag = "3")]
     pub force: bool,
 }
@@ -1821,6 +1821,10 @@ pub struct RemoveDiskRequest {
     /// Cancels the removal. The disk stays in service with its remaining replicas.
     #[prost(bool, tag = "2")]
     pub cancel: bool,
+    /// Also gives up former replicas that may have the last copy of a block. Otherwise they fail a new removal with
+    /// FAILED_PRECONDITION (NEEDS_FORCE), and hold up one that has begun. Not stored: repeat the call until `done`.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1834,7 +1838,7 @@ pub struct DiskRemoval {
     #[prost(string, tag = "3")]
     pub waiting: ::prost::alloc::string::String,
     /// Volumes with lost blocks whose former replicas, a possible source of repairs, are discarded with the disk. Set only
-    /// by the call that starts the removal.
+    /// by engines of 0.1.0, which ignore `force`, in the call that starts the removal.
     #[prost(string, repeated, tag = "4")]
     pub drops_donors_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2314,6 +2318,18 @@ pub struct Health {
     /// The reports that are still valid.
     #[prost(message, repeated, tag = "13")]
     pub reported: ::prost::alloc::vec::Vec<ReportProblemsRequest>,
+    /// Disks that still have replicas from before a salvage, whether or not their nodes are reachable.
+    #[prost(message, repeated, tag = "14")]
+    pub fenced: ::prost::alloc::vec::Vec<FencedReplicas>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FencedReplicas {
+    #[prost(string, tag = "1")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// Volume names.
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3357,6 +3373,9 @@ pub struct UsageReport {
     /// The `skip` for the next page. 0 on the last page.
     #[prost(uint32, tag = "7")]
     pub next: u32,
+    /// Whether metering is on. The first sample may still be to come.
+    #[prost(bool, tag = "8")]
+    pub is_metering: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
