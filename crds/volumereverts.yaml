@@ -39,7 +39,7 @@ spec:
               description: The PVC, and exactly one of time, volumeSnapshot and snapshot.
               properties:
                 allowDifferentInstants:
-                  description: Revert even if the PVCs go back to different instants. A database on several of them may then not recover.
+                  description: Revert even if the PVCs go back to different instants, or their pod writes other Cairn PVCs that are not named. A database on several of them may then not recover.
                   type: boolean
                 claim:
                   description: The PVC's name.

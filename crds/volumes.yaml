@@ -73,6 +73,10 @@ spec:
                     enabled:
                       description: Whether the volume is exported. Only `false` ends an export; removing the field does not.
                       type: boolean
+                    ignoreSectorSize:
+                      default: false
+                      description: Whether a written volume is exported with 512-byte sectors although its sector size is 4096. A partition table that was made for 4096 is then not found.
+                      type: boolean
                     initiators:
                       description: The iSCSI names of the initiators that may log in. The default is all.
                       items:

@@ -21,7 +21,7 @@ groups:
         expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_replicas_set_aside > 0"
         for: "0m"
         labels: {"severity":"critical"}
-        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook ReplicasDiffer` says what to do.","summary":"The replicas of a volume have different content. Clients keep one version, which may be the wrong one."}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook ReplicasDiffer` says what to do.","summary":"The replicas of a volume have different content. Clients keep one version, which may be the wrong one, or are not served at all."}
       - alert: "CairnWitnessFull"
         expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_witness_full == 1"
         for: "0m"
