@@ -1,7 +1,7 @@
 //! Snapshots.
 
 use cairn_api::control;
-use cairn_api::history::SNAPSHOTS_MAX;
+use cairn_api::history::{SNAPSHOTS_BESIDE_POINTS, SNAPSHOTS_MAX};
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
@@ -178,7 +178,7 @@ impl View for SnapshotDeletedView {
         } = self;
         if let Some(until) = &self.in_bin_until {
             format!(
-                "Deleted snapshot {name} of volume {volume}.\nIt is in the bin until {until}, unless its space is needed or the volume exceeds {SNAPSHOTS_MAX} snapshots."
+                "Deleted snapshot {name} of volume {volume}.\nIt is in the bin until {until}, unless its space is needed or the volume exceeds {SNAPSHOTS_MAX} snapshots ({SNAPSHOTS_BESIDE_POINTS} with recovery points)."
             )
         } else if *complete {
             format!("Deleted snapshot {name} of volume {volume}. This cannot be undone.")

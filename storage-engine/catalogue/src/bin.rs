@@ -4,7 +4,7 @@
 //! - **Something waits for the space.** A leader reports a write that it cannot admit to the engine of each disk that is too full, and a
 //!   replica reports that it cannot catch up. Fullness alone is no reason, since nobody may ever write again. The write waits longer than
 //!   the bin takes to give way, so the bin's space is as good as free, and counts in no figure or limit. An undeletion is checked instead.
-//! - **The catalogue's limits**: [`VOLUMES_MAX`], and a new snapshot that has no other place.
+//! - **The catalogue's limits**: [`VOLUMES_MAX`], a new snapshot that has no other place, and the places of a volume's recovery points.
 //! - **A user's request**, with its flag.
 //!
 //! Losing or removing a node is none of these. A volume without a quorum stays until it expires, because its nodes may return, and one

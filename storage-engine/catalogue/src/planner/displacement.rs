@@ -1,8 +1,13 @@
-//! Which snapshot in the bin yields its place to a new one, when a volume has as many as it can have.
+//! Which snapshot in the bin yields its place to a new one, or to recovery points.
 //!
-//! A deletion into the bin takes no new place, so it never has to be permanent. The command that needs a place is tried first, so that
-//! nothing is purged for one that is refused for another reason.
+//! A deletion into the bin takes no new place, so it is never refused for lack of one. The command that needs a place is tried first, so
+//! that nothing is purged for one that is refused for another reason.
+//!
+//! A volume's leader takes points without the catalogue, so they cannot ask for a place. The bin leaves theirs free instead.
 
+use std::collections::BTreeMap;
+
+use cairn_api::history::SNAPSHOTS_BESIDE_POINTS;
 use cairn_api::ids::GroupId;
 use cairn_core::SNAPSHOTS_MAX;
 
@@ -10,6 +15,7 @@ use crate::catalogue::Catalogue;
 use crate::change::{Change, Refusal, carry_out};
 use crate::commands::deletion::is_needed;
 use crate::records::{SnapshotPhase, SnapshotRecord};
+use crate::undo::{Binned, Item};
 use crate::{Command, decide};
 
 /// The snapshots that have to be gone before a command can take new ones. There are none if it would be refused all the same.
@@ -44,6 +50,34 @@ fn next_to_leave(catalogue: &Catalogue, group: GroupId) -> Option<&SnapshotRecor
         .snapshots_of(group)
         .filter(|own| is_leaving(own) || (own.binned.is_some() && !is_needed(catalogue, group, own.id)))
         .min_by_key(|own| (!is_leaving(own), own.binned))
+}
+
+/// The snapshots in the bin that take places of their volumes' recovery points: the oldest whose places no clone keeps.
+pub fn crowding_points(catalogue: &Catalogue) -> Vec<(Binned, Item)> {
+    let mut excess: BTreeMap<GroupId, usize> = BTreeMap::new();
+    let mut entries: Vec<(Binned, Item)> = catalogue.bin();
+    entries.retain(|(_, item)| {
+        let group: GroupId = item.group;
+        let left: &mut usize = excess
+            .entry(group)
+            .or_insert_with(|| excess_beside_points(catalogue, group));
+        let leaves: bool = *left > 0 && item.snapshot.is_some_and(|id| !is_needed(catalogue, group, id));
+        *left -= usize::from(leaves);
+        leaves
+    });
+    entries
+}
+
+/// How many of its points' places a volume's snapshots take, apart from those that are being deleted. A deleted volume needs none.
+fn excess_beside_points(catalogue: &Catalogue, group: GroupId) -> usize {
+    let volume = catalogue.volumes.get(&group);
+    if volume.is_none_or(|own| own.hidden || own.policy.protection.points != Some(true)) {
+        return 0;
+    }
+    let staying = catalogue
+        .snapshots_of(group)
+        .filter(|own| own.phase != SnapshotPhase::Deleting);
+    staying.count().saturating_sub(SNAPSHOTS_BESIDE_POINTS)
 }
 
 /// The catalogue as it is once these snapshots are gone.

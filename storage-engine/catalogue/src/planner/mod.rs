@@ -14,7 +14,7 @@
 //! | `balance` | which replicas should move for balance, once none must |
 //! | `permits` | whether a node may go offline (drain approval) |
 //! | `forecast`, [`admission`] | whether requested work can end |
-//! | `displacement` | which snapshot in the bin yields its place to a new one |
+//! | `displacement` | which snapshot in the bin yields its place to a new one, or to recovery points |
 //! | `explain`, `laggards` | nothing: they describe these decisions to users |
 //!
 //! Each pass takes the catalogue, an [`Observation`] and the time, and returns commands. Everything that must survive a change of

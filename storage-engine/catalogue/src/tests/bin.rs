@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cairn_api::history::SNAPSHOTS_BESIDE_POINTS;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
 use proptest::prelude::*;
 
 use crate::bin::{Expiry, VOLUMES_MAX, evict};
 use crate::commands::deletion::is_needed;
-use crate::planner::displacement::displaced;
+use crate::planner::displacement::{crowding_points, displaced};
 use crate::samples::{add_volume, commands, run, sample, undo_commands};
+use crate::undo::Protection;
 use crate::{Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, UndoCommand, VolumeRecord};
 
 fn add_snapshot(catalogue: &mut Catalogue, group: GroupId, name: &str) -> SnapshotId {
@@ -170,6 +172,49 @@ fn a_snapshot_in_the_bin_gives_its_place_only_to_a_new_one_that_has_no_other() {
     run(&mut catalogue, &Command::Snapshot(gone)).unwrap();
     add_snapshot(&mut catalogue, group, "new");
     assert_eq!(catalogue.bin().len(), 1);
+}
+
+#[test]
+fn the_oldest_snapshots_in_the_bin_leave_the_places_of_recovery_points() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
+    let ids: Vec<SnapshotId> = (0..SNAPSHOTS_BESIDE_POINTS + 2)
+        .map(|number| add_snapshot(&mut catalogue, group, &format!("s{number}")))
+        .collect();
+    let item = |index: usize| Item {
+        group,
+        snapshot: Some(ids[index]),
+    };
+    for (index, deleted_unix_s) in [(7, 1), (3, 2), (5, 3)] {
+        let command: UndoCommand = UndoCommand::Bin {
+            item: item(index),
+            binned: Binned {
+                deleted_unix_s,
+                until_unix_s: 2400,
+            },
+            with_snapshots: None,
+        };
+        run(&mut catalogue, &Command::Undo(command)).unwrap();
+    }
+    let leaving =
+        |catalogue: &Catalogue| -> Vec<Item> { crowding_points(catalogue).into_iter().map(|(_, own)| own).collect() };
+    assert_eq!(leaving(&catalogue), [], "it has no points");
+    let protection: Protection = Protection {
+        points: Some(true),
+        ..Protection::default()
+    };
+    run(&mut catalogue, &Command::Undo(UndoCommand::Protect(group, protection))).unwrap();
+    assert_eq!(leaving(&catalogue), [item(7), item(3)]);
+    run(&mut catalogue, &Command::Undo(UndoCommand::Purge(item(7), 1))).unwrap();
+    assert_eq!(
+        leaving(&catalogue),
+        [item(3)],
+        "one that is being deleted pushes no other out"
+    );
+    run(&mut catalogue, &Command::Undo(UndoCommand::Purge(item(3), 2))).unwrap();
+    assert_eq!(leaving(&catalogue), []);
+    add_snapshot(&mut catalogue, group, "new");
+    assert_eq!(leaving(&catalogue), [item(5)]);
 }
 
 /// A bin with one volume for each of these tenants, deleted in this order.

@@ -13,6 +13,7 @@ use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::bin::{Eviction, Expiry, give_way, last_deletions};
+use cairn_catalogue::planner::displacement::crowding_points;
 use cairn_catalogue::{Binned, Catalogue, Item};
 use cairn_core::event::{BIN_WAIT, Command, CommandReply, Shortages, SpaceStatus, Waiter};
 use tokio::time::{Instant, timeout};
@@ -91,8 +92,9 @@ impl Task for BinDriver {
         if !is_empty && engine.meta.is_leader() && self.expired_at.is_none_or(|at| at.elapsed() >= MEASURE_PAUSE) {
             self.expired_at = Some(Instant::now());
             let due: Vec<Entry> = self.expiry.due(&view, now_unix_s(), engine.planning.now());
-            let purges = due.into_iter().map(|(binned, item)| Eviction::Purge(binned, item));
-            evict(engine, purges.collect(), "the bin has too many entries").await;
+            evict(engine, purges(due), "the bin has too many entries").await;
+            let crowding: Vec<Entry> = crowding_points(&engine.meta.view());
+            evict(engine, purges(crowding), "recovery points need its place").await;
         }
         !is_empty || is_counted
     }
@@ -271,6 +273,13 @@ fn wanted_blocks(space: &SpaceStatus, held: &Holdings, demand: Demand) -> u64 {
     for_writes
         .max(for_catch_up)
         .map_or(0, |blocks| blocks.max(space.capacity_blocks / BATCH_PART))
+}
+
+fn purges(entries: Vec<Entry>) -> Vec<Eviction> {
+    entries
+        .into_iter()
+        .map(|(binned, item)| Eviction::Purge(binned, item))
+        .collect()
 }
 
 /// Stops at the first failure: the next pass decides again, by a newer catalogue.
