@@ -159,6 +159,14 @@ fn reported(found: &mut Found, seen: &Observation) {
 fn losses(found: &mut Found, seen: &Observation) {
     let volumes = seen.cluster.volumes.iter().filter(|volume| volume.lost.is_some());
     found.add_volumes("BlocksLost", ["has lost blocks", "have lost blocks"], volumes);
+    let short = seen.cluster.volumes.iter().filter(|volume| volume.losing_points);
+    let verb: [&str; 2] = [
+        "lacks the space for its recovery points",
+        "lack the space for their recovery points",
+    ];
+    found.add_volumes_with("RecoveryPointsLost", verb, short, |_| {
+        " (`cairn bin empty` or more space may help)".to_owned()
+    });
     for name in &seen.cluster.deleted_with_losses {
         let sentence: String = format!("What is kept of the deleted volume {name} has lost blocks");
         found.add("BlocksLost", sentence, &[]);

@@ -49,6 +49,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("WitnessFull", |it| { volume(it).health = "unavailable".to_owned(); volume(it).witness_full = true; }),
     ("ReplicasDiffer", |it| volume(it).set_aside_nodes.push("a".to_owned())),
     ("OneCopy", |it| volume(it).one_copy = true),
+    ("RecoveryPointsLost", |it| volume(it).losing_points = true),
     ("WitnessFilling", |it| witness(it, 300_001)),
     ("DiskFailing", |it| disk(it).health.get_or_insert_default().symptoms.push(1)),
     ("DiskNearlyFull", |it| disk(it).state = "ok, nearly full".to_owned()),

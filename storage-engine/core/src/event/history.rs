@@ -41,6 +41,8 @@ pub struct HistoryStatus {
     pub oldest_point_unix_s: Option<u64>,
     /// The latest point that precedes a pod.
     pub latest_start: Option<Point>,
+    /// On the leader, whether it has just dropped or skipped a point for lack of space, or of places among the snapshots.
+    pub is_losing_points: bool,
     /// On the leader, how far a revert is.
     pub reverted_to: Option<Lba>,
     /// Why that cannot continue.

@@ -12,6 +12,9 @@
 //! - A volume's share of a disk shrinks with every other volume that writes. So each disk says in its beats whether it is about to fill.
 //! - What is sent and not confirmed is not subtracted, because overwrites need no capacity.
 //! - A replica that is catching up does not count. It may lack the space for this volume even without its points.
+//!
+//! The leader reports each such loss for a while. It does not report the pressure itself, because it does not follow the other disks
+//! while the volume has no points or hibernates.
 
 use std::time::Duration;
 
@@ -29,6 +32,8 @@ const HOUR_S: u64 = 3600;
 /// How long the point before a rollout stays.
 const ROLLOUT_S: u64 = 7 * 24 * HOUR_S;
 const THINNED_MAX: usize = 3;
+/// How long the loss of a point is reported. The next is due within a minute, so a lasting shortage is reported without a gap.
+const LOSS_REPORTED_FOR: Duration = Duration::from_secs(90);
 
 /// How much the disks of a volume lack space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,11 +89,12 @@ impl Group {
         self.drop_points(context, dropped);
         let is_incomplete: bool = cairn_api::history::is_rewriting(self.attachment.holder())
             || self.map.base().is_some_and(|base| base.is_backup());
-        if !is_incomplete && !is_redundant {
-            self.wake(context);
+        if is_incomplete || is_redundant {
+            return context.end_command(id, Ok(CommandReply::Done));
         }
-        let has_room: bool = self.pressure(context) == Pressure::None && self.crowds_witness_after(context).is_none();
-        if is_incomplete || is_redundant || !has_room {
+        self.wake(context);
+        if self.pressure(context) != Pressure::None || self.crowds_witness_after(context).is_some() {
+            self.note_point_loss(context);
             return context.end_command(id, Ok(CommandReply::Done));
         }
         self.propose(
@@ -139,7 +145,14 @@ impl Group {
             let is_later = |point: &Point| self.map.index_of(point.id()) > Some(index);
             dropped.extend(self.map.points().find(is_later));
         }
+        if !dropped.is_empty() {
+            self.note_point_loss(context);
+        }
         self.drop_points(context, dropped);
+    }
+
+    fn note_point_loss(&mut self, context: &DiskContext) {
+        self.history.loses_points_until = context.now.after(LOSS_REPORTED_FOR);
     }
 
     pub(super) fn drop_points(&mut self, context: &mut DiskContext, points: Vec<Point>) {

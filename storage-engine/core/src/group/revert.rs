@@ -39,6 +39,8 @@ pub(super) struct History {
     reverting: Option<Box<Reverting>>,
     /// The last entry by which it drops a point.
     points_dropped_at: u64,
+    /// Until when it reports that it has dropped or skipped a point that the volume should have.
+    pub(super) loses_points_until: Timestamp,
 }
 
 impl History {
@@ -91,7 +93,7 @@ impl Group {
             .filter(|state| state.attempt == self.attempt())
     }
 
-    pub(super) fn history_status(&self) -> HistoryStatus {
+    pub(super) fn history_status(&self, now: Timestamp) -> HistoryStatus {
         HistoryStatus {
             oldest_point_unix_s: self.map.points().next().map(|point| point.unix_s),
             latest_start: self
@@ -99,6 +101,7 @@ impl Group {
                 .points()
                 .filter(|point| point.tag != 0)
                 .max_by_key(|point| self.map.index_of(point.id())),
+            is_losing_points: self.is_leader() && now < self.history.loses_points_until,
             reverted_to: self.progress().map(|state| Lba(state.next)),
             obstacle: self.progress().and_then(|state| state.obstacle),
         }

@@ -43,7 +43,7 @@ impl Group {
             filled_blocks: self.map.filled_blocks(),
             space: self.map.space(),
             snapshots: self.named_snapshots(),
-            history: self.history_status(),
+            history: self.history_status(context.now),
             damage: context.repairs.counts(self.spec.group),
             lost: context.lost.shown(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),

@@ -91,6 +91,8 @@ pub struct VolumeSpace {
     pub replicas_away: usize,
     /// The age of its oldest recovery point.
     pub recovery_window_s: u64,
+    /// It should have recovery points, and they are dropped or skipped for lack of space or of places.
+    pub is_losing_points: bool,
     /// Blocks of the volume and its snapshots that no replica could supply.
     pub lost_blocks: u64,
     /// Writes wait, because a replica is missing and the witness is full.

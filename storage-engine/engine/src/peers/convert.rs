@@ -434,6 +434,7 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
         slowing_writes: report.is_slowing_writes,
         witness_full: status.is_witness_full,
         one_copy: status.has_one_copy(),
+        losing_points: status.history.is_losing_points,
         lost: super::lost::message(&status.lost),
         lagging_replica_ids: report.lagging.into_iter().map(ReplicaId::get).collect(),
         behind_replica_ids: status.behind.iter().map(|replica| replica.get()).collect(),

@@ -535,6 +535,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         message.served_bytes = status.size_bytes;
         message.rebuilds = rebuilds(&message, status);
         message.writes_slowed = status.slowing_writes;
+        message.losing_points = status.losing_points && message.recovery_points && !volume.hidden;
         (message.witness_full, message.one_copy) = (status.witness_full, status.one_copy && volume.relies_on_witness());
         message.lost = status
             .lost

@@ -72,11 +72,15 @@ fn the_oldest_points_of_an_idle_volume_give_way_to_another_volume() {
         assert!(step(&mut cluster, take(round.into())));
     }
     assert!(!step(&mut cluster, take(8)), "nothing has changed");
+    assert!(!cluster.status(0, VOLUME).history.is_losing_points);
     let other: GroupSpec = cluster.spec_on(GroupId(3), 1 << 16, &[1]);
     cluster.create(&other);
     write(&mut cluster, 1, &other, 0..5 * tenth, 9);
     let oldest: Option<u64> = cluster.status(0, VOLUME).history.oldest_point_unix_s;
     assert!(matches!(oldest, Some(2..=6)), "{oldest:?}");
+    assert!(cluster.status(0, VOLUME).history.is_losing_points);
+    cluster.run(Duration::from_secs(100));
+    assert!(!cluster.status(0, VOLUME).history.is_losing_points, "the rest fits");
 }
 
 #[test]

@@ -115,6 +115,11 @@ const VOLUME_GAUGES: [(&str, &str, ReadVolume); 11] = [
         |volume| volume.recovery_window_s,
     ),
     (
+        "cairn_volume_losing_recovery_points",
+        "1 while a volume's recovery points are dropped or skipped, because a disk is about to fill or it has too many snapshots",
+        |volume| volume.is_losing_points.into(),
+    ),
+    (
         "cairn_volume_size_bytes",
         "Size of a volume whose leader is on this engine",
         |volume| volume.size_blocks * BLOCK_BYTES,

@@ -111,6 +111,9 @@ async fn ask_volumes(engine: &Engine) {
                 .history
                 .oldest_point_unix_s
                 .map_or(0, |oldest| now_unix_s().saturating_sub(oldest)),
+            is_losing_points: status.history.is_losing_points
+                && (view.volumes.get(&status.spec.group))
+                    .is_some_and(|own| own.policy.protection.points == Some(true) && !own.hidden),
             replicas_away: status.silent.len()
                 + status
                     .behind
