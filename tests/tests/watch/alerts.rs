@@ -131,10 +131,12 @@ impl Trial {
 
     /// The small disk is filled, and then falls behind by more than it could take.
     fn fill(&mut self) -> Result<()> {
+        self.cluster.json(&["volume", "protect", "v", "--points", "on"])?;
         let mut client = Client::connect(&self.cluster.engines[0].nbd_tcp(), "v")?;
         let mut write = |mib: u64| client.write(mib << 20, &vec![3; 1 << 20]);
         let taken: u64 = (0..FILLED_MIB).find(|mib| write(*mib).is_err()).unwrap_or(FILLED_MIB);
-        self.fires(&["DiskFullSoon", "DiskNearlyFull"], |_| Ok(()))?;
+        self.fires(&["DiskFullSoon", "DiskNearlyFull", "RecoveryPointsLost"], |_| Ok(()))?;
+        self.cluster.json(&["volume", "protect", "v", "--points", "off"])?;
         self.cluster.engines[SMALL].kill()?;
         self.fires(&["EngineSilent", "VolumesDegraded"], |_| Ok(()))?;
         (taken..FILLED_MIB).try_for_each(|mib| wait::until("a majority has room", TIMEOUT, || write(mib)))?;

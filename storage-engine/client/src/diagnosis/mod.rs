@@ -161,12 +161,10 @@ fn losses(found: &mut Found, seen: &Observation) {
     found.add_volumes("BlocksLost", ["has lost blocks", "have lost blocks"], volumes);
     let short = seen.cluster.volumes.iter().filter(|volume| volume.losing_points);
     let verb: [&str; 2] = [
-        "lacks the space for its recovery points",
-        "lack the space for their recovery points",
+        "has no space for recovery points (run `cairn bin empty`, add space or delete snapshots)",
+        "have no space for recovery points (run `cairn bin empty`, add space or delete snapshots)",
     ];
-    found.add_volumes_with("RecoveryPointsLost", verb, short, |_| {
-        " (`cairn bin empty` or more space may help)".to_owned()
-    });
+    found.add_volumes("RecoveryPointsLost", verb, short);
     for name in &seen.cluster.deleted_with_losses {
         let sentence: String = format!("What is kept of the deleted volume {name} has lost blocks");
         found.add("BlocksLost", sentence, &[]);

@@ -88,7 +88,7 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
 type ReadVolume = fn(&VolumeSpace) -> u64;
 
 /// Gauges of each volume: name, help, how to read it.
-const VOLUME_GAUGES: [(&str, &str, ReadVolume); 11] = [
+const VOLUME_GAUGES: [(&str, &str, ReadVolume); 12] = [
     (
         "cairn_volume_replicas_set_aside",
         "Replicas of a volume that differ from the version that its clients use",
