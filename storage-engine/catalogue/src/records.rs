@@ -397,6 +397,9 @@ pub struct CloneOrigin {
     pub is_released: bool,
     /// A salvage has lost the snapshot, or one that the source reads from in turn.
     pub is_lost: bool,
+    /// The first volume that had the data key, if the source is encrypted and a clone itself. Engines of 0.1.0 drop it, so copies of
+    /// the catalogue may differ in it, and it must decide nothing but warnings.
+    pub key_owner: Option<GroupId>,
 }
 
 impl CloneOrigin {

@@ -465,6 +465,7 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
             whole: Vec::new(),
             is_released: false,
             is_lost: false,
+            key_owner: None,
         }),
         hidden: false,
         binned: None,

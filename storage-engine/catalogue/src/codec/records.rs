@@ -29,6 +29,7 @@ fn origin_to_wire(origin: CloneOrigin) -> wire::Origin {
         whole: origin.whole.into_iter().map(ReplicaId::get).collect(),
         released: origin.is_released,
         lost: origin.is_lost,
+        key_owner: origin.key_owner.map_or(0, GroupId::get),
     }
 }
 
@@ -42,6 +43,7 @@ fn origin_from_wire(origin: wire::Origin) -> CloneOrigin {
         whole: origin.whole.into_iter().map(ReplicaId).collect(),
         is_released: origin.released,
         is_lost: origin.lost,
+        key_owner: (origin.key_owner != 0).then_some(GroupId(origin.key_owner)),
     }
 }
 

@@ -20,7 +20,7 @@ use cairn_core::event::Base;
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::command::{PlannedEncryption, Source};
-use crate::commands::{deletion, snapshots};
+use crate::commands::{deletion, encryption, snapshots};
 use crate::records::ReplicaRecord;
 use crate::records::{CloneOrigin, Cluster, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::wire::Provenance;
@@ -153,6 +153,9 @@ pub(crate) fn begin(
         whole: Vec::new(),
         is_released: false,
         is_lost: false,
+        key_owner: planned
+            .map(|_| encryption::first_owner(catalogue, source.group))
+            .filter(|first| *first != source.group),
     };
     Ok((origin, made))
 }
@@ -180,6 +183,7 @@ fn of_backup((name, backup): (String, String), size_bytes: u64) -> CloneOrigin {
         whole: Vec::new(),
         is_released: false,
         is_lost: false,
+        key_owner: None,
     }
 }
 

@@ -35,6 +35,16 @@ pub fn check_wanted(volume: &VolumeRecord, wanted: WantedEncryption<'_>) -> Resu
     )))
 }
 
+/// The earliest known volume that had this one's data key. It may be purged. A restored volume has a new key.
+pub fn first_owner(catalogue: &Catalogue, mut group: GroupId) -> GroupId {
+    while let Some(origin) = catalogue.volumes.get(&group).and_then(|own| own.origin.as_ref())
+        && !origin.base().is_backup()
+    {
+        group = origin.key_owner.unwrap_or(origin.group);
+    }
+    group
+}
+
 /// Whether a volume may be made with that key: `number` is the one that it gets.
 pub(crate) fn check_planned(planned: Option<&PlannedEncryption>, number: GroupId) -> Result<(), Refusal> {
     let Some(planned) = planned else { return Ok(()) };

@@ -151,6 +151,7 @@ fn a_replica_that_reads_from_a_backup_is_chosen_only_while_that_is_kept() {
             whole: Vec::new(),
             is_released,
             is_lost: false,
+            key_owner: None,
         });
         let chosen: &Remains = salvage::choose(&catalogue, &volume, &found, None)?;
         Ok::<String, String>(salvage::consequences(&catalogue, &volume, &found, chosen).concat())

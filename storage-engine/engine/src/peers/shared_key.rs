@@ -1,21 +1,12 @@
 //! Names the volumes that still have the data key of one that was deleted.
 //!
 //! A clone has its source's data key for life, so volumes share a key if their origins lead to the same volume. That one may be gone.
-//! The catalogue forgets a purged volume's own origin, so a clone of a purged clone is not traced any further.
+//! A purged volume's own origin is forgotten, so a clone of a clone records the key's first owner when it is created.
 
 use cairn_api::ids::GroupId;
+use cairn_catalogue::commands::encryption::first_owner;
 use cairn_catalogue::names::some_of;
 use cairn_catalogue::{Catalogue, VolumeRecord};
-
-/// The earliest known volume that had this one's data key. A restored volume has a new key.
-fn first_owner(catalogue: &Catalogue, mut group: GroupId) -> GroupId {
-    while let Some(origin) = catalogue.volumes.get(&group).and_then(|own| own.origin.as_ref())
-        && !origin.base().is_backup()
-    {
-        group = origin.group;
-    }
-    group
-}
 
 /// What to tell whoever has permanently deleted a volume between these two catalogues, if its data key has not gone with it.
 pub(crate) fn warning(before: &Catalogue, after: &Catalogue, group: GroupId) -> Option<String> {
@@ -43,9 +34,15 @@ pub(crate) fn warning(before: &Catalogue, after: &Catalogue, group: GroupId) -> 
 mod tests {
     use cairn_api::limits::VolumeLimits;
     use cairn_catalogue::samples::{add_volume, disk, node, planned, run, sample};
-    use cairn_catalogue::{CloneOrigin, Command};
+    use cairn_catalogue::{CloneOrigin, Command, Source, codec};
 
     use super::*;
+
+    fn told(before: &Catalogue, group: GroupId) -> Option<String> {
+        let mut after: Catalogue = before.clone();
+        after.volumes.remove(&group);
+        warning(before, &after, group)
+    }
 
     #[test]
     fn a_deletion_names_the_sources_clones_and_siblings_that_keep_its_key() {
@@ -71,6 +68,7 @@ mod tests {
             whole: Vec::new(),
             is_released: true,
             is_lost: false,
+            key_owner: None,
         };
         for clone in [3, 4] {
             before
@@ -78,15 +76,35 @@ mod tests {
                 .update(GroupId(clone), |own| own.origin = Some(origin.clone()))
                 .unwrap();
         }
-        let told = |before: &Catalogue, group: GroupId| {
-            let mut after: Catalogue = before.clone();
-            after.volumes.remove(&group);
-            warning(before, &after, group)
-        };
         assert!(told(&before, GroupId(2)).unwrap().ends_with(": 'clone', 'sibling'"));
         assert!(told(&before, GroupId(3)).unwrap().ends_with(": 'source', 'sibling'"));
         assert_eq!((told(&before, GroupId(5)), told(&before, plain)), (None, None));
         before.volumes.remove(&GroupId(2));
         assert!(told(&before, GroupId(3)).unwrap().ends_with(": 'sibling'"));
+    }
+
+    #[test]
+    fn a_deletion_names_a_volume_that_has_its_key_through_a_purged_clone() {
+        let mut before: Catalogue = sample(1);
+        for (number, name) in (2..).zip(["a", "b", "c"]) {
+            let create: Command = Command::CreateVolume {
+                name: name.to_owned(),
+                size_bytes: 1 << 20,
+                places: vec![(node(1), disk(1))],
+                limits: VolumeLimits::default(),
+                encryption: Some(planned(number, 1)),
+                source: (number > 2).then(|| Source {
+                    backup: None,
+                    group: GroupId(number - 1),
+                    snapshot: None,
+                    created_unix_s: 0,
+                }),
+            };
+            run(&mut before, &create).unwrap();
+        }
+        before = codec::decode_catalogue(&codec::encode_catalogue(&before)).unwrap();
+        before.volumes.remove(&GroupId(3));
+        assert!(told(&before, GroupId(2)).unwrap().ends_with(": 'c'"));
+        assert!(told(&before, GroupId(4)).unwrap().ends_with(": 'a'"));
     }
 }
