@@ -108,6 +108,9 @@ pub struct AddArgs {
 /// Arguments of `cairn cluster salvage`.
 #[derive(Args, Debug, Clone)]
 pub struct ClusterSalvageArgs {
+    /// Declare that this volume, which is only on the disks, is not encrypted (repeatable)
+    #[arg(long, value_name = "ID")]
+    pub unencrypted: Vec<u64>,
     /// Accept the loss without being asked
     #[arg(long)]
     pub yes: bool,

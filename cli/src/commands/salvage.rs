@@ -43,6 +43,7 @@ pub(crate) async fn cluster(context: &Context, args: &ClusterSalvageArgs) -> Res
         let request = control::SalvageClusterRequest {
             confirmed,
             engines: Vec::new(),
+            unencrypted_volume_ids: args.unencrypted.clone(),
         };
         let call = engines.call("cannot salvage the meta group", async |client| {
             client.salvage_cluster(request.clone()).await.map(Response::into_inner)

@@ -18,7 +18,7 @@ pub struct EncryptionView {
     pub key_name: String,
     /// And its version.
     pub key_version: u32,
-    /// The volume is being deleted, and its key is gone.
+    /// Its key is gone: the volume is being deleted, or a salvage has lost the key.
     pub erased: bool,
 }
 
@@ -37,6 +37,7 @@ impl EncryptionView {
     /// The master key in a few words.
     pub(super) fn master(&self) -> String {
         match self.erased {
+            true if self.key_name == cairn_api::reserved::LOST_KEY => "lost".to_owned(),
             true => "erased".to_owned(),
             false => format!("{} version {} ({})", self.key_name, self.key_version, self.service),
         }

@@ -11,6 +11,9 @@ pub const DIVERGED_PREFIX: &str = "diverged-";
 /// The end of the name of an [`Owner::PartialRound`] snapshot.
 pub const PARTIAL: &str = ".partial";
 
+/// Stands for the master key of a volume whose data key a salvage has lost. It is no valid name, so no real key has it.
+pub const LOST_KEY: &str = "(lost)";
+
 /// For whom a snapshot was taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Owner {

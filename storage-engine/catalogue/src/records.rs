@@ -5,6 +5,7 @@ use std::fmt;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, RequestId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
+use cairn_api::reserved::LOST_KEY;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{self, Base, GroupSpec, Member, MemberKind};
 
@@ -579,6 +580,21 @@ pub struct WrappedKey {
 }
 
 impl WrappedKey {
+    /// Stands in for a key that a salvage has lost. To every release it is an erased key, with which nothing can be opened or cloned.
+    pub fn lost() -> Self {
+        Self {
+            service: ServiceKind::File,
+            key_name: LOST_KEY.to_owned(),
+            version: 0,
+            bytes: Vec::new(),
+        }
+    }
+
+    /// Whether it is [`Self::lost`].
+    pub fn is_lost(&self) -> bool {
+        self.key_name == LOST_KEY
+    }
+
     /// Whether it was erased.
     pub const fn is_erased(&self) -> bool {
         self.bytes.is_empty()

@@ -8,6 +8,9 @@
 //! deletes no volume or snapshot. Disks that return later also correct members and sizes ([`correction`]). Volumes that
 //! neither the catalogue nor a disk reports at the salvage stay unknown, and are never dropped if their disks return
 //! ([`crate::Cluster::unaccounted`]).
+//!
+//! Only the catalogue says whether a volume is encrypted. One that is found only on the disks gets a [lost key](WrappedKey::lost)
+//! unless it is known to be plaintext, because its clients would read ciphertext and write plaintext without any error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +29,7 @@ use crate::generation;
 use crate::member_changes::MemberChanges;
 use crate::mutation::mutated;
 use crate::policy::VolumePolicy;
-use crate::records::{CloneOrigin, Cluster, ReplicaRecord, SnapshotRecord, VolumeRecord};
+use crate::records::{CloneOrigin, Cluster, ReplicaRecord, SnapshotRecord, VolumeRecord, WrappedKey};
 use crate::remains::Remains;
 use crate::sharing::Sharing;
 
@@ -320,8 +323,22 @@ pub fn meta_quorum(best: &Catalogue, found: &[Remains]) -> Option<String> {
     quorum(best, &Vec::from_iter(found.iter().filter(is_member)))
 }
 
+/// What is known, apart from the catalogue, about the encryption of volumes that are only on the disks.
+#[derive(Clone, Default, Debug)]
+pub struct EncryptionEvidence {
+    /// A remaining engine has a key service.
+    pub has_key_service: bool,
+    /// The volumes that a person has declared to be unencrypted.
+    pub unencrypted: BTreeSet<GroupId>,
+}
+
 /// The catalogue that the next generation of the meta group starts with, on `founder` alone, and what was taken from the disks.
-pub fn refound(best: &Catalogue, found: &[Remains], founder: Member) -> Option<(Catalogue, Vec<String>)> {
+pub fn refound(
+    best: &Catalogue,
+    found: &[Remains],
+    founder: Member,
+    evidence: &EncryptionEvidence,
+) -> Option<(Catalogue, Vec<String>)> {
     let old: &Cluster = best.cluster.as_ref()?;
     let metas = found.iter().filter(|one| one.spec.group == GroupId::META);
     let known = metas.map(|one| generation::of_meta_group(&one.spec));
@@ -337,7 +354,13 @@ pub fn refound(best: &Catalogue, found: &[Remains], founder: Member) -> Option<(
         *known = std::cmp::max_by_key(*known, one, |one| (one.revision, one.recency()));
     }
     next.applied = first;
-    for remains in latest.into_values() {
+    let uses_encryption: bool = evidence.has_key_service || best.volumes.values().any(|own| own.encryption.is_some());
+    // A source has a lower number than its clones, so it comes first.
+    for (group, remains) in latest {
+        if !next.volumes.contains_key(&group) {
+            let is_doubtful: bool = uses_encryption && !evidence.unencrypted.contains(&group);
+            told.push(adopt(&mut next, remains, is_doubtful));
+        }
         learn(&mut next, old, remains, &mut told);
     }
     next.cluster = Some(Cluster {
@@ -408,15 +431,32 @@ fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
     (next, told.collect())
 }
 
+/// Records a volume that is only on the disks, and says so. A clone is encrypted if its source is, whatever `is_doubtful` says.
+fn adopt(catalogue: &mut Catalogue, remains: &Remains, is_doubtful: bool) -> String {
+    let mut volume: VolumeRecord = found_volume(remains);
+    let group: GroupId = volume.group;
+    let base = remains.spec.base.filter(|base| !base.is_backup());
+    let source: Option<&VolumeRecord> = base.and_then(|base| catalogue.volumes.get(&base.group));
+    let is_locked: bool = source.map_or(is_doubtful, |source| source.encryption.is_some());
+    volume.encryption = is_locked.then(WrappedKey::lost);
+    let warning: String = match source {
+        _ if !is_locked => String::new(),
+        Some(source) => format!(
+            " It is a clone of '{}' whose key is lost, so it cannot be used.",
+            source.name
+        ),
+        None => format!(
+            " It may be encrypted with a key that is lost, so it cannot be used. If you know that it is not, add `--unencrypted {group}` \
+             before you confirm."
+        ),
+    };
+    catalogue.volumes.insert(group, volume);
+    format!("Volume {group} is on the disks but not in the catalogue. It is named 'salvaged-{group}'.{warning}")
+}
+
 /// Takes what a replica knows better than the catalogue.
 fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, told: &mut Vec<String>) {
     let group: GroupId = remains.spec.group;
-    if !catalogue.volumes.contains_key(&group) {
-        told.push(format!(
-            "Volume {group} is on the disks but not in the catalogue. It is named 'salvaged-{group}'. If it was encrypted, its key is lost."
-        ));
-        catalogue.volumes.insert(group, found_volume(remains));
-    }
     let volume: &VolumeRecord = &catalogue.volumes[&group];
     if volume.deleting {
         return;

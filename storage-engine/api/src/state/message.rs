@@ -5,6 +5,7 @@ use crate::client::STANDBY;
 use crate::control::{RevertRecord, RevertStage, Volume, VolumeState};
 use crate::history::REVERT_HOLDER;
 use crate::labels::{COPY, COPY_LEFT};
+use crate::reserved::LOST_KEY;
 
 impl Volume {
     /// The revert that has reserved it.
@@ -23,6 +24,7 @@ impl From<&Volume> for State {
             VolumeState::Deleting => Life::Deleting,
         };
         let content: Content = match volume.origin.as_ref().filter(|origin| !origin.whole) {
+            _ if volume.encryption.as_ref().is_some_and(|key| key.key_name == LOST_KEY) => Content::KeyLost,
             _ if volume.asleep => Content::Asleep,
             Some(origin) if origin.backup.is_empty() => Content::Flattening,
             Some(_) if volume.first_volume_id != 0 => Content::Waking,

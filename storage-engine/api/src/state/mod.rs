@@ -47,6 +47,8 @@ pub enum Content {
     ApplyingRound,
     /// The same, and no snapshot has a complete round. A forced clone is the last resort for its data.
     WithoutRound,
+    /// A salvage has found it only on the disks. It may be ciphertext, for which the catalogue has no key.
+    KeyLost,
 }
 
 /// What a volume is to a copy in another cluster.

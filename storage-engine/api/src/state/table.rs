@@ -54,6 +54,9 @@ table! {
             "let `cairn copy run` complete that, or go back to the last complete round with `cairn copy release VOLUME`"
         WithoutRound  [No     No     No     Yes    Wait   Force  No     No     No     Yes    Force  No     Yes    Yes    Yes    Yes    No     Yes    Yes]
             "without a complete round of its copy, and may hold half of one" "let `cairn copy run` apply one"
+        KeyLost       [No     No     No     Yes    No     No     No     No     No     No     Yes    Yes    Yes    No     No     Yes    No     No     Yes]
+            "possibly encrypted with a key that a salvage has lost"
+            "read it with `cairn disk export`, or restore a backup, and then delete it"
     }
     Role {
         None          [Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes    Yes]

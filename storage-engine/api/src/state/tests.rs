@@ -33,6 +33,21 @@ fn the_strictest_part_decides_and_names_its_exit() {
 }
 
 #[test]
+fn a_volume_with_a_lost_key_can_be_deleted_but_not_read() {
+    let state: State = State::from(&crate::control::Volume {
+        encryption: Some(crate::control::VolumeEncryption {
+            key_name: crate::reserved::LOST_KEY.to_owned(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    });
+    for operation in [Operation::Attach, Operation::Clone, Operation::Snapshot] {
+        assert_eq!(state.admit(operation, "db").unwrap_err().verdict, Verdict::No);
+    }
+    assert_eq!(state.admit(Operation::Delete, "db"), Ok(Verdict::Yes));
+}
+
+#[test]
 fn every_state_that_restricts_anything_has_an_exit() {
     for row in ROWS {
         let allows_all: bool = row.verdicts.iter().all(|verdict| *verdict == Verdict::Yes);

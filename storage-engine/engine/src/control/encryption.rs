@@ -226,7 +226,7 @@ async fn survey(engine: &Arc<Engine>, request: api::GetKeyStatusRequest) -> Resu
     let kept_volumes = catalogue
         .volumes
         .values()
-        .filter(|volume| volume.encryption.is_some() && is_kept(&catalogue, volume))
+        .filter(|volume| volume.encryption.as_ref().is_some_and(|key| !key.is_lost()) && is_kept(&catalogue, volume))
         .map(|volume| kept_name(&catalogue, volume))
         .collect();
     let services = engine.keys.services();

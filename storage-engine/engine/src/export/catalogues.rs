@@ -96,6 +96,14 @@ impl Catalogues {
     pub(super) fn records(&self, group: GroupId) -> impl Iterator<Item = &VolumeRecord> {
         self.all.iter().filter_map(move |copy| copy.volumes.get(&group))
     }
+
+    /// Whether a volume is encrypted, if any copy knows. One in which a salvage has lost the key does not.
+    pub(super) fn is_encrypted(&self, group: GroupId) -> Option<bool> {
+        let known = self
+            .records(group)
+            .filter(|record| record.encryption.as_ref().is_none_or(|key| !key.is_lost()));
+        known.map(|record| record.encryption.is_some()).max()
+    }
 }
 
 fn of_disk(path: &Path) -> Result<Vec<Catalogue>, Failure> {

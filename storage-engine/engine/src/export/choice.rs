@@ -112,7 +112,7 @@ impl Volume {
             name: records().next().map(|record| record.name.clone()),
             region,
             size_bytes: history.size_blocks() * BLOCK_BYTES,
-            encrypted: records().map(|record| record.encryption.is_some()).max(),
+            encrypted: catalogues.is_encrypted(group),
             deleted: records().any(|record| record.hidden || record.deleting)
                 || catalogues.all.iter().any(|copy| copy.is_forgotten(group)),
             snapshots: history.snapshots().iter().map(snapshot).collect(),

@@ -66,9 +66,10 @@ pub(super) fn open(
     let wrapped: Vec<&WrappedKey> = catalogues
         .records(volume)
         .filter_map(|record| record.encryption.as_ref())
+        .filter(|key| !key.is_lost())
         .collect();
     let Some(first) = wrapped.first() else {
-        if request.master_keys.is_some() && catalogues.records(volume).next().is_none() {
+        if request.master_keys.is_some() && catalogues.is_encrypted(volume).is_none() {
             return Err(Failure::new(
                 Kind::NotFound,
                 format!(

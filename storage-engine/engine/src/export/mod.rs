@@ -116,7 +116,7 @@ fn write(
     };
     let cipher: Option<Arc<VolumeCipher>> =
         cipher::open(request, surroundings, catalogues, catalogues.cluster, choice.group)?;
-    if catalogues.records(choice.group).next().is_none() {
+    if catalogues.is_encrypted(choice.group).is_none() {
         match request.as_stored {
             true => report.warn("no catalogue knows this volume. If it is encrypted, the image is ciphertext"),
             false => cipher::require_plaintext(&image, choice.group)?,

@@ -22,6 +22,7 @@ fn samples(catalogue: &Catalogue, is_meant: impl Fn(&VolumeRecord) -> bool) -> V
     let mut all: BTreeMap<(ServiceKind, &str, u32), Sample<'_>> = BTreeMap::new();
     for volume in catalogue.volumes.values().filter(|own| !own.hidden && !own.deleting) {
         if let Some((cluster, key)) = catalogue.cluster.as_ref().zip(volume.encryption.as_ref())
+            && !key.is_lost()
             && is_meant(volume)
         {
             let owner: Owner = Owner {

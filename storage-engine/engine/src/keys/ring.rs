@@ -21,7 +21,11 @@ impl From<WeakKey> for KeyError {
 
 fn refuse_erased(wrapped: &WrappedKey) -> Result<(), KeyError> {
     if wrapped.is_erased() {
-        let text = "the volume is being deleted: its key is erased";
+        let text: &str = if wrapped.is_lost() {
+            "the volume may be encrypted with a key that a salvage has lost: see `cairn disk export`"
+        } else {
+            "the volume is being deleted: its key is erased"
+        };
         return Err(KeyError::Invalid(text.to_owned()));
     }
     Ok(())

@@ -144,7 +144,12 @@ impl World {
                 let mut nodes = best.nodes.keys().map(|id| self.number(*id));
                 let founder: usize =
                     nodes.find(|node| self.reach(asker, *node).is_some_and(|own| own.space.is_some()))?;
-                let (next, _) = salvage::refound(&best, &found, member(founder, ReplicaId(0)))?;
+                let (next, _) = salvage::refound(
+                    &best,
+                    &found,
+                    member(founder, ReplicaId(0)),
+                    &salvage::EncryptionEvidence::default(),
+                )?;
                 self.note("meta groups salvaged", (founder, best.applied, next.applied));
                 if best.applied < self.catalogue().applied {
                     self.note("meta groups salvaged from an old copy", self.catalogue().applied);
