@@ -59,6 +59,8 @@ pub enum Feature {
     BurstPool,
     /// Volumes with two replicas and a witness.
     Witness,
+    /// The engine that is asked passes `ReportProblems` on to all members of the meta group.
+    SharedReports,
     /// A volume's own log records its deletion and the beginning of its history, and its leader checks connections against that.
     Standing,
     /// The call `AttachReader`.
@@ -98,6 +100,7 @@ impl Feature {
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
             Self::Witness => 13,
+            Self::SharedReports => 14,
             Self::Standing | Self::Readers | Self::Comparison | Self::BinOnDemand => 14,
             Self::Requests | Self::UsageByLabels | Self::MountRecords => 14,
         }

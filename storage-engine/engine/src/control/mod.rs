@@ -29,6 +29,7 @@ mod new_volume;
 mod overcommit;
 mod points;
 mod portals;
+mod problems;
 mod rebuilds;
 mod removal;
 mod repair;
@@ -703,9 +704,7 @@ impl Control for ControlService {
     }
 
     async fn report_problems(&self, request: Request<api::ReportProblemsRequest>) -> Reply<api::ReportProblemsReply> {
-        on_leader!(&self.engine, request, report_problems, |engine, request| async move {
-            engine.planning.problems().take(request, engine.planning.now())
-        })
+        problems::report(&self.engine, request).await
     }
 
     async fn report_backups(&self, request: Request<api::ReportBackupsRequest>) -> Reply<api::ReportBackupsReply> {

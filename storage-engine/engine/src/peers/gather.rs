@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::ids::NodeId;
 use tokio::task::JoinHandle;
 use tonic::{Request, Response};
 
@@ -17,6 +18,17 @@ pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
     patience: Duration,
     call: fn(Client, Request<Q>) -> Call<'static, Response<A>>,
 ) -> Vec<(String, Option<A>)> {
+    others_among(engine, |_| true, request, patience, call).await
+}
+
+/// The same for the chosen nodes only.
+pub(crate) async fn others_among<Q: Clone + Send + 'static, A: Send + 'static>(
+    engine: &Arc<Engine>,
+    is_chosen: impl Fn(NodeId) -> bool,
+    request: &Request<Q>,
+    patience: Duration,
+    call: fn(Client, Request<Q>) -> Call<'static, Response<A>>,
+) -> Vec<(String, Option<A>)> {
     if route::was_forwarded(request) {
         return Vec::new();
     }
@@ -25,7 +37,7 @@ pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
     for node in view
         .nodes
         .values()
-        .filter(|node| node.id != engine.node() && !view.is_gone(node))
+        .filter(|node| node.id != engine.node() && !view.is_gone(node) && is_chosen(node.id))
     {
         let (client, request) = (
             engine.channels.client(&node.control_address),

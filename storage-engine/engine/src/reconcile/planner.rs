@@ -21,6 +21,14 @@ use crate::state::Engine;
 /// The pause between two looks while the catalogue stays as it is, or nothing has to move: each asks every engine.
 const QUIET_PAUSE: Duration = Duration::from_secs(3);
 
+/// Whether this engine follows a leader, and would get the operator's report whichever engine is asked.
+fn follower_gets_reports(engine: &Engine) -> bool {
+    let view: Arc<Catalogue> = engine.meta.view();
+    view.is_meta_member(engine.node())
+        && engine.meta.leader().member.is_some()
+        && feature_gates::are_known(engine, &view, Feature::SharedReports)
+}
+
 /// The background task's memory.
 #[derive(Default)]
 pub(super) struct PlanDriver {
@@ -39,9 +47,8 @@ impl Task for PlanDriver {
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let planning = &engine.planning;
         let is_leader: bool = engine.meta.is_leader();
-        planning
-            .problems()
-            .expect_operator(is_leader && engine.config.has_operator, planning.now());
+        let is_expected: bool = engine.config.has_operator && (is_leader || follower_gets_reports(engine));
+        planning.problems().expect_operator(is_expected, planning.now());
         if !is_leader {
             *self = Self::default();
             *planning.lock_planner().await = Planner::new(engine.config.planner);

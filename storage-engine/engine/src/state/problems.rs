@@ -1,8 +1,9 @@
-//! The problems that the operator and workers have reported to the meta leader. They repeat a report for as long as it holds.
+//! The problems that the operator and workers have reported to the meta group. They repeat a report for as long as it holds.
 //!
 //! Only the operator sees the problems of Kubernetes' objects, so its silence must not pass for their absence. An engine that the
-//! operator has started expects to hear from it while it leads, and otherwise reports `OperatorDown` in its name. The expectation is not
-//! stored, so it ends when the cluster leaves Kubernetes. Each leader counts from its own election.
+//! operator has started expects to hear from it while it leads or follows a leader, and otherwise reports `OperatorDown` in its name. The
+//! expectation is not stored, so it ends when the cluster leaves Kubernetes. It outlasts an election, so that a new leader knows how long
+//! the silence has been. It ends after a longer time without a leader, in which the operator could not report.
 //!
 //! An operator, also that of 0.1.0, reports whenever the leader lists a report of its own. So a leader that expects one always lists one,
 //! if only an empty one.
@@ -20,6 +21,8 @@ const SOURCES_MAX: usize = 64;
 const REPORT_BYTES_MAX: usize = 16 << 10;
 /// The operator reports every minute, and its report is valid for this long.
 const OPERATOR_SILENCE_MAX: Duration = Duration::from_secs(300);
+/// An election takes a few seconds.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct ReportedProblems {
@@ -27,12 +30,19 @@ pub(crate) struct ReportedProblems {
     reports: BTreeMap<String, (Duration, ReportProblemsRequest)>,
     /// When the operator last reported, or this engine began to expect that. `None` while it does not.
     operator_silent_since: Option<Duration>,
+    /// The last time at which the operator's reports could reach this engine.
+    operator_expected_at: Duration,
 }
 
 impl ReportedProblems {
     /// Notes whether the operator should be reporting to this engine now.
     pub(crate) fn expect_operator(&mut self, is_expected: bool, now: Duration) {
-        self.operator_silent_since = is_expected.then_some(self.operator_silent_since.unwrap_or(now));
+        if is_expected {
+            self.operator_expected_at = now;
+            self.operator_silent_since = self.operator_silent_since.or(Some(now));
+        } else if now > self.operator_expected_at + ELECTION_TIME_MAX {
+            self.operator_silent_since = None;
+        }
     }
 
     pub(crate) fn take(&mut self, report: ReportProblemsRequest, now: Duration) -> Result<ReportProblemsReply, Status> {
@@ -130,7 +140,12 @@ mod tests {
         all.take(from(OPERATOR_SOURCE), at(1400)).unwrap();
         assert_eq!([1699, 1700].map(|now_s| is_down(&all, now_s)), [false, true]);
 
-        // It loses the leadership, and is elected again.
+        all.expect_operator(true, at(1700));
+        all.expect_operator(false, at(1703));
+        all.expect_operator(true, at(1704));
+        assert!(is_down(&all, 1704), "an election does not end the silence");
+
+        // The meta group has no leader for a long time.
         all.expect_operator(false, at(1800));
         assert!(all.valid(at(1800)).is_empty());
         all.expect_operator(true, at(3000));
