@@ -25,45 +25,79 @@ const PASSES_MIN: u32 = 3;
 /// The engines drop the operator's report after a few missed passes.
 const REPORT_VALID_S: u32 = 300;
 
+/// What the operator has found in its latest pass.
+#[derive(Default)]
+struct OwnProblems {
+    found: Problems,
+    /// For how many passes in a row each of them was found.
+    passes: BTreeMap<&'static str, u32>,
+    has_begun: bool,
+    /// Whether a problem that was not found is over. The first pass cannot tell, because the loop that watches leaving nodes may not
+    /// have run yet. Nor can one that fails to read the objects.
+    is_conclusive: bool,
+}
+
+impl OwnProblems {
+    /// Notes a pass, which has `None` if it could not read the objects.
+    fn note(&mut self, found: Option<Problems>) {
+        self.is_conclusive = self.has_begun && found.is_some();
+        self.has_begun = true;
+        self.found = found.unwrap_or_else(|| {
+            let sentence: &str = "The operator cannot read schedules, targets or pods: see its log";
+            [("DiagnosisIncomplete", sentence.to_owned())].into()
+        });
+        let count = |id: &&'static str| (*id, self.passes.get(id).unwrap_or(&0) + 1);
+        self.passes = self.found.keys().map(count).collect();
+    }
+
+    /// Replaces the report that the engines list, which may be from before a restart. Its problems stay until they are known to be over.
+    fn report(&self, listed: Option<api::ReportProblemsRequest>) -> api::ReportProblemsRequest {
+        // What a meta leader lists in the operator's place has no validity.
+        let mut problems = listed.filter(|own| own.valid_s > 0).unwrap_or_default().problems;
+        problems.retain(|id, _| !self.is_conclusive || self.found.contains_key(id.as_str()));
+        for (&id, sentence) in &self.found {
+            if self.passes[id] >= PASSES_MIN || problems.contains_key(id) {
+                problems.insert(id.to_owned(), sentence.clone());
+            }
+        }
+        api::ReportProblemsRequest {
+            source: OPERATOR_SOURCE.to_owned(),
+            problems,
+            valid_s: REPORT_VALID_S,
+        }
+    }
+}
+
 /// Runs until it is dropped. The condition is absent while the cluster does not answer, which `Ready` explains.
 pub(crate) async fn run(context: &Context) {
-    let mut passes: BTreeMap<&str, u32> = BTreeMap::new();
+    let mut own: OwnProblems = OwnProblems::default();
     loop {
-        let mut own: Problems = Box::pin(alerts::find(context)).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot diagnose schedules, targets and pods");
-            [(
-                "DiagnosisIncomplete",
-                "The operator cannot read schedules, targets or pods: see its log".to_owned(),
-            )]
-            .into()
-        });
-        passes = own.keys().map(|id| (*id, passes.get(id).unwrap_or(&0) + 1)).collect();
-        own.retain(|id, _| passes[id] >= PASSES_MIN);
-        let found: Option<Finding> = observe(context, own).await.map(|seen| finding(&diagnose(&seen)));
+        let problems: Option<Problems> = Box::pin(alerts::find(context))
+            .await
+            .inspect_err(|error| tracing::warn!(%error, "cannot diagnose schedules, targets and pods"))
+            .ok();
+        own.note(problems);
+        let found: Option<Finding> = observe(context, &own).await.map(|seen| finding(&diagnose(&seen)));
         *context.diagnosis.lock().await = found;
         tokio::time::sleep(PAUSE).await;
     }
 }
 
 /// Also tells the engines the operator's own findings, for the command and the dashboard.
-async fn observe(context: &Context, own: Problems) -> Option<Observation> {
+async fn observe(context: &Context, own: &OwnProblems) -> Option<Observation> {
     let health_report: HealthReport = health::ask(context, &engines::pods(context)).await.ok()?;
     let engines: Engines = health_report.engines(context);
     let cluster: api::ClusterStatus = health_report.cluster(context, &engines).await.ok()?;
     let measured: api::Activity = activity(&engines.renewed(), api::GetActivityRequest::default()).await;
     let mut seen: Observation = Observation::complete(&engines.renewed(), cluster, measured).await;
-    let report: api::ReportProblemsRequest = api::ReportProblemsRequest {
-        source: OPERATOR_SOURCE.to_owned(),
-        problems: own.into_iter().map(|(id, text)| (id.to_owned(), text)).collect(),
-        valid_s: REPORT_VALID_S,
-    };
-    // A meta leader that expects to hear from the operator always lists a report, so it gets one in each pass.
-    let had_report: bool = seen
+    let listed: Option<api::ReportProblemsRequest> = seen
         .health
         .reported
-        .extract_if(.., |own| own.source == OPERATOR_SOURCE)
-        .count()
-        > 0;
+        .extract_if(.., |report| report.source == OPERATOR_SOURCE)
+        .next();
+    // A meta leader that expects to hear from the operator always lists a report, so it gets one in each pass.
+    let had_report: bool = listed.is_some();
+    let report: api::ReportProblemsRequest = own.report(listed);
     seen.health.reported.push(report.clone());
     if (had_report || !report.problems.is_empty()) && seen.cluster.engine_without(Feature::WorkerCalls).is_none() {
         let renewed: Engines = engines.renewed();
@@ -85,6 +119,48 @@ fn finding(problems: &[Problem]) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const OVERDUE: &str = "BackupOverdue";
+
+    /// Runs these passes of a new operator, and returns the problems that are listed after each.
+    fn lists(mut listed: api::ReportProblemsRequest, passes: &[Option<&[&'static str]>]) -> Vec<String> {
+        let (mut own, mut all): (OwnProblems, Vec<String>) = (OwnProblems::default(), Vec::new());
+        for pass in passes {
+            own.note(pass.map(|ids| ids.iter().map(|id| (*id, String::new())).collect()));
+            listed = own.report(Some(listed));
+            let mut ids: Vec<&str> = listed.problems.keys().map(String::as_str).collect();
+            ids.sort_unstable();
+            all.push(ids.join(" "));
+        }
+        all
+    }
+
+    fn listing(id: &str, valid_s: u32) -> api::ReportProblemsRequest {
+        api::ReportProblemsRequest {
+            source: OPERATOR_SOURCE.to_owned(),
+            problems: [(id.to_owned(), String::new())].into(),
+            valid_s,
+        }
+    }
+
+    #[test]
+    fn a_restart_withdraws_no_problem_that_lasts() {
+        let both: Option<&[&str]> = Some(&[OVERDUE, "CsiDriverDown"]);
+        assert_eq!(
+            lists(listing(OVERDUE, REPORT_VALID_S), &[both, both, both, Some(&[])]),
+            [OVERDUE, OVERDUE, "BackupOverdue CsiDriverDown", ""]
+        );
+        assert_eq!(lists(listing("OperatorDown", 0), &[Some(&[])]), [""]);
+    }
+
+    #[test]
+    fn a_pass_that_cannot_tell_withdraws_nothing() {
+        let passes: [Option<&[&str]>; 4] = [Some(&[]), None, Some(&[OVERDUE]), Some(&[])];
+        assert_eq!(
+            lists(listing(OVERDUE, REPORT_VALID_S), &passes),
+            [OVERDUE, OVERDUE, OVERDUE, ""]
+        );
+    }
 
     #[test]
     fn the_reason_is_the_most_urgent_problem_and_the_message_has_all() {
