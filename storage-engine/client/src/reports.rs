@@ -15,8 +15,10 @@ use crate::words::printable;
 
 /// The start of the labels that name a failed backup.
 pub const FAILED_BACKUP: &str = "cairn.storage/failed-";
-/// The Unix time after which a restore counts as stalled.
+/// The Unix time after which a restore counts as stalled. The meta leader sets it when a restore or wake begins, and workers postpone it.
 pub const RESTORE_DUE: &str = "cairn.storage/restore-due";
+/// How far ahead [`RESTORE_DUE`] is set.
+pub const RESTORE_STALLED_AFTER_S: u64 = 120;
 /// The start of the labels of running backups, one for each repository. After the Unix time in the value, the backup has died.
 pub const BACKUP_DUE: &str = "cairn.storage/backup-due-";
 /// The ID that the volume had when the backup that it reads from was found to be corrupt or missing. Each sleep gives it another.

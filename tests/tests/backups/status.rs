@@ -81,12 +81,14 @@ fn a_failed_backup_a_full_quota_and_an_unserved_restore_last_until_their_remedy(
 
         json(cluster, "restore vault/data@good restored --no-wait")?;
         typed(cluster, "tenant set shop --volumes 1")?;
+        // A restore begins with a deadline, although no worker has seen it.
+        label::set(cluster, "restored", &key_with(cluster, "restored", "restore-due")?, "1")?;
         shows(cluster, &["RestoreStalled", "QuotaNearlyUsed"])?;
         let restored: Value = typed(cluster, "volume wake restored")?;
         ensure!(restored["labels"] == serde_json::json!({}), "{restored}");
         let changes: String = typed(cluster, "audit restored --all")?.to_string();
         ensure!(
-            changes.matches("restore-due").count() >= 2,
+            changes.matches("restore-due").count() >= 3,
             "no progress was reported: {changes}"
         );
         typed(cluster, "tenant set shop --volumes 2")?;

@@ -72,7 +72,10 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
         }
         Creation::New(mut volume) => {
             volume.is_strict = all.spread.unwrap_or(volume.is_strict || request.strict_spread);
-            let policy: Option<VolumePolicy> = policy(engine, &volume, terms, &all, request.restore_bytes).await?;
+            let mut policy: Option<VolumePolicy> = policy(engine, &volume, terms, &all, request.restore_bytes).await?;
+            if let Some(policy) = policy.as_mut().filter(|_| !request.source_backup.is_empty()) {
+                policy.labels.extend(restore::first_deadline());
+            }
             let group: GroupId = Box::pin(record(engine, &volume, policy.as_ref(), id, request.actor())).await?;
             if policy.is_none() && feature_gates::are_known(engine, &engine.meta.view(), Feature::Placement) {
                 compat::record_placement(engine, group, &volume.pool, volume.replicas, request.restore_bytes).await?;

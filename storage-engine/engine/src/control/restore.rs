@@ -10,6 +10,7 @@ use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_catalogue::{Catalogue, Source, VolumeRecord};
+use cairn_client::reports::{RESTORE_DUE, RESTORE_STALLED_AFTER_S};
 use cairn_core::event::{Command, CommandError, CommandReply, Member, RestoreStep, Supplied};
 use cairn_core::membership::generation_of;
 use cairn_crypto::VolumeCipher;
@@ -21,6 +22,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Status, Streaming};
 
 use super::encryption;
+use crate::clock::now_unix_s;
 use crate::disks::{AskError, DiskThread, ask};
 use crate::keys::Keyring;
 use crate::peers::{feature_gates, route, survey};
@@ -39,6 +41,12 @@ const PAUSE: Duration = Duration::from_millis(4);
 const TEXT_BYTES_MAX: usize = 1024;
 
 pub(super) type Replies = Pin<Box<dyn Stream<Item = Result<api::RestoreReply, Status>> + Send>>;
+
+/// The label that gives workers time to begin a restore or wake, before the diagnosis calls it stalled.
+pub(super) fn first_deadline() -> BTreeMap<String, String> {
+    let due_s: u64 = now_unix_s() + RESTORE_STALLED_AFTER_S;
+    [(RESTORE_DUE.to_owned(), due_s.to_string())].into()
+}
 
 /// What a volume is restored from.
 pub(super) async fn source(engine: &Engine, request: &api::CreateVolumeRequest) -> Result<Source, Status> {

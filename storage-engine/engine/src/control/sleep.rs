@@ -12,13 +12,13 @@ use cairn_catalogue::SnapshotPhase;
 use cairn_catalogue::SnapshotRecord;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::{room_on_own_disks, without_room_for};
-use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, VolumeRecord, tiering};
+use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, Update, VolumeRecord, tiering};
 use cairn_core::event::AttachmentChange;
 use tonic::{Request, Response, Status};
 
 use super::admission::{self, Turn};
 use super::encryption::DataKey;
-use super::{create, settings};
+use super::{create, restore, settings};
 use crate::peers::attachment::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
@@ -293,6 +293,22 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
     .await
 }
 
+/// Sets the workers' deadline first, so that the wake never looks stalled. A refused label does not prevent the wake.
+async fn begin_waking(engine: &Arc<Engine>, group: GroupId) -> Result<(), Status> {
+    if feature_gates::are_known(engine, &engine.meta.view(), Feature::Spec) {
+        let deadline: Update = Update {
+            group,
+            labels: restore::first_deadline(),
+            ..Update::default()
+        };
+        if let Err(error) = engine.meta.execute(&deadline.into()).await {
+            tracing::warn!(%group, %error, "a wake counts as stalled until a worker reports progress");
+        }
+    }
+    engine.meta.execute(&TenancyCommand::Wake(group).into()).await?;
+    Ok(())
+}
+
 async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Result<api::Volume, Status> {
     // An attempt that is under way takes a moment.
     drop(engine.planning.lock_sleeping().await);
@@ -308,7 +324,7 @@ async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Resu
                 .is_some_and(|group| !turn.seen.has_quorum(&group))
         {
             let group: GroupId = relocate(engine, &turn, volume).await?;
-            engine.meta.execute(&TenancyCommand::Wake(group).into()).await?;
+            begin_waking(engine, group).await?;
             drop(turn);
             engine.signals.wake();
             return create::until_it_serves(engine, group).await;
@@ -320,7 +336,7 @@ async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Resu
                     volume.name
                 ))
             })?;
-            engine.meta.execute(&TenancyCommand::Wake(volume.group).into()).await?;
+            begin_waking(engine, volume.group).await?;
         }
     } else if volume.policy.tier.attempts > 0 {
         end_attempts(engine, volume).await?;

@@ -16,7 +16,7 @@ use cairn_backup_core::format::{BLOCK_BYTES, Id, Manifest, Run};
 use cairn_backup_core::restore::{Checkpoint, Sink};
 use cairn_backup_core::{Error, Index, Pin, Repository, Result};
 use cairn_backup_store::now_unix_s;
-use cairn_client::reports::RESTORE_DUE;
+use cairn_client::reports::{RESTORE_DUE, RESTORE_STALLED_AFTER_S};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -39,7 +39,6 @@ const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(3600);
 /// Each report is a command of the catalogue. Several may be missed before the restore counts as stalled.
 const REPORT_PAUSE_S: u64 = 30;
-const STALLED_AFTER_S: u64 = 120;
 
 static COPYING: Mutex<()> = Mutex::new(());
 static FETCHING: Semaphore = Semaphore::const_new(3);
@@ -182,7 +181,7 @@ impl Job<'_> {
     fn report_progress(&self) {
         let now_s: u64 = now_unix_s();
         if now_s.abs_diff(self.reported_unix_s.load(Ordering::Relaxed)) >= REPORT_PAUSE_S {
-            let due: String = (now_s + STALLED_AFTER_S).to_string();
+            let due: String = (now_s + RESTORE_STALLED_AFTER_S).to_string();
             self.cluster.report(&self.volume.name, RESTORE_DUE, &due);
             self.reported_unix_s.store(now_unix_s(), Ordering::Relaxed);
         }
