@@ -1,10 +1,11 @@
 //! What `cairn status` knows of backups, copies, restores and quotas, without access to a target.
 
+use std::collections::HashMap;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, wait};
+use cairn_tests::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::label;
@@ -253,5 +254,35 @@ fn a_worker_that_starts_late_reads_the_shares_of_the_days_before() -> Result<()>
             ensure!(json(cluster, "list vault")?["backups"][0]["damaged"] == true);
             Ok(())
         })
+    })
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ReportProblemsRequest {
+    #[prost(string, tag = "1")]
+    source: String,
+    #[prost(map = "string, string", tag = "2")]
+    problems: HashMap<String, String>,
+    #[prost(uint32, tag = "3")]
+    valid_s: u32,
+}
+
+#[test]
+fn a_reported_problem_outlasts_the_meta_leader() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        let report: ReportProblemsRequest = ReportProblemsRequest {
+            source: "operator".to_owned(),
+            problems: [("BackupOverdue".to_owned(), "A backup is overdue".to_owned())].into(),
+            valid_s: u32::MAX,
+        };
+        // A member that is slow to answer misses a report, so this repeats it as the operator does.
+        for _ in 0..3 {
+            label::call(cluster, "ReportProblems", report.clone())?;
+        }
+        let leader: usize = cluster.meta_leader()?;
+        cluster.engines[leader].kill()?;
+        cluster.meta_leader()?;
+        cluster.engines[leader].start()?;
+        shows(cluster, &["BackupOverdue"])
     })
 }
