@@ -44,6 +44,8 @@ fn describe(copy: &Status) -> String {
     ];
     let lacking = copy.lost_bytes.iter();
     rows.extend(lacking.map(|(volume, bytes)| ("Lost blocks", format!("{} of {volume}", size(Some(*bytes))))));
+    let unmet = copy.unmet_placement.iter();
+    rows.extend(unmet.map(|(volume, what)| ("Unmet placement", format!("{volume} lacks {what}"))));
     for (title, volumes) in [("Fenced here", &copy.fenced), ("Missing here", &copy.missing)] {
         rows.extend((!volumes.is_empty()).then(|| (title, volumes.join(", "))));
     }

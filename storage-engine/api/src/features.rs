@@ -75,6 +75,8 @@ pub enum Feature {
     UsageByLabels,
     /// Leaders report the writes that wait for the space of the bin, a volume in it can lose single replicas, and optional moves are recorded as such.
     BinOnDemand,
+    /// A standby is refused a strict spread that its cluster cannot provide.
+    StandbySpread,
 }
 
 impl Feature {
@@ -102,7 +104,7 @@ impl Feature {
             Self::Witness => 13,
             Self::SharedReports => 14,
             Self::Standing | Self::Readers | Self::Comparison | Self::BinOnDemand => 14,
-            Self::Requests | Self::UsageByLabels | Self::MountRecords => 14,
+            Self::Requests | Self::UsageByLabels | Self::MountRecords | Self::StandbySpread => 14,
         }
     }
 }

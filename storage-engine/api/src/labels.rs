@@ -45,6 +45,8 @@ pub const COPY_LEASE: &str = "cairn.storage/copy-lease";
 pub const COPY_LEASE_OVER: &str = "cairn.storage/copy-lease-over";
 /// The volume has had all of its primary's settings. Without it, a default may only mean that an earlier release has not copied a setting.
 pub const COPY_CONFIGURED: &str = "cairn.storage/copy-configured";
+/// The placement settings of its primary that a standby's cluster has refused, as words `NAME:HASH`. The hash is of the standby's value.
+pub const COPY_UNMET: &str = "cairn.storage/copy-unmet";
 /// The holder of a drain request whose node is emptied before other nodes that retire.
 pub const EVICTING_HOLDER: &str = "evict";
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::labels::{COPY, COPY_CONFIGURED, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, COPY_SALVAGED};
+use cairn_api::labels::{COPY, COPY_CONFIGURED, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, COPY_SALVAGED, COPY_UNMET};
 use cairn_api::reserved::Owner;
 
 use crate::reports::COPY_REPORT;
@@ -35,7 +35,15 @@ pub fn holds_own_writes(labels: &BTreeMap<String, String>) -> bool {
 
 /// The update of labels that takes a volume out of a copy. Its marks stay, since a release needs them.
 pub fn leaving(copy: &str) -> BTreeMap<String, String> {
-    let removed = [COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_REPORT, COPY_CONFIGURED].map(|key| (key, ""));
+    let removed = [
+        COPY,
+        COPY_LEASE,
+        COPY_LEASE_OVER,
+        COPY_REPORT,
+        COPY_CONFIGURED,
+        COPY_UNMET,
+    ]
+    .map(|key| (key, ""));
     let all = removed.into_iter().chain([(COPY_LEFT, copy)]);
     all.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }

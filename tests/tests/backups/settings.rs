@@ -133,6 +133,35 @@ fn a_restore_warns_of_placement_that_its_cluster_lacks() -> Result<()> {
 }
 
 #[test]
+fn a_standby_names_the_zones_that_its_cluster_lacks_and_gets_its_rounds() -> Result<()> {
+    let in_zone = |zone: &'static str| ClusterOptions {
+        zones: vec![zone],
+        ..alone()
+    };
+    with_fresh(&in_zone("east"), |home| {
+        add_vault(home)?;
+        typed(home, "volume create v --size 1Mi --replicas 1 --zones east")?;
+        typed(home, "copy create vault/shop v")?;
+        with_fresh(&in_zone("west"), |away| {
+            let dir = home.dir().display();
+            json(
+                away,
+                &format!("target add vault dir {dir}/vault --recovery-key-file {dir}/key"),
+            )?;
+            for _ in 0..2 {
+                typed(home, "copy run vault/shop --once")?;
+                let said: String = cairn(away, "copy run vault/shop --once").ok()?.stdout;
+                ensure!(said.contains("v lacks zones 'east'"), "{said}");
+            }
+            typed(home, "copy demote vault/shop")?;
+            let said: String = cairn(away, "copy promote vault/shop").ok()?.stderr;
+            ensure!(said.contains("zones 'east'"), "{said}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
 fn a_standby_follows_its_primarys_settings_through_failovers_whatever_the_quotas() -> Result<()> {
     with_sites(&metered(), |mut sites, _| {
         for site in &sites {

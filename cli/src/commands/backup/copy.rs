@@ -299,6 +299,11 @@ fn promote(worker: &CopyWorker, force: bool, yes: bool) -> Result<(), CliError> 
         for what in &differences {
             remark(&format!("warning: {what}"));
         }
+        for (volume, what) in worker.unmet_placement(&promotion.round).map_err(to_cli_error)? {
+            remark(&format!(
+                "warning: volume '{volume}' lacks placement that its primary has: {what}"
+            ));
+        }
         let is_confirmed: bool = confirmed_unix_s.is_some_and(|unix_s| unix_s <= promotion.round.unix_s)
             && promotion.obstacle.is_none()
             && promotion.missing().is_empty()

@@ -194,6 +194,11 @@ fn judge(status: Option<&Status>) -> Finding {
             "BlocksLost",
             "the last round lacks blocks that the primary has lost",
         ),
+        Some(status) if !status.unmet_placement.is_empty() => {
+            let lacks = (status.unmet_placement.iter()).map(|(volume, what)| format!("{volume} lacks {what}"));
+            let message: String = format!("the standby is up to date, but {}", Vec::from_iter(lacks).join("; "));
+            Finding::new("Ready", State::Good, "Replicating", message)
+        }
         Some(_) => Finding::new("Ready", State::Good, "Replicating", "the standby is up to date"),
     }
 }

@@ -135,6 +135,23 @@ fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
         && terms::check_new(config, catalogue, &Terms::default(), &wanted).is_ok()
 }
 
+/// Refuses to give a standby zones or a strict spread that it would not have inherited at its creation. Its rebuilds would wait for ever.
+pub(super) fn check_standby(
+    config: &Config,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    change: &VolumeSpec,
+) -> Result<(), Status> {
+    let narrows: bool = change.spread == Some(true) || change.zones.as_ref().is_some_and(|zones| !zones.is_empty());
+    if narrows && !fits(config, catalogue, &change.clone().or(&spec_of(catalogue, volume))) {
+        return Err(Status::failed_precondition(format!(
+            "this cluster cannot place volume '{}' with {change}",
+            volume.name
+        )));
+    }
+    Ok(())
+}
+
 /// Refuses a repeated creation that names other settings than the volume has.
 pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, named: &VolumeSpec) -> Result<(), Status> {
     let Some(volume) = catalogue.volumes.get(&group) else {

@@ -12,7 +12,7 @@ use cairn_catalogue::{Catalogue, Command, TenancyCommand, Update, VolumeRecord, 
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use super::{exempt, settings, terms};
+use super::{exempt, inheritance, settings, terms};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::survey::{self, Survey};
@@ -83,6 +83,9 @@ async fn apply(
 ) -> Result<api::Volume, Status> {
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with_permits(engine).await?;
     let volume: &VolumeRecord = volume_state::admit(engine, &catalogue, name, Operation::Change).await?;
+    if standby_token.is_some() {
+        inheritance::check_standby(&engine.config, &catalogue, volume, change)?;
+    }
     let update: Update = Update::new(volume.group, &volume.policy.terms, change);
     let mut zone_turn: Option<Turn<'_>> = None;
     if update.bin_s.is_some() || update.points.is_some() {

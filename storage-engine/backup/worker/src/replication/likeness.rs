@@ -12,7 +12,7 @@ use cairn_backup_core::Result;
 use cairn_backup_core::replication::{Member, Round};
 
 use super::CopyWorker;
-use super::standby::sector_size;
+use super::standby::{self, sector_size};
 use super::status::Status;
 
 /// How a volume differs from the one that a round was taken of.
@@ -44,6 +44,19 @@ impl CopyWorker {
         for name in round.members.keys() {
             let member: Option<Volume> = self.site.member(name)?;
             found.extend(member.and_then(|volume| difference(&volume, round)));
+        }
+        Ok(found)
+    }
+
+    /// By volume, the placement of a round's primary that this cluster has not provided. It stops neither rounds nor failovers.
+    pub fn unmet_placement(&self, round: &Round) -> Result<BTreeMap<String, String>> {
+        let mut found: BTreeMap<String, String> = BTreeMap::new();
+        for (name, member) in &round.members {
+            let unmet: Option<String> = self
+                .site
+                .member(name)?
+                .and_then(|volume| standby::unmet(&volume, &member.shape));
+            found.extend(unmet.map(|what| (name.clone(), what)));
         }
         Ok(found)
     }

@@ -24,7 +24,7 @@ pub use cairn_backup_core::replication::{
 };
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
-use cairn_client::reports::copy_of;
+use cairn_client::reports::{CopyRole, copy_of};
 use site::ClusterSite;
 pub use site::MANIFEST_NOTE;
 pub use standby::Placement;
@@ -196,7 +196,13 @@ impl CopyWorker {
 
     /// The copy's state.
     pub fn status(&self) -> Result<Status> {
-        Status::of(self.replicator())
+        let mut status: Status = Status::of(self.replicator())?;
+        if status.role == CopyRole::Standby
+            && let Some(round) = &status.round
+        {
+            status.unmet_placement = self.unmet_placement(round)?;
+        }
+        Ok(status)
     }
 
     /// Sends or follows rounds until `stop` is set. `prepare` runs before each step, and `report` gets its result and the copy's state.

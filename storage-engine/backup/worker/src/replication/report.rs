@@ -145,6 +145,7 @@ mod tests {
             diverged: Vec::new(),
             fenced: Vec::new(),
             missing: Vec::new(),
+            unmet_placement: [].into(),
             round: None,
         }
     }

@@ -1,7 +1,11 @@
 //! A standby volume's settings: those of its primary, except for placement that its own cluster cannot or does not want to give it.
 //!
 //! Most settings are compared with the primary's in every round. Placement is inherited when the volume is created, and then follows
-//! only changes on the primary, so that each cluster keeps its own pools and counts across failovers.
+//! only changes on the primary, so that each cluster keeps its own pools and counts across failovers. Only a standby that has no zones, or
+//! no strict spread, always tries to get its primary's.
+//!
+//! Placement never holds up a round. What the cluster refuses is noted in a label before the round counts, and tried again with every
+//! round, until it succeeds, the primary takes it back, or somebody gives the standby another value.
 //!
 //! A primary that was promoted under an earlier release never got its predecessor's settings. Its defaults must not strip that
 //! volume's protection. So until either volume has had all of the other's settings, a default counts only if the primary has changed to it.
@@ -9,9 +13,9 @@
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::labels::COPY_CONFIGURED;
+use cairn_api::labels::{COPY_CONFIGURED, COPY_UNMET};
 use cairn_api::reason::Reason;
-use cairn_api::spec::{Mutability, PLACEMENTS, Setting, VolumeSpec};
+use cairn_api::spec::{Mutability, PLACEMENTS, SETTINGS, Setting, VolumeSpec};
 use cairn_backup_core::replication::Shape;
 use cairn_backup_core::{Error, Result};
 
@@ -35,6 +39,15 @@ impl Placement {
     pub(super) fn key_for(&self, shape: &Shape) -> Option<String> {
         let primary = || settings::read(&shape.notes).and_then(|(_, spec)| spec.key_name);
         self.key_name.clone().or_else(primary).filter(|_| shape.encrypted)
+    }
+
+    /// The part of a change that the worker's flags leave to the primary.
+    fn leaves(&self, change: VolumeSpec) -> VolumeSpec {
+        VolumeSpec {
+            replicas: change.replicas.filter(|_| self.replicas.is_none()),
+            pool: change.pool.filter(|_| self.pool.is_none()),
+            ..change
+        }
     }
 }
 
@@ -102,10 +115,7 @@ pub(super) fn configure(
     let earlier: Option<VolumeSpec> = before
         .and_then(|shape| settings::read(&shape.notes))
         .and_then(|(same, earlier)| (same == sender).then_some(earlier));
-    let moved: VolumeSpec = earlier
-        .as_ref()
-        .map(|earlier| placement.changes_from(earlier).changes_from(&present))
-        .unwrap_or_default();
+    let owed: VolumeSpec = own.leaves(owed(&volume, &placement, earlier.as_ref()));
     // A limit that equals a tenant's default may be the volume's own, or none. So it stays if it matches either way, in either cluster.
     let defaults: VolumeSpec = settings::defaults(&shape.notes);
     let all: VolumeSpec = wanted
@@ -119,10 +129,9 @@ pub(super) fn configure(
         chosen(&all, earlier.as_ref())
     };
     let becomes_configured: bool = !was_configured && change == all;
+    let is_placed: bool = owed.is_empty() && !volume.labels.contains_key(COPY_UNMET);
     // On engines of an earlier release, a tenant's quota or a user's labels could block the rounds.
-    if (change.is_empty() && moved.is_empty() && !becomes_configured)
-        || cluster.engine_without(Feature::Spec)?.is_some()
-    {
+    if (change.is_empty() && is_placed && !becomes_configured) || cluster.engine_without(Feature::Spec)?.is_some() {
         return Ok(());
     }
     let mut updated: Result<()> = update(cluster, name, token, &change);
@@ -135,19 +144,54 @@ pub(super) fn configure(
         Ok(()) if becomes_configured => cluster.label(name, [(COPY_CONFIGURED, "true")])?,
         Err(Error::Unavailable(_) | Error::Conflict(_)) => return updated,
         // A refused setting must not cost a round.
-        _ => {}
+        Err(error) => tracing::warn!(volume = name, %error, "a standby volume lacks a setting of its primary"),
+        Ok(()) => {}
     }
-    for error in updated
-        .err()
-        .into_iter()
-        .chain(follow_placement(cluster, (name, token), &moved, own))
-    {
-        if matches!(error, Error::Unavailable(_)) {
-            return Err(error);
-        }
-        tracing::warn!(volume = name, %error, "a standby volume lacks a setting of its primary");
+    follow_placement(cluster, &volume, token, &owed)
+}
+
+/// A word of the label [`COPY_UNMET`]. It holds only while the volume keeps its `present` value.
+fn unmet_word(setting: &Setting, present: &VolumeSpec) -> String {
+    let value: String = (setting.get)(present).unwrap_or_default();
+    format!(
+        "{}:{:.8}",
+        setting.name,
+        blake3::hash(value.as_bytes()).to_hex().as_str()
+    )
+}
+
+/// The label [`COPY_UNMET`] of a volume that was refused these settings.
+fn unmet_label(volume: &api::Volume, refused: &VolumeSpec) -> String {
+    let present: VolumeSpec = VolumeSpec::from(volume);
+    let named = SETTINGS.iter().filter(|setting| (setting.get)(refused).is_some());
+    Vec::from_iter(named.map(|setting| unmet_word(setting, &present))).join(" ")
+}
+
+/// The part of its primary's `placement` that a standby should have and lacks. `earlier` is of the same primary's previous round.
+fn owed(volume: &api::Volume, placement: &VolumeSpec, earlier: Option<&VolumeSpec>) -> VolumeSpec {
+    let (present, plain): (VolumeSpec, VolumeSpec) =
+        (VolumeSpec::from(volume), VolumeSpec::from(&api::Volume::default()));
+    let noted: &str = volume.labels.get(COPY_UNMET).map_or("", String::as_str);
+    let is_owed = |setting: &Setting| {
+        let has_moved: bool = earlier.is_some_and(|earlier| (setting.get)(earlier) != (setting.get)(placement));
+        let is_inherited: bool = matches!(setting.name, "zones" | "spread")
+            || (marks::is_empty(volume) && setting.mutability == Mutability::InPlace);
+        let word: String = unmet_word(setting, &present);
+        has_moved
+            || (is_inherited && (setting.get)(&present) == (setting.get)(&plain))
+            || noted.split(' ').any(|own| own == word)
+    };
+    VolumeSpec {
+        key_name: None,
+        ..placement.changes_from(&present).only(is_owed)
     }
-    Ok(())
+}
+
+/// The placement that a standby lacks after a round of this shape, in words.
+pub(super) fn unmet(volume: &api::Volume, shape: &Shape) -> Option<String> {
+    let (_, primary): (String, VolumeSpec) = settings::read(&shape.notes)?;
+    let lacking: VolumeSpec = owed(volume, &primary.by_inheritance().1, None);
+    (!lacking.is_empty()).then(|| lacking.to_string())
 }
 
 /// The part of a change that somebody has chosen on the primary: values other than defaults, and what differs from its `earlier` round.
@@ -179,46 +223,99 @@ fn update(cluster: &Cluster, name: &str, token: u64, change: &VolumeSpec) -> Res
         .map(drop)
 }
 
-/// Tries each kind of change, and returns the errors. What the worker's flags have chosen stays.
-fn follow_placement(cluster: &Cluster, (name, token): (&str, u64), moved: &VolumeSpec, own: &Placement) -> Vec<Error> {
+/// Tries each kind of change once, and notes what is left.
+fn follow_placement(cluster: &Cluster, volume: &api::Volume, token: u64, owed: &VolumeSpec) -> Result<()> {
+    let name: &str = &volume.name;
+    let mut refused: VolumeSpec = VolumeSpec::default();
+    // The count comes first, since it decides whether a spread is possible.
+    for names in std::iter::once(["replicas"].as_slice()).chain(PLACEMENTS) {
+        let group: VolumeSpec = owed.only(|setting| names.contains(&setting.name));
+        if !group.is_empty()
+            && let Err(error) = place(cluster, name, token, &group)
+        {
+            tracing::debug!(volume = name, %error, "a standby volume lacks placement of its primary");
+            refused = refused.or(&group);
+        }
+    }
+    let label: String = unmet_label(volume, &refused);
+    if volume.labels.get(COPY_UNMET).map_or("", String::as_str) == label {
+        return Ok(());
+    }
+    match cluster.label(name, [(COPY_UNMET, label)]) {
+        Err(error @ Error::Unavailable(_)) => return Err(error),
+        Err(error) => {
+            tracing::warn!(volume = name, %error, %refused, "cannot note the placement that a standby volume lacks")
+        }
+        Ok(()) => {}
+    }
+    Ok(())
+}
+
+/// Asks for a replica count, or for one group of [`PLACEMENTS`].
+fn place(cluster: &Cluster, name: &str, token: u64, group: &VolumeSpec) -> Result<()> {
     let doing: String = format!("cannot place standby volume '{name}' like its primary");
-    let in_place: VolumeSpec = moved.only(|setting| setting.mutability == Mutability::InPlace);
-    let groups = PLACEMENTS.map(|names| in_place.only(|setting| names.contains(&setting.name)));
-    let mut errors: Vec<Error> = groups
-        .iter()
-        .filter_map(|group| update(cluster, name, token, group).err())
-        .collect();
-    if let Some(replicas) = moved.replicas.filter(|_| own.replicas.is_none()) {
+    if let Some(replicas) = group.replicas {
         let request: api::SetReplicasRequest = api::SetReplicasRequest {
             name: name.to_owned(),
             replicas,
             actor: api::Actor::Cairn.into(),
         };
-        errors.extend(
-            cluster
-                .call(&doing, async |client| client.set_replicas(request.clone()).await)
-                .err(),
-        );
+        return cluster
+            .call_once(&doing, async |client| client.set_replicas(request.clone()).await)
+            .map(drop);
     }
-    if let Some(pool) = moved.pool.clone().filter(|_| own.pool.is_none()) {
+    if let Some(pool) = group.pool.clone() {
         let request: api::MoveVolumeRequest = api::MoveVolumeRequest {
             name: name.to_owned(),
             pool,
             actor: api::Actor::Cairn.into(),
             ..Default::default()
         };
-        errors.extend(
-            cluster
-                .call(&doing, async |client| client.move_volume(request.clone()).await)
-                .err(),
-        );
+        return cluster
+            .call_once(&doing, async |client| client.move_volume(request.clone()).await)
+            .map(drop);
     }
-    errors
+    if group.spread == Some(true)
+        && let Some(engine) = cluster.engine_without(Feature::StandbySpread)?
+    {
+        return Err(Error::Failed(format!(
+            "{doing}: engine '{engine}' is of an earlier release"
+        )));
+    }
+    let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest {
+        standby_token: Some(token),
+        ..group.update(name)
+    };
+    cluster
+        .call_once(&doing, async |client| client.update_volume(request.clone()).await)
+        .map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refused_placement_is_owed_until_somebody_chooses_another_value() {
+        let mut volume: api::Volume = api::Volume {
+            replicas_wanted: 1,
+            ..Default::default()
+        };
+        let (_, before): (VolumeSpec, VolumeSpec) = VolumeSpec::from(&volume).by_inheritance();
+        let [three, zoned]: [VolumeSpec; 2] =
+            [("replicas", "3"), ("zones", "east")].map(|text| VolumeSpec::parse([text]).unwrap());
+        assert_eq!(owed(&volume, &zoned.clone().or(&before), None), zoned);
+
+        let after: VolumeSpec = three.clone().or(&before);
+        assert!(owed(&volume, &after, None).is_empty(), "a failover imposes no count");
+        assert_eq!(owed(&volume, &after, Some(&before)), three);
+        let label: String = unmet_label(&volume, &three);
+        volume.labels.insert(COPY_UNMET.to_owned(), label);
+        assert_eq!(owed(&volume, &after, Some(&after)), three);
+        assert!(owed(&volume, &before, Some(&after)).is_empty());
+        volume.replicas_wanted = 2;
+        assert!(owed(&volume, &after, Some(&after)).is_empty());
+    }
 
     #[test]
     fn defaults_replace_a_former_primarys_settings_only_if_they_were_chosen() {

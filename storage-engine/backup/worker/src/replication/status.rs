@@ -50,6 +50,8 @@ pub struct Status {
     pub fenced: Vec<String>,
     /// Those that this cluster does not have yet, or has deleted or released.
     pub missing: Vec<String>,
+    /// By standby volume, the placement of its primary that this cluster has not provided.
+    pub unmet_placement: BTreeMap<String, String>,
     /// This cluster's last complete round.
     #[serde(skip)]
     pub round: Option<Round>,
@@ -124,6 +126,7 @@ impl Status {
             diverged,
             fenced,
             missing,
+            unmet_placement: BTreeMap::new(),
             primary: role.site,
             phase: role.phase,
             settings: role.settings,
