@@ -126,7 +126,7 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
     view.pods = users.iter().map(|pod| name(pod).to_owned()).collect();
     view.old_volume = Some(text(&claim["spec"]["volumeName"]).to_owned());
     if args.dry_run {
-        return Ok(view);
+        return sectors::preview(session, &claim, &users, &class, &variants).map(|()| view);
     }
     let (switch, stopped): (Switch, Instant) =
         copy_and_commit(session, &claim, &users, &variants).map_err(|error| retreat(session, &claim, error))?;
@@ -172,7 +172,6 @@ fn compare(session: &Session, claim: &Value, sizes: Sizes, variants: &[Value]) -
     if !session.args.ignore_sector_size {
         match sectors::judge(claim, sizes, variants)? {
             Verdict::Fits => {}
-            Verdict::Warning(warning) => session.say(&format!("warning: {warning}")),
             Verdict::Class(class) => return Ok(Some(class)),
         }
     }

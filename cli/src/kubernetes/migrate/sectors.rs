@@ -1,7 +1,7 @@
 //! Compares the sector sizes of both volumes, and chooses the StorageClass by the old one.
 //!
 //! A raw device must keep its size: partition tables count in sectors, and XFS does not mount on larger ones than it was made for. Files
-//! are copied into a new filesystem, so only direct I/O in units below the new size would fail. That is a warning.
+//! are copied into a new filesystem, so they may get smaller sectors. With larger ones, direct I/O in the old units would fail.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -21,7 +21,6 @@ pub(super) type Sizes = [Option<u32>; 2];
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Fits,
-    Warning(String),
     /// This class fits instead.
     Class(String),
 }
@@ -75,14 +74,43 @@ pub(super) fn judge(claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<V
         "PVC '{}' has sectors of {old} bytes, and its new volume of {new}",
         name(claim)
     );
-    let remedy: String = format!("give --class a class with {PARAMETER}: \"{old}\"");
-    if is_block {
-        let remedy: String = format!("after --abort, {remedy}, or pass --ignore-sector-size if the content suits both");
-        return Err(CliError::new(Kind::Refused, what, remedy));
+    let exception: &str = if is_block {
+        "the content suits both"
+    } else {
+        "its pods use no direct I/O in smaller units"
+    };
+    let remedy: String = format!(
+        "after --abort, give --class a class with {PARAMETER}: \"{old}\", or pass --ignore-sector-size if {exception}"
+    );
+    Err(CliError::new(Kind::Refused, what, remedy))
+}
+
+/// For `--dry-run`, which starts no pod: judges by the class, and by what a node plugin sees of a CSI volume in use.
+pub(super) fn preview(
+    session: &Session,
+    claim: &Value,
+    users: &[Value],
+    class: &Value,
+    variants: &[Value],
+) -> Result<(), CliError> {
+    let new: u32 = of_class(class);
+    // Neither a shared filesystem nor one on the smallest sectors can be refused.
+    let is_safe: bool = !plan::is_block(claim) && (new == 512 || plan::has_mode(claim, "ReadWriteMany"));
+    if session.args.ignore_sector_size || is_safe {
+        return Ok(());
     }
-    Ok(Verdict::Warning(format!(
-        "{what}: if its pods use direct I/O in smaller units, {remedy}"
-    )))
+    let Some(old) = of_volume_in_use(session, claim, users) else {
+        session.say(&format!(
+            "its sector size cannot be read without the copy pod; the migration compares it with the class's {new} bytes"
+        ));
+        return Ok(());
+    };
+    if let Verdict::Class(other) = judge(claim, [Some(old), Some(new)], variants)? {
+        session.say(&format!(
+            "class '{other}' would be used, which has the sector size of the old volume"
+        ));
+    }
+    Ok(())
 }
 
 /// Asks `cairn copy` in a pod. That of an earlier release may not know the question.
@@ -91,7 +119,7 @@ pub(super) fn ask<T: DeserializeOwned>(session: &Session, pod: &[&str], question
     serde_json::from_str(&session.kubectl.run(&args).ok()?).ok()
 }
 
-/// The sector size of a `ReadWriteOncePod` claim.
+/// The sector size of a CSI volume that a pod uses.
 pub(super) fn of_volume_in_use(session: &Session, claim: &Value, users: &[Value]) -> Option<u32> {
     ask_of_volume_in_use::<Sizes>(session, claim, users, QUESTION)?[0]
 }
@@ -140,7 +168,7 @@ mod tests {
     use crate::kubernetes::kubectl::DRIVER;
 
     #[test]
-    fn the_class_follows_the_source_or_a_raw_device_is_refused() {
+    fn the_class_follows_the_source_or_the_migration_is_refused() {
         let class = |name: &str, parameters: Value| json!({"metadata": {"name": name}, "provisioner": DRIVER, "parameters": parameters});
         let asked: Value = class("cairn", json!({"encrypted": "true"}));
         let all: Vec<Value> = vec![
@@ -166,7 +194,7 @@ mod tests {
         );
         assert!(judge(&raw, smaller, &variants).is_err());
         assert_eq!(judge(&files, smaller, &[]).unwrap(), Verdict::Fits);
-        assert!(matches!(judge(&files, larger, &[]), Ok(Verdict::Warning(_))));
+        assert_eq!(judge(&files, larger, &[]).unwrap_err().what, refused.what);
         assert!(judge(&raw, [None, Some(4096)], &[]).is_err());
     }
 }

@@ -47,9 +47,13 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     fs::create_dir_all(&dir)?;
     fs::write(dir.join("kubectl"), TREACHEROUS)?;
     fs::set_permissions(dir.join("kubectl"), fs::Permissions::from_mode(0o755))?;
-    let killed = shell(cluster, r#"PATH="$0:$PATH" kubectl-cairn migrate data-mover-0"#)
-        .arg(dir)
-        .run()?;
+    // The node's directory may have sectors of either size.
+    let killed = shell(
+        cluster,
+        r#"PATH="$0:$PATH" kubectl-cairn migrate data-mover-0 --ignore-sector-size"#,
+    )
+    .arg(dir)
+    .run()?;
     let left: String = kubectl(
         cluster,
         &["get", "pvc/data-mover-0", "pod/mover-0", "--ignore-not-found"],

@@ -16,7 +16,7 @@ while :; do echo $((n + 1)) >>log; n=$((n + 1)); sleep 1; done"#;
 const BLOCK_WRITER: &str = r#"put() { echo $2 | dd of=/dev/disk bs=512 seek=$1 conv=sync,fsync; }
 trap 'put 1 evicted; exit' TERM
 while :; do put 0 $RANDOM; sleep 1; done"#;
-/// A raw device's partition table would need the sectors of the old one.
+/// A raw device's partition table, and direct I/O to files, would need the sectors of the old one.
 const SMALL_SECTORS: &str = r#"{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "small-sectors"},
     "provisioner": "csi.cairn.storage", "parameters": {"sectorSize": "512"}}"#;
 
@@ -90,7 +90,11 @@ fn migrate(cluster: &Cluster, node: &str, mode: Mode, path: &str) -> Result<()> 
         Mode::ReadWriteOncePod | Mode::ReadWriteMany => (
             "cd /data; head -c 3000000 /dev/urandom >table; chown 1000:71 table; chmod 640 table; ln table link; ln -s table name",
             "cd /data; md5sum name; stat -c '%u %g %a %h %Y' table",
-            "cairn",
+            if mode == Mode::ReadWriteMany {
+                "cairn"
+            } else {
+                "small-sectors"
+            },
             r#"cd /data; test -s last -a "$(head -n $(cat last) log)" = "$(seq $(cat last))""#,
         ),
     };

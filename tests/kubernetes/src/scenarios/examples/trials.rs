@@ -28,7 +28,7 @@ pub(super) fn encrypt(cluster: &Cluster) -> Result<()> {
     )?;
     installation::await_ready(cluster)?;
     let class: Value = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "encrypted"},
-        "provisioner": "csi.cairn.storage", "parameters": {"encrypted": "true"}});
+        "provisioner": "csi.cairn.storage", "parameters": {"encrypted": "true", "sectorSize": "512"}});
     apply(cluster, "encrypted", &class.to_string())?;
     unprinted(cluster, "kubectl cairn migrate data-web-0 --class encrypted")?;
     shows(
