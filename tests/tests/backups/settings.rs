@@ -150,8 +150,8 @@ fn a_standby_names_the_zones_that_its_cluster_lacks_and_gets_its_rounds() -> Res
             )?;
             for _ in 0..2 {
                 typed(home, "copy run vault/shop --once")?;
-                let said: String = cairn(away, "copy run vault/shop --once").ok()?.stdout;
-                ensure!(said.contains("v lacks zones 'east'"), "{said}");
+                let said: Value = typed(away, "copy run vault/shop --once")?;
+                ensure!(said["copies"][0]["unmet_placement"]["v"] == "zones 'east'", "{said}");
             }
             typed(home, "copy demote vault/shop")?;
             let said: String = cairn(away, "copy promote vault/shop").ok()?.stderr;
