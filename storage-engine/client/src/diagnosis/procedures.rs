@@ -2,7 +2,7 @@
 
 use cairn_api::control::{Volume, VolumeState};
 use cairn_api::features::Feature;
-use cairn_api::labels::{COPY_LEFT, COPY_UNMET};
+use cairn_api::labels::COPY_LEFT;
 use cairn_api::state::{Access, Content, State};
 use cairn_api::status::MemberRole;
 
@@ -63,15 +63,6 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
         .into_iter()
         .filter(|volume| State::from(*volume).access == Access::Fenced);
     found.add_volumes("VolumeLeftFenced", verb, fenced);
-    let unmet = volumes().filter(|volume| {
-        volume.labels.contains_key(COPY_UNMET)
-            && Replication::of(volume).is_some_and(|own| own.role == CopyRole::Standby)
-    });
-    let verb: [&str; 2] = [
-        "lacks placement that its primary has",
-        "lack placement that their primaries have",
-    ];
-    found.add_volumes("StandbyPlacementUnmet", verb, unmet);
 }
 
 /// Backups that no worker looks after.

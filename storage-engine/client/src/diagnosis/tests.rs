@@ -88,7 +88,6 @@ const FAULTS: &[(&str, Change)] = &[
         volume(it).attached_to = STANDBY.to_owned();
         copy(it, "Primary 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1");
     }),
-    ("StandbyPlacementUnmet", |it| { copy(it, "Standby 1 900 1000 900 1"); label(it, cairn_api::labels::COPY_UNMET, "zones:0"); }),
     ("CopyIncomplete", |it| copy(it, "Primary 1 1 1000 900 2")),
     ("CopyFenced", |it| { label(it, COPY_LEASE, "30,1"); volume(it).attached_to = STANDBY.to_owned(); }),
     ("CopyFenced", |it| { copy(it, "Primary 1 1 1000 900 1"); volume(it).attached_to = STANDBY.to_owned(); }),
