@@ -175,6 +175,7 @@ impl Target {
                 key: repository.key().clone(),
                 is_unproven: probed.is_err(),
                 allows_local_sleep: false,
+                file: None,
             },
             is_new,
             warnings: warning.into_iter().collect(),

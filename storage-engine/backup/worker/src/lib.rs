@@ -20,6 +20,7 @@ mod repair;
 pub mod replication;
 mod reports;
 pub mod restore;
+mod rotation;
 mod scrub;
 pub mod settings;
 mod sleep;

@@ -14,6 +14,8 @@ use cairn_backup_store::{Bucket, BucketStore, Credentials, Directory, Filesystem
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
+use crate::rotation::{Rotating, SavedFile};
+
 /// An unfinished backup that has stored nothing for so long is given up.
 pub const IDLE_MAX: Duration = Duration::from_secs(86_400);
 
@@ -83,6 +85,9 @@ pub struct Target {
     /// Whether volumes may sleep in it although it is a directory that is not known to be on another machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_local_sleep: bool,
+    /// Where it was loaded from.
+    #[serde(skip)]
+    pub(crate) file: Option<Arc<SavedFile>>,
 }
 
 impl Target {
@@ -125,7 +130,23 @@ impl Target {
         }
     }
 
+    /// That of a saved bucket takes the credentials that are saved later for the same repository at the same place.
     pub(crate) fn store(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
+        let store: Arc<dyn Store> = self.fixed_store(runtime, patience)?;
+        let (Some(file), Location::Bucket(..)) = (&self.file, &self.location) else {
+            return Ok(store);
+        };
+        let (id, place, runtime): (String, String, Handle) = (self.id(), self.location.to_string(), runtime.clone());
+        Ok(Arc::new(Rotating::new(file, store, move |content: &[u8]| {
+            serde_json::from_slice::<Self>(content)
+                .ok()
+                .filter(|saved| saved.id() == id && saved.location.to_string() == place)
+                .map(|saved| saved.fixed_store(&runtime, patience))
+                .transpose()
+        })))
+    }
+
+    fn fixed_store(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
         let store: Arc<dyn Store> = self.location.open(runtime, patience)?;
         Ok(if self.is_unproven {
             Arc::new(Unproven::new(store))
@@ -171,9 +192,10 @@ impl Targets {
     /// Reads one.
     pub fn load(&self, name: &str) -> Result<Target> {
         let path: PathBuf = self.path(name)?;
-        fs::read(&path)
-            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-            .map_err(|error| self.explain(name, &error))
+        let content: Vec<u8> = fs::read(&path).map_err(|error| self.explain(name, &error))?;
+        let mut target: Target = serde_json::from_slice(&content).map_err(|error| self.explain(name, &error.into()))?;
+        target.file = Some(Arc::new(SavedFile { path, content }));
+        Ok(target)
     }
 
     /// Writes one, for its owner only.
@@ -227,5 +249,62 @@ impl Targets {
                 self.0.display()
             )),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+    use std::sync::mpsc::{self, Receiver};
+
+    use cairn_backup_core::store::Span;
+    use cairn_backup_store::Provider;
+
+    use super::*;
+
+    /// The URL of a bucket that answers everything alike, and the head of each request to it.
+    fn bucket() -> (String, Receiver<String>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url: String = format!("http://{}/b", listener.local_addr().unwrap());
+        let (sender, heads) = mpsc::channel();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().map_while(std::io::Result::ok) {
+                let lines = BufReader::new(&stream).lines().map_while(std::io::Result::ok);
+                drop(sender.send(lines.take_while(|line| !line.is_empty()).collect::<String>()));
+                let head: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 26\r\n\r\n";
+                drop(write!(stream, "{head}<VersioningConfiguration/>"));
+            }
+        });
+        (url, heads)
+    }
+
+    #[test]
+    fn an_open_store_takes_a_rotated_key_but_no_other_place() {
+        let (folder, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
+        let (targets, (url, heads)) = (Targets(folder.path().to_owned()), bucket());
+        let save = |prefix: &str, key: &str| {
+            let location = Location::Bucket(
+                Bucket::parse(Provider::S3, &format!("{url}/{prefix}"), "r", None).unwrap(),
+                Credentials::find(Provider::S3, |_| Some(key.to_owned())).unwrap(),
+            );
+            let target = serde_json::json!({"location": location, "key": "1".repeat(64)});
+            targets.save("vault", &serde_json::from_value(target).unwrap()).unwrap();
+        };
+        save("x", "first");
+        let target: Target = targets.load("vault").unwrap();
+        let store: Arc<dyn Store> = target.store(runtime.handle(), Duration::from_secs(60)).unwrap();
+        let signs_with = |key: &str| {
+            drop(store.read("object", Span::Whole).wait());
+            let head: String = heads.try_iter().last().unwrap();
+            assert!(head.contains(&format!("Credential={key}/")), "{head}");
+        };
+        signs_with("first");
+        save("x", "second");
+        signs_with("second");
+        save("y", "third");
+        signs_with("second");
+        targets.remove("vault").unwrap();
+        signs_with("second");
     }
 }
