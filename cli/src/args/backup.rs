@@ -248,10 +248,10 @@ pub struct TargetAddArgs {
     /// The recovery key: written for a new repository, read for an existing one; keep it outside the cluster
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
-    /// The S3 bucket's region
-    #[arg(long, env = "AWS_REGION", hide_env_values = true, default_value = "us-east-1")]
-    pub region: String,
-    /// The S3 endpoint for an s3:// URL, if it is not AWS
+    /// The S3 bucket's region [default: the saved one, or us-east-1]
+    #[arg(long, env = "AWS_REGION", hide_env_values = true)]
+    pub region: Option<String>,
+    /// The S3 endpoint for an s3:// URL, if it is not AWS [default: the saved one]
     #[arg(long, value_name = "URL", env = "AWS_ENDPOINT_URL", hide_env_values = true)]
     pub endpoint: Option<String>,
     /// Get short-lived credentials from the cloud platform, instead of saving a key

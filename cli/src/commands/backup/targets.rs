@@ -22,6 +22,8 @@ use crate::views::{TargetAddedView, TargetListView, TargetView};
 /// A key with comments, in UTF-16.
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 
+const REGION_DEFAULT: &str = "us-east-1";
+
 struct KeyFile<'a>(&'a Path);
 
 impl fmt::Display for KeyFile<'_> {
@@ -83,7 +85,9 @@ impl KeyKeeper for StandardOutput {
     }
 }
 
-fn bucket(args: &TargetAddArgs, provider: Provider) -> Result<Location, CliError> {
+/// The `saved` location of the same bucket supplies the region, endpoint and identity that are not given. It supplies no key, or a
+/// rotation without the variables would seem to succeed.
+fn bucket(args: &TargetAddArgs, provider: Provider, saved: Option<&Location>) -> Result<Location, CliError> {
     let meant: Option<&str> = match Provider::of(&args.place) {
         Provider::Google if provider != Provider::Google => Some("gcs"),
         Provider::Azure if provider != Provider::Azure => Some("azure"),
@@ -96,11 +100,22 @@ fn bucket(args: &TargetAddArgs, provider: Provider) -> Result<Location, CliError
             format!("write {kind} before it"),
         ));
     }
-    let bucket = Bucket::parse(provider, &args.place, &args.region, args.endpoint.as_deref()).map_err(to_cli_error)?;
+    let (region, endpoint): (Option<&str>, Option<&str>) = (args.region.as_deref(), args.endpoint.as_deref());
+    let (bucket, identity): (Bucket, Option<Credentials>) = if let Some(Location::Bucket(known, credentials)) = saved
+        && let Some(same) = known.parse_again(provider, &args.place, region, endpoint)
+    {
+        (same, credentials.is_identity().then(|| credentials.clone()))
+    } else {
+        let region: &str = region.unwrap_or(REGION_DEFAULT);
+        (
+            Bucket::parse(provider, &args.place, region, endpoint).map_err(to_cli_error)?,
+            None,
+        )
+    };
     let given: Option<Credentials> = match args.identity {
         Some(IdentityKind::Workload) => Some(Identity::Workload.into()),
         Some(IdentityKind::Instance) => Some(Identity::Instance.into()),
-        None => Credentials::find(provider, |name| std::env::var(name).ok()),
+        None => Credentials::find(provider, |name| std::env::var(name).ok()).or(identity),
     };
     let given: Credentials = given.ok_or_else(|| {
         CliError::new(
@@ -112,12 +127,12 @@ fn bucket(args: &TargetAddArgs, provider: Provider) -> Result<Location, CliError
     Ok(Location::Bucket(bucket, given))
 }
 
-fn location(args: &TargetAddArgs) -> Result<Location, CliError> {
+fn location(args: &TargetAddArgs, saved: Option<&Location>) -> Result<Location, CliError> {
     let refuse = |what: String, remedy: &str| CliError::new(Kind::Usage, what, remedy);
     match args.kind {
-        StoreKind::S3 => return bucket(args, Provider::S3),
-        StoreKind::Gcs => return bucket(args, Provider::Google),
-        StoreKind::Azure => return bucket(args, Provider::Azure),
+        StoreKind::S3 => return bucket(args, Provider::S3, saved),
+        StoreKind::Gcs => return bucket(args, Provider::Google, saved),
+        StoreKind::Azure => return bucket(args, Provider::Azure, saved),
         StoreKind::Dir if args.identity.is_some() => {
             return Err(refuse(
                 "a directory needs no identity".to_owned(),
@@ -182,7 +197,8 @@ fn renew(job: &Job<'_>, args: &TargetAddArgs, location: Location) -> Result<(), 
 pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
     let name: &str = &args.name;
     check_name("target", name).map_err(to_cli_error)?;
-    let location: Location = location(args)?;
+    let saved: Option<Location> = job.target(name).ok().map(|target| target.location);
+    let location: Location = location(args, saved.as_ref())?;
     let Some(key_file) = &args.recovery_key_file else {
         return renew(job, args, location);
     };

@@ -53,7 +53,7 @@ impl Bucket {
                 provider.variables()
             )));
         }
-        let aws: String = format!("https://s3.{region}.{}", aws_domain(region));
+        let aws: String = aws_endpoint(region);
         let whole: String = match (provider, text.split_once("://")) {
             (Provider::S3, Some((scheme, rest))) if scheme.eq_ignore_ascii_case("s3") => {
                 format!("{}/{rest}", endpoint.unwrap_or(&aws).trim_end_matches('/'))
@@ -94,6 +94,26 @@ impl Bucket {
             provider,
         })
     }
+
+    /// This bucket, if `text` names it. It keeps its region and endpoint unless they are given.
+    pub fn parse_again(
+        &self,
+        provider: Provider,
+        text: &str,
+        region: Option<&str>,
+        endpoint: Option<&str>,
+    ) -> Option<Self> {
+        let origin: String = Url::parse(&self.url).ok()?.origin().ascii_serialization();
+        // The usual endpoint at AWS follows from the region.
+        let own: Option<&str> = (origin != aws_endpoint(&self.region)).then_some(origin.as_str());
+        Self::parse(provider, text, region.unwrap_or(&self.region), endpoint.or(own))
+            .ok()
+            .filter(|new| new.provider == self.provider && new.to_string() == self.to_string())
+    }
+}
+
+fn aws_endpoint(region: &str) -> String {
+    format!("https://s3.{region}.{}", aws_domain(region))
 }
 
 /// Whether the hosts in a domain are storage accounts, as in `blob.core.windows.net` and `privatelink.blob.core.windows.net`.
@@ -137,6 +157,19 @@ mod tests {
             let parse = |text: &str| Bucket::parse(Provider::S3, text, region, None).unwrap();
             assert_eq!(parse("s3://b/x").url, format!("https://s3.{region}.{domain}/b/"));
             assert_eq!(parse(&format!("https://b.s3.{region}.{domain}/x")).prefix, "x/");
+        }
+    }
+
+    #[test]
+    fn a_bucket_that_is_named_again_keeps_its_region_and_endpoint() {
+        for endpoint in [None, Some("http://store.example:9000")] {
+            let saved = Bucket::parse(Provider::S3, "s3://b/x", "eu-central-1", endpoint).unwrap();
+            let again = |text: &str, region: Option<&str>| saved.parse_again(Provider::S3, text, region, None);
+            assert_eq!(again("s3://b/x", None).as_ref(), Some(&saved));
+            assert_eq!(again(&saved.to_string(), None).as_ref(), Some(&saved));
+            assert_eq!(again(&saved.to_string(), Some("r")).unwrap().region, "r");
+            assert_eq!(again("s3://b/x", Some("r")).is_some(), endpoint.is_some());
+            assert_eq!(again("s3://b/y", None), None);
         }
     }
 
