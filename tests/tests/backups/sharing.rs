@@ -9,7 +9,7 @@ use cairn_tests::{Cluster, ClusterOptions, Tool};
 use serde_json::{Value, json};
 
 use crate::label;
-use crate::user::{MIB, alone, backup, files, json, listed, noisy, read, refused};
+use crate::user::{MIB, add_vault, alone, backup, cairn, files, json, listed, noisy, read, refused, typed};
 
 const SECTORS: &str = "cairn.storage/sector-size";
 
@@ -193,5 +193,50 @@ fn no_claim_is_left_out_unasked_or_unnamed() -> Result<()> {
         json(cluster, "delete nas/a --force")?;
         refused(claims(""), 4, &["PVC db-1", "--without a"])?;
         says(" --without a", ["db-1: b@monday", "uploads: c@weekly"])
+    })
+}
+
+#[test]
+fn a_missing_pool_is_refused_before_any_claim_or_standby_gets_a_volume() -> Result<()> {
+    let with_pool = |pool: &'static str| ClusterOptions {
+        engines: 2,
+        pools: vec!["default", pool],
+        ..ClusterOptions::default()
+    };
+    with_fresh(&with_pool("fast"), |home| {
+        add_vault(home)?;
+        for (volume, pool) in [("data", "default"), ("wal", "fast")] {
+            typed(
+                home,
+                &format!("volume create {volume} --size 1Mi --replicas 1 --pool {pool}"),
+            )?;
+            claim(home, volume, volume)?;
+        }
+        json(home, "create data wal --to vault")?;
+        typed(home, "copy create vault/shop data wal")?;
+        typed(home, "copy run vault/shop --once")?;
+        with_fresh(&with_pool("slow"), |away| {
+            let dir = home.dir().display();
+            json(
+                away,
+                &format!("target add vault dir {dir}/vault --recovery-key-file {dir}/key"),
+            )?;
+            let claims: &str = "backup restore --claims --from vault --namespace shop";
+            for words in [claims, "copy run vault/shop --once"] {
+                let ran = cairn(away, words).run()?;
+                ensure!(
+                    ran.code != Some(0) && ran.stderr.contains("pool 'fast'"),
+                    "{}",
+                    ran.text()
+                );
+                let left: Value = typed(away, "volume list")?;
+                ensure!(left["volumes"] == json!([]), "{left}");
+            }
+            let with = |flags: &str| cairn(away, &format!("{claims} {flags}"));
+            with("--pool slow").ok()?;
+            with("--pool slow").ok()?;
+            refused(with("--pool default"), 4, &["PVC data", "pool 'default'"])?;
+            with("--pool default --keep-existing").ok().map(drop)
+        })
     })
 }

@@ -3,18 +3,19 @@
 //! Each PVC gets its volume's newest backup. Only a schedule's or a sleep's backup describes the PVC and names its group, so a manual
 //! one takes both from such a backup of the same volume. A group is restored from one instant, or not at all.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairn_api::control::Volume;
 use cairn_api::labels::CLAIM;
+use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_backup::restore::{is_whole, origin_of};
 use cairn_backup::{BackupId, Candidate, Cluster, Error, Filter, Manifest, Matches, Origin, Repository, time_text};
 use serde_json::{Value, json};
 
-use super::job::{Job, to_cli_error};
+use super::job::{Job, after_changes, to_cli_error};
 use super::lost;
-use super::restore::{create, fill, taken};
+use super::restore::{check_resumed, create, fill, settings, taken, unmet};
 use crate::args::RestoreArgs;
 use crate::commands::creation::was_attached;
 use crate::error::{CliError, Kind};
@@ -126,28 +127,16 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         remark(&format!("volume {volume} is left out, as --without asks"));
     }
     let lacks: Vec<String> = claims.iter().filter_map(|found| found.lack.clone()).collect();
+    let mut created: Vec<String> = Vec::new();
+    let volumes: BTreeMap<BackupId, Volume> =
+        provide(&cluster, &repository, &claims, args, &mut created).map_err(|error| after_changes(error, &created))?;
     let mut items: Vec<Value> = Vec::new();
     for found in claims {
-        let (name, description): (String, String) = (found.claim().to_owned(), found.describe());
-        let Found {
-            id,
-            labels,
-            objects: [mut claim, mut volume],
-            ..
-        } = found;
-        let new: String = restored_name(&id);
-        let made: Volume = match cluster.volume(&new) {
-            Err(Error::NotFound(_)) => create(&cluster, &repository, (target, &id), &new, args)?,
-            there => there.map_err(to_cli_error).inspect(|_| {
-                remark(&format!("PVC {name}: volume {new} already exists, and keeps its data"));
-            })?,
-        };
-        origin_of(&made)
-            .filter(|origin| origin.backup == id)
-            .ok_or_else(|| taken(&new))?;
-        cluster.keep_sector_size(&made, &labels).map_err(to_cli_error)?;
+        let description: String = found.describe();
+        let [mut claim, mut volume]: [Value; 2] = found.objects;
+        let new: String = restored_name(&found.id);
         if !args.no_wait {
-            fill(&cluster, &repository, &made, args)?;
+            fill(&cluster, &repository, &volumes[&found.id], args)?;
         }
         remark(&description);
         claim["spec"]["volumeName"] = json!(new);
@@ -157,6 +146,79 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     }
     job.output.show(&ObjectListView::new(items))?;
     lost::refuse(lacks, lost::RESTORED)
+}
+
+/// The volume of each backup. All are there before any is filled, and those of an earlier run are checked before any is created.
+/// `created` is told of each new one, in words that follow "it has".
+fn provide(
+    cluster: &Cluster,
+    repository: &Repository,
+    claims: &[Found],
+    args: &RestoreArgs,
+    created: &mut Vec<String>,
+) -> Result<BTreeMap<BackupId, Volume>, CliError> {
+    let mut volumes: BTreeMap<BackupId, Volume> = BTreeMap::new();
+    let mut absent: VecDeque<&BackupId> = VecDeque::new();
+    for found in claims {
+        match cluster.volume(&restored_name(&found.id)) {
+            Err(Error::NotFound(_)) => {
+                let manifest: Manifest = repository.manifest(&found.id).map_err(to_cli_error)?;
+                let (named, inherited): (VolumeSpec, VolumeSpec) = settings(&found.id, &manifest, &args.settings.0);
+                if cluster.may_lack_pool(&named, &inherited) {
+                    absent.push_front(&found.id);
+                } else {
+                    absent.push_back(&found.id);
+                }
+            }
+            there => {
+                volumes.insert(found.id.clone(), accept(there.map_err(to_cli_error)?, found, args)?);
+            }
+        }
+    }
+    let target: &str = args.from.as_deref().unwrap_or_default();
+    for id in absent {
+        let new: String = restored_name(id);
+        let made: Volume = create(cluster, repository, (target, id), &new, args)?;
+        check_origin(&made, id)?;
+        created.push(format!("created volume '{new}' without its data"));
+        volumes.insert(id.clone(), made);
+    }
+    for found in claims {
+        cluster
+            .keep_sector_size(&volumes[&found.id], &found.labels)
+            .map_err(to_cli_error)?;
+    }
+    Ok(volumes)
+}
+
+fn check_origin(volume: &Volume, backup: &BackupId) -> Result<(), CliError> {
+    origin_of(volume)
+        .filter(|origin| origin.backup == *backup)
+        .map(drop)
+        .ok_or_else(|| taken(&volume.name))
+}
+
+/// Takes the volume of an earlier run, unless it lacks a setting that this run names.
+fn accept(there: Volume, found: &Found, args: &RestoreArgs) -> Result<Volume, CliError> {
+    check_origin(&there, &found.id)?;
+    let lacking: VolumeSpec = unmet(&there, &args.settings.0);
+    if !args.keep_existing && !lacking.is_empty() {
+        return Err(CliError::new(
+            Kind::Conflict,
+            format!(
+                "volume '{}' of PVC {} exists, and does not have {lacking}",
+                there.name,
+                found.claim()
+            ),
+            "delete it to restore it with these settings, or go on with it as it is with --keep-existing",
+        ));
+    }
+    remark(&format!(
+        "PVC {}: volume {} already exists, and keeps its data",
+        found.claim(),
+        there.name
+    ));
+    check_resumed(there, &args.settings.0)
 }
 
 /// Refuses a name that is no volume's, such as that of a PVC, which would be restored after all.

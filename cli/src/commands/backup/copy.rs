@@ -12,7 +12,7 @@ use cairn_backup::replication::{
 use cairn_backup::{Cluster, Error, Repository, now_unix_s, time_text};
 use cairn_client::reports::CopyRole;
 
-use super::job::{Job, to_cli_error};
+use super::job::{Job, after_changes, to_cli_error};
 use super::lost;
 use crate::args::{CopyCommand, CopyPath, CopySettingsArgs, CopyWorkerArgs};
 use crate::error::{CliError, Kind};
@@ -93,17 +93,6 @@ fn carry_out(worker: &CopyWorker, work: impl FnOnce(&CopyWorker) -> Result<(), C
     work(worker)
         .and_then(|()| worker.report().map_err(to_cli_error))
         .map_err(|error| after_changes(error, &worker.changes()))
-}
-
-/// A failure is no refusal once the command has changed something. An outage keeps its exit code, which promises nothing either.
-fn after_changes(mut error: CliError, changes: &[String]) -> CliError {
-    if !changes.is_empty() {
-        error.what = format!("{}. The command has already {}", error.what, changes.join(", "));
-        if error.kind != Kind::Unavailable {
-            error.kind = Kind::Incomplete;
-        }
-    }
-    error
 }
 
 fn warn_of_losses<'a>(cluster: &Cluster, volumes: impl IntoIterator<Item = &'a String>) {

@@ -64,6 +64,17 @@ impl TargetSource for KnownTargets {
     }
 }
 
+/// A failure is no refusal once the command has changed something. An outage keeps its exit code, which promises nothing either.
+pub(super) fn after_changes(mut error: CliError, changes: &[String]) -> CliError {
+    if !changes.is_empty() {
+        error.what = format!("{}. The command has already {}", error.what, changes.join(", "));
+        if error.kind != Kind::Unavailable {
+            error.kind = Kind::Incomplete;
+        }
+    }
+    error
+}
+
 /// With its exit code.
 pub(super) fn to_cli_error(error: Error) -> CliError {
     let (kind, what): (Kind, String) = match error {

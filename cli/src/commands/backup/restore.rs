@@ -82,13 +82,19 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
     lost::refuse(lack, lost::RESTORED)
 }
 
-/// A resumed restore changes no setting. One that can change may have been changed since, so a difference in it is only a warning.
-fn check_resumed(volume: Volume, named: &VolumeSpec) -> Result<Volume, CliError> {
-    let mut lacking: VolumeSpec = named.changes_from(&VolumeSpec::from(&volume));
+/// The named settings that a volume does not have.
+pub(super) fn unmet(volume: &Volume, named: &VolumeSpec) -> VolumeSpec {
+    let mut lacking: VolumeSpec = named.changes_from(&VolumeSpec::from(volume));
     // These leave the choice to the cluster or the tenant.
     lacking.key_name.take_if(|name| name.is_empty());
     lacking.iops.take_if(|limit| limit.is_none());
     lacking.bandwidth.take_if(|limit| limit.is_none());
+    lacking
+}
+
+/// A resumed restore changes no setting. One that can change may have been changed since, so a difference in it is only a warning.
+pub(super) fn check_resumed(volume: Volume, named: &VolumeSpec) -> Result<Volume, CliError> {
+    let lacking: VolumeSpec = unmet(&volume, named);
     if SETTINGS
         .iter()
         .all(|own| own.mutability != Mutability::Fixed || (own.get)(&lacking).is_none())
@@ -158,7 +164,7 @@ pub(super) fn create(
 }
 
 /// The settings that a restored volume must have, and those that it gets if the cluster allows them.
-fn settings(id: &BackupId, manifest: &Manifest, flags: &VolumeSpec) -> (VolumeSpec, VolumeSpec) {
+pub(super) fn settings(id: &BackupId, manifest: &Manifest, flags: &VolumeSpec) -> (VolumeSpec, VolumeSpec) {
     let (always, placement): (VolumeSpec, VolumeSpec) = of_backup(&manifest.subject).by_inheritance();
     // Less protection or another master key than the original had is the user's decision.
     let is_placed_alike: bool = flags.replicas.is_none() && flags.zones.is_none();

@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::compat;
 
 const KEY: &str = "cairn.storage/settings";
+const DEFAULT_POOL: &str = "default";
 
 #[derive(Serialize, Deserialize)]
 struct Note {
@@ -57,6 +58,18 @@ pub fn of_backup(subject: &Subject) -> VolumeSpec {
     }
 }
 
+fn lacks_pool(pools: &[api::Pool], named: &VolumeSpec, inherited: &VolumeSpec) -> bool {
+    let has_choice: bool = pools.iter().any(|pool| pool.name != DEFAULT_POOL);
+    let wanted: Option<&str> = named
+        .pool
+        .as_deref()
+        .or(inherited.pool.as_deref().filter(|_| has_choice));
+    let name: &str = wanted.filter(|name| !name.is_empty()).unwrap_or(DEFAULT_POOL);
+    !pools
+        .iter()
+        .any(|pool| pool.name == name && pool.nodes >= named.replicas.unwrap_or(1))
+}
+
 impl Cluster {
     /// A volume's settings, without the limits that are its tenant's defaults: those belong to the quota, and change with it.
     pub(crate) fn own_settings(&self, volume: &api::Volume) -> Result<VolumeSpec> {
@@ -79,6 +92,17 @@ impl Cluster {
             is_configured: volume.labels.contains_key(COPY_CONFIGURED),
         };
         Ok((KEY.to_owned(), serde_json::json!(note).to_string()))
+    }
+
+    /// Whether the pool of a volume with these settings seems to be missing or to have too few nodes.
+    ///
+    /// Only a creation gets the engines' verdict. So whoever creates several volumes begins with such a one, and its refusal leaves
+    /// nothing behind. A wrong guess changes only the order.
+    pub fn may_lack_pool(&self, named: &VolumeSpec, inherited: &VolumeSpec) -> bool {
+        let listed: Result<api::ListPoolsReply> = self.call_once("cannot list pools", async |client| {
+            client.list_pools(api::ListPoolsRequest::default()).await
+        });
+        listed.is_ok_and(|reply| lacks_pool(&reply.pools, named, inherited))
     }
 
     /// A new volume, once it has all the settings that its creation has named.

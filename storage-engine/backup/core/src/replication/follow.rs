@@ -101,7 +101,14 @@ impl Replicator<'_> {
     ) -> Result<()> {
         let volumes: BTreeSet<String> = role.members_of(round);
         self.require_encryption(round, &volumes)?;
-        for (volume, member) in round.members.iter().filter(|(volume, _)| volumes.contains(*volume)) {
+        let mut members: Vec<(&String, &Member)> = round
+            .members
+            .iter()
+            .filter(|(volume, _)| volumes.contains(*volume))
+            .collect();
+        // A refusal should come before any volume is created.
+        members.sort_by_cached_key(|(volume, member)| !self.site.may_refuse(volume, &member.shape));
+        for (volume, member) in members {
             self.site.provide(volume, &member.shape, member.id()?.size_bytes)?;
         }
         let tokens: Tokens = self.fence(role, &volumes, true)?;

@@ -97,6 +97,10 @@ pub trait Site: Sync {
     fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>>;
     /// Notes that the salvage which began this generation has left no half round.
     fn note_whole(&self, volume: &str, generation: u32) -> Result<()>;
+    /// Whether this volume is absent, and its creation is likely to be refused.
+    fn may_refuse(&self, _volume: &str, _shape: &Shape) -> bool {
+        false
+    }
     /// Creates or expands a standby volume. Refuses a volume of that name that somebody else uses.
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()>;
     /// Gives a standby volume its primary's settings, as long as this is the latest token. `before` is of the round that it has.

@@ -9,6 +9,7 @@ use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged};
+use cairn_api::spec::VolumeSpec;
 use cairn_api::state::{Access, Operation, State, Verdict};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::format::{Id, Lost};
@@ -292,6 +293,11 @@ impl Site for ClusterSite {
         self.cluster
             .call(&doing, async |client| client.leave_copy(request.clone()).await)
             .map(drop)
+    }
+
+    fn may_refuse(&self, volume: &str, shape: &Shape) -> bool {
+        let (named, inherited): (VolumeSpec, VolumeSpec) = standby::first_settings(shape, &self.placement);
+        matches!(self.cluster.volume(volume), Err(Error::NotFound(_))) && self.cluster.may_lack_pool(&named, &inherited)
     }
 
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {

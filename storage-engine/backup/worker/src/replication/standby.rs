@@ -56,15 +56,15 @@ pub(super) fn sector_size(label: Option<&String>) -> &str {
     label.map_or("4096", String::as_str)
 }
 
-/// The tenant comes later, with [`configure`], so that no quota refuses the creation.
-pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u64, own: &Placement) -> Result<()> {
+/// The settings that a new standby must have, apart from its size, and those that it inherits. The tenant comes later, with
+/// [`configure`], so that no quota refuses the creation.
+pub(super) fn first_settings(shape: &Shape, own: &Placement) -> (VolumeSpec, VolumeSpec) {
     let primary: VolumeSpec = settings::read(&shape.notes).map_or_else(
         || compat::settings_from_labels(shape.replicas, &shape.notes),
         |(_, spec)| spec,
     );
     let (_, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();
     let named: VolumeSpec = VolumeSpec {
-        size_bytes: Some(size_bytes),
         replicas: own.replicas.or(Some(shape.replicas)),
         pool: own.pool.clone(),
         encrypted: Some(shape.encrypted),
@@ -72,6 +72,12 @@ pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u
         sector_size: primary.sector_size,
         ..VolumeSpec::default()
     };
+    (named, placement)
+}
+
+pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u64, own: &Placement) -> Result<()> {
+    let (mut named, placement): (VolumeSpec, VolumeSpec) = first_settings(shape, own);
+    named.size_bytes = Some(size_bytes);
     let request: api::CreateVolumeRequest = api::CreateVolumeRequest {
         actor: api::Actor::Cairn.into(),
         ..named.creation(name, &placement)
