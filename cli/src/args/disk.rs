@@ -217,7 +217,7 @@ pub struct ReplaceArgs {
     /// Cancel the old disk's replacement; replicas that have moved stay where they are
     #[arg(long, conflicts_with = "wait")]
     pub cancel: bool,
-    /// Even if two replicas of a volume end up on one node, because no other node has a disk for one, or if the old disk may have the last intact copy of a block
+    /// Even if two replicas of a volume end up on one node, because no other node has a disk for one, or if the old disk may have the last intact copy of a block, or has a replica that a salvage has fenced
     #[arg(long, conflicts_with = "cancel")]
     pub force: bool,
     /// Wait until the old disk has no replicas left, for at most `--timeout`
@@ -236,7 +236,7 @@ pub struct RemoveDiskArgs {
     /// Cancel the removal; replicas that have moved stay where they are
     #[arg(long, conflicts_with = "no_wait")]
     pub cancel: bool,
-    /// Even if a former replica on the disk may have the last intact copy of a block
+    /// Even if a former replica on the disk may have the last intact copy of a block, or was fenced by a salvage
     #[arg(long, conflicts_with = "cancel")]
     pub force: bool,
 }

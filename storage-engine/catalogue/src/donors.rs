@@ -9,21 +9,22 @@
 //! of its disk and the retirement of its node wait ([`last_copies`]), also if the loss is found only while the disk is emptied.
 //!
 //! A fenced replica may also have the only copy of writes that the salvage has lost, and its engine starts before anybody can export
-//! them. So it is *retained* for as long as the bin would keep its volume, counted from its return, unless it is in the way.
+//! them. So it is *retained* for as long as the bin would keep its volume, counted from its return. Only a rebuild that needs its disk,
+//! or a nearly full disk, ends that early. A removal or a retirement waits for it too.
 //!
 //! Nothing of this is stored. The donor's engine decides from the catalogue and the leader's report, so a restart of either only
 //! repeats a verification, or begins the retention again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_core::event::{GroupStatus, Member};
 
 use crate::catalogue::Catalogue;
 use crate::commands::deletion::clones_of;
 use crate::group::Group;
 use crate::observation::{Observation, ReplicaReport};
-use crate::records::VolumeRecord;
+use crate::records::{NodeRecord, VolumeRecord};
 
 /// What becomes of a donor now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,11 +68,12 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
     let is_rebuilt: bool = volume.shape().data >= volume.replicas_wanted()
         && !volume.member_changes.is_under_way()
         && leader.lagging.is_empty();
-    let is_useful: bool = donor.is_fenced && (donor.is_recent || !is_rebuilt || is_only_base(view, volume, donor.disk));
+    let is_retained: bool = donor.is_fenced && donor.is_recent;
+    let is_useful: bool = donor.is_fenced && (!is_rebuilt || is_only_base(view, volume, donor.disk));
     let is_needed: bool = donor.is_obstacle || volume.members_and_coming().any(|member| member.disk == donor.disk);
     // A rebuild has read every block. A volume whose count was lowered to one has had none.
     let is_read: bool = volume.shape().data > 1 && (is_rebuilt || !donor.is_fenced);
-    if !is_needed && (leader.has_lost_blocks || is_useful && !is_departing(view, donor.disk)) {
+    if !is_needed && (leader.has_lost_blocks || is_retained || is_useful && !is_departing(view, donor.disk)) {
         Verdict::Keep
     } else if is_read && !leader.has_lost_blocks {
         Verdict::Drop
@@ -90,15 +92,21 @@ pub fn fenced(view: &Catalogue) -> BTreeMap<DiskId, BTreeSet<&str>> {
         .removed()
         .filter(|(_, own)| !own.is_witness() && !view.is_given_up(own.disk))
     {
-        let is_meant = |volume: &&VolumeRecord| {
-            let changes = &volume.member_changes;
-            !volume.deleting && !changes.is_salvaging() && member.replica <= changes.fenced
-        };
-        if let Some(volume) = view.volumes.get(&group).filter(is_meant) {
+        if let Some(volume) = view
+            .volumes
+            .get(&group)
+            .filter(|volume| was_fenced(volume, member.replica))
+        {
             found.entry(member.disk.whole()).or_default().insert(&volume.name);
         }
     }
     found
+}
+
+/// Whether a completed salvage of a living volume has fenced this former replica.
+pub(crate) fn was_fenced(volume: &VolumeRecord, replica: ReplicaId) -> bool {
+    let changes = &volume.member_changes;
+    !volume.deleting && !changes.is_salvaging() && replica <= changes.fenced
 }
 
 /// Whether the disk is being removed or replaced, or its node retires.
@@ -111,13 +119,44 @@ fn is_departing(view: &Catalogue, disk: DiskId) -> bool {
         || view.node_of(disk).is_some_and(|node| node.drain.retires())
 }
 
-/// The volumes that may have their last intact copy of a block in a donor on this disk, each with the reason and the remedy.
-/// A disk that does not serve has nothing to give, and one that was removed all the same holds nothing up any more.
-pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
-    let Some(node) = view
-        .node_of(disk)
+/// The disk's node, unless the disk has nothing to give because it does not serve, or was removed all the same.
+fn giving_node<'a>(view: &'a Catalogue, seen: &Observation, disk: DiskId) -> Option<&'a NodeRecord> {
+    view.node_of(disk)
         .filter(|_| seen.serves(disk) && !view.is_taken_out(disk))
-    else {
+}
+
+/// The volumes that may have the last copy of a block or of a write in a donor on this disk, each with the reason and the remedy.
+///
+/// Only the donor's engine knows when a retention ends. So a fenced replica counts until that engine has dropped it.
+pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
+    let mut found: Vec<(GroupId, String)> = last_blocks(view, seen, disk);
+    let Some(node) = giving_node(view, seen, disk) else {
+        return found;
+    };
+    for (group, member) in view.removed_from(disk).filter(|(_, own)| !own.is_witness()) {
+        // A survivor that has moved away has a number as low as the fenced replicas, but unlike them it is reported.
+        let is_retained = |volume: &&VolumeRecord| {
+            was_fenced(volume, member.replica)
+                && !seen.replicas.contains_key(&member.replica)
+                && volume.policy.protection.bin_s != Some(0)
+        };
+        if let Some(volume) = view.volumes.get(&group).filter(is_retained) {
+            let text: String = format!(
+                "volume '{}' has a fenced replica on {}, which may have writes that its salvage has lost: export it (`cairn runbook \
+                 FencedReplicasKept`), then wait for the end of its retention, or give it up with `cairn disk remove {} --force`",
+                volume.name,
+                node.name,
+                disk.whole()
+            );
+            found.push((group, text));
+        }
+    }
+    found
+}
+
+/// Those of [`last_copies`] that may be the last intact copy of a block which the volume still has.
+pub(crate) fn last_blocks(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
+    let Some(node) = giving_node(view, seen, disk) else {
         return Vec::new();
     };
     let told = |group: Group<'_>| {

@@ -21,7 +21,12 @@ pub(super) fn endangered(
         .iter()
         .filter(|disk| retires || seen.fragile.contains(&disk.id))
     {
-        found.extend(donors::last_copies(catalogue, seen, disk.id));
+        // To export a fenced replica, its engine must stop. So only a retirement waits for one.
+        found.extend(if retires {
+            donors::last_copies(catalogue, seen, disk.id)
+        } else {
+            donors::last_blocks(catalogue, seen, disk.id)
+        });
         // A retirement moves all members first. A volume in the bin can do without one of several replicas.
         let members = catalogue
             .groups_on(disk.id)

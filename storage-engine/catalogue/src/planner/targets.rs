@@ -16,6 +16,7 @@ use crate::catalogue::Catalogue;
 use crate::command::{Command, PlacementCommand};
 use crate::commands::deletion::clones_of;
 use crate::decide::decide;
+use crate::donors::was_fenced;
 use crate::group::Group;
 use crate::layout::{self, Candidate, Layout};
 use crate::observation::Observation;
@@ -190,7 +191,9 @@ impl<'a> Targets<'a> {
             &|own| pool.is_none_or(|pool| layout::is_in_pool(member.kind, &own.disk.pool, pool)) && is_free(own),
             &|| self.why_no_node(group, member, &in_pool()),
         )?;
-        keep(&|own| !group.occupies(own.disk.id), &|| NOT_DROPPED_YET.to_owned())?;
+        keep(&|own| !group.occupies(own.disk.id), &|| {
+            self.why_occupied(group).to_owned()
+        })?;
         keep(
             &|own| !own.node.drain.is_permitted && !own.node.drain.retires() && is_wanted(own),
             &|| {
@@ -223,6 +226,17 @@ impl<'a> Targets<'a> {
             layout::prefer_witness_pool(&mut found, &beside);
         }
         Ok(found)
+    }
+
+    /// While rebuilds are paused, no fenced replica makes way, so waiting does not help.
+    fn why_occupied(&self, group: &Group<'_>) -> &'static str {
+        let is_fenced = |member: &Member| group.volume.is_some_and(|volume| was_fenced(volume, member.replica));
+        if self.catalogue.rebuilds().is_paused && group.changes.removed.iter().any(is_fenced) {
+            "the disks that could take it hold its fenced replicas, and rebuilds are paused: export those replicas (`cairn runbook \
+             FencedReplicasKept`), then run `cairn cluster rebuilds --resume`"
+        } else {
+            NOT_DROPPED_YET
+        }
     }
 
     fn why_no_node(&self, group: &Group<'_>, member: &Member, in_pool: &str) -> String {

@@ -1,6 +1,6 @@
 //! Starts or cancels a disk's removal on the meta leader, and reports its progress. The planner moves the replicas.
 //!
-//! A former replica that may have the last copy of a block holds the removal up ([`donors::last_copies`]). `force` is not stored: a
+//! A former replica that may have the last copy of a block or write holds the removal up ([`donors::last_copies`]). `force` is not stored: a
 //! request that has it takes the disk out once no member is left there.
 
 use std::collections::BTreeSet;
@@ -67,7 +67,7 @@ fn last_copy(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> O
     all.next().map(|(_, why)| why)
 }
 
-/// Refuses to part with a disk that may have the last copy of a block.
+/// Refuses to part with a disk that may have the last copy of a block or write.
 pub(super) fn refuse_last_copy(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> Result<(), Status> {
     last_copy(catalogue, seen, regions).map_or(Ok(()), |why| Err(Reason::NeedsForce.refusal(why)))
 }

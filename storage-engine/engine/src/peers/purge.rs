@@ -206,7 +206,7 @@ pub(crate) async fn shed(engine: &Engine, group: GroupId, replica: ReplicaId, re
 }
 
 /// Notes in the audit log what was taken from the bin, without the fields that are empty.
-fn audit(engine: &Engine, call: &str, mut what: Value) {
+pub(crate) fn audit(engine: &Engine, call: &str, mut what: Value) {
     if let (Some(log), Value::Object(fields)) = (&engine.audit, &mut what) {
         fields.retain(|_, field| *field != "");
         log.record(call, what);

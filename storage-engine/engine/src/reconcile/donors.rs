@@ -13,6 +13,7 @@ use cairn_catalogue::duties::{self, Duty};
 use cairn_catalogue::observation::ReplicaReport;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{GroupStatus, Member, RepairStep};
+use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
@@ -21,7 +22,7 @@ use super::{repairs, replicas};
 use crate::compat;
 use crate::disks::DiskSet;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, node, on_leader};
+use crate::peers::{convert, node, on_leader, purge};
 use crate::state::Engine;
 
 /// How long another engine may take.
@@ -58,10 +59,11 @@ impl Task for DonorDriver {
         for (disk, volume, status) in local {
             let found: Instant = *self.found.entry(status.replica).or_insert_with(Instant::now);
             let retention_s: u64 = volume.policy.protection.bin_s.unwrap_or(engine.config.bin_retention_s);
+            let is_early: bool = found.elapsed().as_secs() < retention_s;
             let donor: Donor = Donor {
                 disk,
                 is_fenced: donors::is_fenced(volume, &status),
-                is_recent: found.elapsed().as_secs() < retention_s && !crowded.contains(&disk),
+                is_recent: is_early && !crowded.contains(&disk),
                 is_obstacle: obstacles.contains(&status.replica),
             };
             let leader: Option<(Member, &api::ReplicaStatus)> = survey::leader_of(volume, &seen);
@@ -80,8 +82,13 @@ impl Task for DonorDriver {
                 }
             };
             let name: String = view.group_name(volume.group);
-            if may_go && let Err(problem) = replicas::drop(engine, disk, &name, volume.group, status.replica).await {
-                tracing::debug!(group = name, problem, "a former replica is not dropped yet");
+            if !may_go {
+                continue;
+            }
+            match replicas::drop(engine, disk, &name, volume.group, status.replica).await {
+                Ok(()) if donor.is_fenced && is_early => audit_early_drop(engine, volume, donor),
+                Ok(()) => {}
+                Err(problem) => tracing::debug!(group = name, problem, "a former replica is not dropped yet"),
             }
         }
         true
@@ -116,6 +123,24 @@ impl DonorDriver {
             }
         }
     }
+}
+
+/// Records that a fenced replica was dropped before the end of its retention.
+fn audit_early_drop(engine: &Engine, volume: &VolumeRecord, donor: Donor) {
+    let reason: &str = if donor.is_recent || donor.is_obstacle {
+        "the volume's rebuild needs its disk"
+    } else {
+        "its disk is nearly full"
+    };
+    let disk: String = donor.disk.whole().to_string();
+    tracing::warn!(
+        volume = volume.name,
+        disk,
+        reason,
+        "a fenced replica was dropped before its time"
+    );
+    let what: Value = json!({"volume": volume.name, "disk_id": disk, "reason": reason});
+    purge::audit(engine, "DropFencedReplica", what);
 }
 
 /// A verification may have found lost blocks after the leader's last report.

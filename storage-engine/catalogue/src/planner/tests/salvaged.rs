@@ -9,7 +9,7 @@ use cairn_core::membership::first_revision;
 use super::Scene;
 use crate::donors::{self, Donor, Verdict};
 use crate::duties::{self, Duty};
-use crate::observation::{Observation, ReplicaReport};
+use crate::observation::{NodeReport, Observation, ReplicaReport};
 use crate::samples::{disk, node};
 use crate::shape::WITNESS_POOL;
 use crate::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand};
@@ -190,4 +190,38 @@ fn no_fenced_replica_makes_way_for_a_rebuild_that_is_paused() {
         is_paused: Some(true),
     });
     assert_eq!(obstacles(&mut scene), 0);
+    assert!(scene.waiting().contains("--resume"), "{}", scene.waiting());
+}
+
+#[test]
+fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() {
+    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    let former: Member = salvage(&mut scene)[1];
+    scene.run(PlacementCommand::EmptyDisk(former.disk));
+    let view = &scene.catalogue;
+    let verdicts: [Verdict; 2] = [true, false].map(|is_recent| {
+        let donor: Donor = Donor {
+            disk: former.disk,
+            is_fenced: true,
+            is_recent,
+            is_obstacle: false,
+        };
+        donors::judge(view, &view.volumes[&VOLUME], donor, Some(&ReplicaReport::default()))
+    });
+    assert_eq!(verdicts, [Verdict::Keep, Verdict::Verify]);
+
+    let serving: Observation = Observation {
+        nodes: vec![NodeReport {
+            node: former.node,
+            disks: Ok(vec![(former.disk, 1 << 30)]),
+        }],
+        capacities: [(former.disk, 1 << 30)].into(),
+        ..Observation::default()
+    };
+    let reasons: Vec<(GroupId, String)> = donors::last_copies(view, &serving, former.disk);
+    assert!(
+        reasons.iter().any(|(_, why)| why.contains("fenced replica")),
+        "{reasons:?}"
+    );
+    assert_eq!(donors::last_copies(view, &Observation::default(), former.disk), []);
 }
