@@ -1,7 +1,6 @@
 //! `cairn cluster …`.
 
 use cairn_api::control;
-use cairn_api::reason::Reason;
 use cairn_client::joining;
 use tonic::Response;
 
@@ -28,14 +27,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
         .call(&doing, async |client| {
             client.remove_node(request.clone()).await.map(Response::into_inner)
         })
-        .await
-        .map_err(|error| match error.reason == Some(Reason::NeedsForce) {
-            true => CliError {
-                kind: Kind::Refused,
-                ..error
-            },
-            false => error,
-        })?;
+        .await?;
     context.output.show(&RemovedView {
         node,
         lost_volumes: FindingView::all(removed.lost_volumes),

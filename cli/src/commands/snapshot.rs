@@ -184,13 +184,7 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
     let control::DeleteSnapshotReply {
         binned_until_unix_s: until_unix_s,
         warning,
-    } = deleted.await.map_err(|error| match error.reason {
-        Some(cairn_api::reason::Reason::NeedsForce) => CliError {
-            kind: Kind::Refused,
-            ..error.with_remedy("")
-        },
-        _ => list_remedy(error),
-    })?;
+    } = deleted.await.map_err(list_remedy)?;
     if !warning.is_empty() {
         crate::output::remark(&format!("warning: {warning}"));
     }

@@ -2,7 +2,6 @@
 
 use cairn_api::control::{self, VolumeState};
 use cairn_api::features::Feature;
-use cairn_api::reason::Reason;
 use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
 use cairn_client::{Client, Pauses};
@@ -52,15 +51,7 @@ pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), Cli
         request_id: creation::volume_request(context, &args.name, args.keep_existing).await?,
         ..named.creation(&args.name, &VolumeSpec::default())
     };
-    let mut volume = request_volume(context, &request)
-        .await
-        .map_err(|error| match error.reason {
-            Some(Reason::NeedsForce) => CliError {
-                kind: Kind::Refused,
-                ..error
-            },
-            _ => error,
-        })?;
+    let mut volume = request_volume(context, &request).await?;
     if !args.no_wait {
         volume = wait_until_ready(context, volume).await?;
     }
@@ -388,22 +379,9 @@ async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
 /// Says of a refused deletion or detachment whether force would help: if the volume is there, it is the volume's state that
 /// the engine minds, and that is what `--force` is for.
 async fn explain(context: &Context, error: CliError, name: &str, forced: bool, remedy: &str) -> CliError {
-    // These name another flag.
-    if error.reason == Some(Reason::HasSnapshots) || forced && error.reason == Some(Reason::NeedsForce) {
-        return CliError {
-            kind: Kind::Refused,
-            ..error
-        };
-    }
     if error.kind != Kind::Precondition || forced || context.volume(name).await.is_err() {
         return list_volumes_remedy(error);
     }
-    // The engine may have named the way out already.
-    let remedy = if error.reason == Some(Reason::NeedsForce) {
-        ""
-    } else {
-        remedy
-    };
     CliError {
         kind: Kind::Refused,
         ..error.with_remedy(remedy)

@@ -111,10 +111,15 @@ impl Failure {
             Code::Internal | Code::Unknown | Code::DataLoss => "the engine's log says more",
             _ => "",
         };
+        let reason: Option<Reason> = Reason::of(status);
+        let kind: Kind = match reason {
+            Some(Reason::NeedsForce | Reason::HasSnapshots) => Kind::Refused,
+            _ => Kind::of_code(status.code()),
+        };
         Self {
             code: Some(status.code()),
-            reason: Reason::of(status),
-            ..Self::new(Kind::of_code(status.code()), format!("{doing}: {message}"), remedy)
+            reason,
+            ..Self::new(kind, format!("{doing}: {message}"), remedy)
         }
     }
 
@@ -129,6 +134,14 @@ impl Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_that_a_flag_overrides_exits_with_6() {
+        let exit = |status: Status| exit_code(Failure::of_status("cannot do it", &status).kind);
+        assert_eq!(exit(Reason::NeedsForce.refusal("it would lose data")), 6);
+        assert_eq!(exit(Reason::HasSnapshots.refusal("it has snapshots")), 6);
+        assert_eq!(exit(Status::failed_precondition("there is no cluster")), 1);
+    }
 
     #[test]
     fn an_engine_that_gives_no_reason_is_not_left_silent() {

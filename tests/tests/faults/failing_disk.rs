@@ -116,7 +116,7 @@ fn the_removal_of_an_evacuated_disk_that_may_have_lost_blocks_needs_its_flag() -
         })?;
         let refused = cluster.run(&["disk", "remove", &disk, "--no-wait"])?;
         let is_named: bool = refused.stderr.contains(&format!("volume '{VOLUME}' has lost blocks"));
-        ensure!(refused.code != Some(0) && is_named, "{}", refused.text());
+        ensure!(refused.code == Some(6) && is_named, "{}", refused.text());
         let removed: Value = cluster.json(&["disk", "remove", &disk, "--force", "--timeout", "120s"])?;
         ensure!(removed["done"] == true, "{removed}");
         Ok(())
