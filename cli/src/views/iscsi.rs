@@ -49,7 +49,7 @@ impl View for IscsiView {
             (Some(user), Some(mutual)) => format!("user {user}, mutual as {mutual}"),
             (Some(user), None) => format!("user {user}"),
             (None, _) => {
-                "none: only loopback addresses can log in, unless allow_insecure_network includes iscsi".to_owned()
+                "none: only root and the engine's user can log in, over loopback, unless allow_insecure_network includes iscsi".to_owned()
             }
         };
         properties(&[
