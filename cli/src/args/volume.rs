@@ -393,7 +393,7 @@ pub struct ExportArgs {
     /// Offer a path through several engines, with ALUA, instead of redirecting logins to one
     #[arg(long, requires = "iscsi")]
     pub multipath: bool,
-    /// Export a written volume with 512-byte sectors although its sector size is 4096; a partition table that was made for 4096 is then not found
+    /// Export with 512-byte sectors although the volume has a partition table or filesystem for 4096, which a host then does not find
     #[arg(long, requires = "iscsi")]
     pub ignore_sector_size: bool,
 }

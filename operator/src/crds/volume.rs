@@ -76,8 +76,8 @@ pub(crate) struct IscsiSpec {
     /// Whether several engines offer a path, instead of redirecting logins to one. It cannot change while exported.
     #[serde(default)]
     pub(crate) multipath: bool,
-    /// Whether a written volume is exported with 512-byte sectors although its sector size is 4096. A partition table that was
-    /// made for 4096 is then not found.
+    /// Whether the volume is exported with 512-byte sectors although it has a partition table or filesystem for 4096, which a host
+    /// then does not find.
     #[serde(default)]
     pub(crate) ignore_sector_size: bool,
 }

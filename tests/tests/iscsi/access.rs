@@ -106,25 +106,57 @@ fn an_initiator_that_logs_in_again_does_not_reach_a_reverted_volume() -> Result<
 }
 
 #[test]
-fn data_for_larger_sectors_is_first_exported_only_with_a_flag() -> Result<()> {
+fn content_for_larger_sectors_is_exported_only_with_a_flag() -> Result<()> {
     with_portals("127.0.0.1", |cluster| {
-        cluster.create_volume("disk", 4 << 20)?;
-        let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), "disk")?;
-        client.write(4096, &[1; 4096])?;
-        client.disconnect()?;
-        let args: [&str; 4] = ["volume", "export", "disk", "--iscsi"];
-        let refused: Ran = cluster.cairn().args(args).run()?;
-        ensure!(
-            refused.code != Some(0) && refused.stderr.contains("--ignore-sector-size"),
-            "{refused:?}"
-        );
-        ensure!(cluster.volume("disk")?["iscsi_target"].is_null());
-
-        cairn_tests::wait::until("its writer has left", std::time::Duration::from_secs(60), || {
-            cluster.cairn().args(args).arg("--ignore-sector-size").ok()
-        })?;
-        cluster.json(&args)?;
-        cluster.json(&["volume", "unexport", "disk"])?;
-        cluster.json(&args).map(drop)
+        let gpt: [(u64, &[u8]); 1] = [(4096, b"EFI PART")];
+        let small_gpt: [(u64, &[u8]); 1] = [(512, b"EFI PART")];
+        // One partition, from sector 256.
+        let mbr = |sector_bytes: u64| -> [(u64, &'static [u8]); 3] {
+            [
+                (450, &[0x83, 0, 0, 0, 0, 1]),
+                (510, &[0x55, 0xaa]),
+                (256 * sector_bytes, b"XFSB"),
+            ]
+        };
+        let (large_mbr, small_mbr) = (mbr(4096), mbr(512));
+        for (name, parts, is_refused) in [
+            ("gpt", &gpt[..], true),
+            ("small-gpt", &small_gpt[..], false),
+            ("mbr", &large_mbr[..], true),
+            ("small-mbr", &small_mbr[..], false),
+        ] {
+            cluster.create_volume(name, 4 << 20)?;
+            let args: [&str; 4] = ["volume", "export", name, "--iscsi"];
+            cluster.json(&args)?;
+            cluster.json(&["volume", "unexport", name])?;
+            let timeout = std::time::Duration::from_secs(60);
+            cairn_tests::wait::until("it is written", timeout, || {
+                let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), name)?;
+                for (offset, bytes) in parts {
+                    client.write(*offset, bytes)?;
+                }
+                client.disconnect()
+            })?;
+            if is_refused {
+                cairn_tests::wait::until("it is refused", timeout, || {
+                    let ran: Ran = cluster.cairn().args(args).run()?;
+                    ensure!(
+                        ran.code == Some(6) && ran.stderr.contains("--ignore-sector-size"),
+                        "{ran:?}"
+                    );
+                    Ok(())
+                })?;
+                ensure!(cluster.volume(name)?["iscsi_target"].is_null());
+            }
+            cairn_tests::wait::until("its writer has left", timeout, || {
+                cluster
+                    .cairn()
+                    .args(args)
+                    .args(is_refused.then_some("--ignore-sector-size"))
+                    .ok()
+            })?;
+            cluster.json(&args)?;
+        }
+        Ok(())
     })
 }

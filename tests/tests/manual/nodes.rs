@@ -54,9 +54,6 @@ fn iscsi(site: &Site) -> Result<()> {
         site.machine.home.join("chap.toml"),
         "user = 'host'\nsecret = '12 TO 255 BYTES'\n",
     )?;
-    // The page exports a new volume, and this one is written.
-    site.machine
-        .run("cairn volume export data --iscsi --ignore-sector-size && cairn volume unexport data")?;
     example::run("operations/iscsi.md", &site.machine)?;
     let secret: &str = "a-secret-of-the-host";
     fs::write(

@@ -6,27 +6,25 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{Epoch, GroupId};
 use cairn_api::iscsi::{Credential, Export, NAME_BYTES_MAX, PORTALS_MAX, Portal};
-use cairn_api::spec::VolumeSpec;
 use cairn_api::state::Operation;
-use cairn_api::units::BLOCK_SIZE;
 use cairn_catalogue::{Catalogue, Command, NodeRecord, Sharer, SharingChange, TenancyCommand, VolumeRecord};
 use cairn_core::event::Standing;
 use cairn_core::membership::first_epoch;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::admission::Trial;
+use super::sectors;
 use super::sharing::{acquire, by_id, commit, fence, granted};
+use super::tunnel::Tunnelled;
 use crate::peers::portal::probe;
-use crate::peers::survey::{self, Survey};
 use crate::peers::{feature_gates, lookup, route, standing, volume_state};
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
 /// Engines without a replica become portals until a target has so many.
 const PORTALS_WANTED: usize = 3;
-/// The logical sector size of every target.
-const SECTOR_BYTES: u32 = 512;
 
 /// Lets `asking` serve the export, unless another engine still does.
 pub(super) async fn choose_engine(
@@ -57,7 +55,7 @@ pub(super) async fn choose_engine(
     acquire(engine, &volume, None).await.map(|_| reply)
 }
 
-/// A sleeping volume is not woken for an export that would be refused afterwards.
+/// A sleeping volume is not woken for an export that would be refused afterwards, unless only its content can show that.
 pub(super) async fn check_before_waking(
     engine: &Arc<Engine>,
     request: &api::ExportVolumeRequest,
@@ -70,7 +68,6 @@ pub(super) async fn check_before_waking(
         return Ok(());
     };
     portals(engine, &catalogue, volume).await?;
-    check_sector_size(engine, &catalogue, volume, request).await?;
     let export: Box<Export> = settings(engine, &catalogue, volume, Epoch(0), request.clone()).into();
     let mut trial: Trial = Trial::new(&catalogue);
     trial.run(&TenancyCommand::Wake(volume.group).into())?;
@@ -82,6 +79,7 @@ pub(super) async fn check_before_waking(
 /// `ExportVolume`.
 pub(super) async fn export(
     engine: &Arc<Engine>,
+    listener: &mpsc::Sender<Tunnelled>,
     request: api::ExportVolumeRequest,
 ) -> Result<api::IscsiTarget, Status> {
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Sharing).await?;
@@ -105,7 +103,9 @@ pub(super) async fn export(
         )));
     }
     let portals: Vec<Portal> = portals(engine, &catalogue, volume).await?;
-    check_sector_size(engine, &catalogue, volume, &request).await?;
+    if before.is_none() && !request.ignore_sector_size {
+        sectors::check(listener, &volume.name).await?;
+    }
     let addresses: Vec<String> = portals.iter().map(|portal| portal.address.clone()).collect();
     let history: Epoch = history_of(engine, &catalogue, volume).await?;
     let mut export: Export = settings(engine, &catalogue, volume, history, request);
@@ -132,37 +132,6 @@ pub(super) async fn export(
         mutual_chap_user: export.mutual_chap.map(|chap| chap.user).unwrap_or_default(),
         multipath,
     })
-}
-
-/// Refuses the first export of data that was written for larger sectors. A host would not find its partition table, and may offer
-/// to initialise the disk. Initiators that have had the volume know it with the target's sectors.
-async fn check_sector_size(
-    engine: &Arc<Engine>,
-    catalogue: &Catalogue,
-    volume: &VolumeRecord,
-    request: &api::ExportVolumeRequest,
-) -> Result<(), Status> {
-    let was_exported: bool = volume.sharing.iscsi.is_some() || volume.sharing.had_naa6;
-    let own_bytes: u32 = VolumeSpec::from_labels(&volume.policy.labels)
-        .sector_size
-        .unwrap_or(BLOCK_SIZE);
-    if request.ignore_sector_size || was_exported || own_bytes == SECTOR_BYTES {
-        return Ok(());
-    }
-    if !volume.policy.tier.is_asleep {
-        let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
-        let (_, leader) = survey::leader_of(volume, &seen)
-            .ok_or_else(|| Status::unavailable(format!("volume '{}' has no leader now", volume.name)))?;
-        if leader.allocated_bytes == 0 && !leader.has_base {
-            return Ok(());
-        }
-    }
-    Err(Status::failed_precondition(format!(
-        "volume '{}' has data and sectors of {own_bytes} bytes, but iSCSI serves {SECTOR_BYTES}: a host would not find a partition \
-         table that was made for {own_bytes}, and may offer to initialise the disk. If the content suits {SECTOR_BYTES}-byte sectors, \
-         add --ignore-sector-size (iscsi.ignoreSectorSize in a Volume)",
-        volume.name
-    )))
 }
 
 /// The epoch under which a revert, a copy's round or a salvage last replaced the content; 0 if none has. None can under an export, whose

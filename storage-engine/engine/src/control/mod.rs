@@ -41,6 +41,7 @@ mod rewrite;
 mod salvage;
 mod salvaged_copy;
 pub(crate) mod scrub;
+mod sectors;
 mod settings;
 pub(crate) mod sharing;
 pub(crate) mod sleep;
@@ -264,9 +265,14 @@ impl Control for ControlService {
             iscsi::check_before_waking(&self.engine, request.get_ref()).await?;
             sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
         }
-        on_leader!(&self.engine, request, export_volume, |engine, request| iscsi::export(
-            &engine, request
-        ))
+        let local = |engine: &Arc<Engine>, request: api::ExportVolumeRequest| -> route::Call<'static, _> {
+            let (engine, tunnels) = (Arc::clone(engine), self.tunnels.clone());
+            Box::pin(async move { iscsi::export(&engine, &tunnels, request).await })
+        };
+        let remote = |mut client: route::Client, request| -> route::Call<'static, _> {
+            Box::pin(async move { client.export_volume(request).await })
+        };
+        route::on_leader(&self.engine, request, local, remote).await
     }
 
     async fn take_over(&self, request: Request<api::TakeOverRequest>) -> Reply<api::TakeOverReply> {

@@ -1,0 +1,156 @@
+//! Refuses to export content that was laid out for 4096-byte sectors over iSCSI, which serves 512. A host would not find its partitions,
+//! and may offer to initialise the disk.
+//!
+//! Neither a volume's settings nor its history say what its content was made for, since NBD clients choose their own sector size. So the
+//! content decides:
+//!
+//! - A GPT has its header in the second sector.
+//! - FAT, exFAT and NTFS record the size in their boot sector.
+//! - An MBR records none, but its first partition has data only where the right size puts it.
+//!
+//! XFS and ext4 that were made for larger sectors mount on smaller ones, so they pass.
+
+use std::io;
+use std::time::Duration;
+
+use cairn_api::reason::Reason;
+use cairn_client::nbd;
+use cairn_core::event::Machine;
+use cairn_nbd::wire::{Agreement, Request, command};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::tunnel::Tunnelled;
+
+/// Long enough for an election.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// What is read at each place. It reaches the superblock of Btrfs, which has the latest among common filesystems.
+const WINDOW_BYTES: u64 = 68 << 10;
+const FLAG: &str = "--ignore-sector-size (iscsi.ignoreSectorSize in a Volume)";
+
+/// What a volume's first bytes say about its sectors.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Layout {
+    /// They have 4096 bytes.
+    Large,
+    /// It has an MBR, whose first partition begins at this sector.
+    Mbr(u64),
+    /// Nothing speaks against 512 bytes.
+    Other,
+}
+
+/// Reads the volume through this engine's NBD listener, without attaching it.
+pub(super) async fn check(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> Result<(), Status> {
+    match tokio::time::timeout(TIMEOUT, has_large_sectors(listener, volume)).await {
+        Ok(Ok(false)) => Ok(()),
+        Ok(Ok(true)) => Err(Reason::NeedsForce.refusal(format!(
+            "volume '{volume}' has a partition table or filesystem for sectors of 4096 bytes, but iSCSI serves 512: a host would not \
+             find it, and may offer to initialise the disk. To export it all the same, add {FLAG}"
+        ))),
+        Ok(Err(error)) => Err(Status::failed_precondition(format!(
+            "volume '{volume}' cannot be read to check its sector size ({error}): try again, or add {FLAG}"
+        ))),
+        Err(_) => Err(Status::unavailable(format!(
+            "volume '{volume}' does not answer a read: see `cairn volume explain {volume}`"
+        ))),
+    }
+}
+
+async fn has_large_sectors(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> io::Result<bool> {
+    let (mut stream, socket) = UnixStream::pair()?;
+    let connection: Tunnelled = Tunnelled {
+        socket,
+        machine: Machine::Own,
+    };
+    if listener.send(connection).await.is_err() {
+        return Err(io::Error::other("this engine is about to stop"));
+    }
+    let size_bytes: u64 = nbd::enter_with(&mut stream, &format!("{volume},access=read"), Agreement::default()).await?;
+    let head: Vec<u8> = read(&mut stream, 0, size_bytes.min(8192)).await?;
+    Ok(match layout(&head) {
+        Layout::Large => true,
+        Layout::Mbr(first) => {
+            has_data(&mut stream, first * 4096, size_bytes).await?
+                && !has_data(&mut stream, first * 512, size_bytes).await?
+        }
+        Layout::Other => false,
+    })
+}
+
+async fn has_data(stream: &mut UnixStream, offset: u64, size_bytes: u64) -> io::Result<bool> {
+    if offset >= size_bytes {
+        return Ok(false);
+    }
+    let window: Vec<u8> = read(stream, offset, WINDOW_BYTES.min(size_bytes - offset)).await?;
+    Ok(window.iter().any(|byte| *byte != 0))
+}
+
+async fn read(stream: &mut UnixStream, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+    let request: Request = Request {
+        flags: 0,
+        command: command::READ,
+        cookie: 0,
+        offset,
+        length,
+    };
+    nbd::send(stream, &request).await?;
+    let error: u32 = nbd::receive(stream).await?.error;
+    if error != 0 {
+        return Err(io::Error::other(format!("NBD error {error} at byte {offset}")));
+    }
+    let mut data: Vec<u8> = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+    stream.read_exact(&mut data).await?;
+    Ok(data)
+}
+
+fn layout(head: &[u8]) -> Layout {
+    let has = |offset: usize, bytes: &[u8]| head.get(offset..offset + bytes.len()) == Some(bytes);
+    if has(512, b"EFI PART") {
+        return Layout::Other;
+    }
+    if has(4096, b"EFI PART") {
+        return Layout::Large;
+    }
+    if !has(510, &[0x55, 0xaa]) {
+        return Layout::Other;
+    }
+    // A boot sector begins with a jump. exFAT records the size's logarithm.
+    let is_boot_sector: bool = has(0, &[0xeb]) || has(0, &[0xe9]);
+    if (is_boot_sector && has(11, &4096_u16.to_le_bytes())) || (has(3, b"EXFAT   ") && has(108, &[12])) {
+        return Layout::Large;
+    }
+    let (entries, _): (&[[u8; 16]], &[u8]) = head[446..510].as_chunks();
+    let used = entries
+        .iter()
+        .filter(|entry| matches!(entry[0], 0 | 0x80) && entry[4] != 0);
+    let starts = used.map(|entry| u32::from_le_bytes([entry[8], entry[9], entry[10], entry[11]]));
+    starts.min().map_or(Layout::Other, |first| Layout::Mbr(first.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(parts: &[(usize, &[u8])]) -> Layout {
+        let mut head: Vec<u8> = vec![0; 8192];
+        for (offset, bytes) in parts {
+            head[*offset..][..bytes.len()].copy_from_slice(bytes);
+        }
+        layout(&head)
+    }
+
+    #[test]
+    fn only_content_that_needs_large_sectors_counts() {
+        let signature: (usize, &[u8]) = (510, &[0x55, 0xaa]);
+        assert_eq!(layout(&[]), Layout::Other);
+        assert_eq!(of(&[(0, b"XFSB"), (102, &[16, 0])]), Layout::Other);
+        assert_eq!(of(&[(4096, b"EFI PART")]), Layout::Large);
+        assert_eq!(of(&[(512, b"EFI PART"), (4096, b"EFI PART")]), Layout::Other);
+        assert_eq!(of(&[signature, (0, &[0xeb]), (11, &[0, 16])]), Layout::Large);
+        assert_eq!(of(&[signature, (0, &[0xeb]), (11, &[0, 2])]), Layout::Other);
+        assert_eq!(of(&[signature, (3, b"EXFAT   "), (108, &[12])]), Layout::Large);
+        assert_eq!(of(&[signature, (450, &[0x83]), (454, &[0, 1])]), Layout::Mbr(256));
+    }
+}
