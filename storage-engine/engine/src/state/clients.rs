@@ -1,37 +1,65 @@
 //! A cache of client names. A volume's replicated state has only a digest of the attached client's name. The engine that the client
-//! connected to remembers the name, and reports it with the volume's status.
+//! connected to remembers the name, and reports it with the volume's status. A named attachment outlasts a restart, so a file in the
+//! data directory keeps the names too. Nothing waits for that file, and without it a client is shown by its id.
 
 use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use cairn_api::client::ClientId;
 use cairn_api::ids::NodeId;
 
+use crate::file_worker::FileWorker;
+use crate::files::replace_file;
+
 /// Names that are remembered, the latest last.
 const NAMES_MAX: usize = 1024;
 
-/// Clients that have named themselves here since this engine was started.
-#[derive(Debug, Default)]
-pub(crate) struct KnownClients(Mutex<VecDeque<String>>);
+/// Clients that have named themselves here.
+pub(crate) struct KnownClients {
+    names: Mutex<VecDeque<String>>,
+    file: PathBuf,
+    writer: FileWorker,
+}
 
 impl KnownClients {
+    pub(crate) fn load(data_dir: &Path) -> Self {
+        let file: PathBuf = data_dir.join("clients");
+        let text: String = std::fs::read_to_string(&file).unwrap_or_default();
+        Self {
+            names: Mutex::new(text.lines().take(NAMES_MAX).map(str::to_owned).collect()),
+            file,
+            writer: FileWorker::start(),
+        }
+    }
+
     /// A client has named itself.
     pub(crate) fn note(&self, name: &str) {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         if names.back().is_some_and(|last| last == name) {
             return;
         }
+        let is_new: bool = names.iter().all(|known| known != name);
         names.retain(|known| known != name);
         if names.len() >= NAMES_MAX {
             names.pop_front();
         }
         names.push_back(name.to_owned());
+        if is_new {
+            let (file, text): (PathBuf, String) = (self.file.clone(), names.make_contiguous().join("\n"));
+            let _unawaited = self.writer.run(Duration::ZERO, move || {
+                if let Err(error) = replace_file(&file, &text) {
+                    tracing::debug!(%error, "the names of clients are not saved");
+                }
+            });
+        }
     }
 
     /// What the client is called that holds a volume, if it is one that came here.
     pub(crate) fn name_of(&self, holder: NodeId) -> Option<String> {
         let client = ClientId::of_holder(holder)?;
-        let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         names.iter().find(|name| client.is_called(name)).cloned()
     }
 }
@@ -42,10 +70,16 @@ mod tests {
 
     #[test]
     fn the_latest_clients_are_known_by_their_names() {
-        let known = KnownClients::default();
+        let directory = tempfile::tempdir().unwrap();
+        let known: KnownClients = KnownClients::load(directory.path());
         let holder = |name: &str| ClientId::new(name, 7).unwrap().to_holder();
         known.note("db-1");
         assert_eq!(known.name_of(holder("db-1")).as_deref(), Some("db-1"));
+        let (done, saved) = std::sync::mpsc::channel::<()>();
+        let _unawaited = known.writer.run(Duration::ZERO, move || drop(done));
+        saved.recv().unwrap_err();
+        let restarted: KnownClients = KnownClients::load(directory.path());
+        assert_eq!(restarted.name_of(holder("db-1")).as_deref(), Some("db-1"));
         assert_eq!(known.name_of(holder("db-2")), None);
         assert_eq!(known.name_of(NodeId::random()), None);
         for number in 0..NAMES_MAX {

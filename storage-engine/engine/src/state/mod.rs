@@ -161,7 +161,7 @@ impl Engine {
             prober: Prober::new(disks.backend().places()),
             rules: KnownRules::default(),
             planning: Planning::new(config.planner),
-            clients: KnownClients::default(),
+            clients: KnownClients::load(&config.data_dir),
             targets: targets::Targets::default(),
             comparisons: comparisons::Comparisons::default(),
             channels: Channels::new(Connector::new(

@@ -65,6 +65,8 @@ pub(crate) struct Transmission {
     in_flight: Slots,
     /// For the device, not taken yet.
     requests: Vec<(Tag, BlockOp)>,
+    /// Whether a write was refused because of another writer. That is logged once for each connection.
+    was_busy: bool,
 }
 
 impl Transmission {
@@ -86,6 +88,7 @@ impl Transmission {
             run_without_payload: 0,
             in_flight: Slots::default(),
             requests: Vec::new(),
+            was_busy: false,
         }
     }
 
@@ -308,6 +311,15 @@ impl Transmission {
             );
             return Ok(());
         };
+        if let Err(BlockError::Busy { holder }) = &result
+            && !std::mem::replace(&mut self.was_busy, true)
+        {
+            tracing::warn!(
+                export = self.export.name,
+                holder,
+                "a request is refused because the volume is attached to another client: if that is gone, run `cairn volume detach`"
+            );
+        }
         reply::completed(output, self.dialect(), &work, result);
         match std::mem::replace(&mut self.receiving, Receiving::Header) {
             Receiving::Held(held) if self.in_flight.has_room(&self.limits, held.cost()) => {
