@@ -81,6 +81,20 @@ fn a_bucket_that_refuses_writes_leaves_a_copy_as_it_was() -> Result<()> {
 }
 
 #[test]
+fn a_sleeping_volume_is_not_woken_to_check_its_sectors() -> Result<()> {
+    let mut options = alone();
+    options.iscsi_host = Some("127.0.0.1");
+    with_fresh(&options, |cluster| {
+        add_vault(cluster)?;
+        noisy(cluster, "v", MIB)?;
+        wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
+        refused(cairn(cluster, "volume export v --iscsi"), 6, &["cairn volume wake v"])?;
+        ensure!(cluster.volume("v")?["asleep"] == true);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_refused_request_wakes_no_volume_and_keeps_no_point() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         add_vault(cluster)?;

@@ -55,7 +55,7 @@ pub(super) async fn choose_engine(
     acquire(engine, &volume, None).await.map(|_| reply)
 }
 
-/// A sleeping volume is not woken for an export that would be refused afterwards, unless only its content can show that.
+/// A sleeping volume is not woken for an export that would be refused afterwards.
 pub(super) async fn check_before_waking(
     engine: &Arc<Engine>,
     request: &api::ExportVolumeRequest,
@@ -71,9 +71,11 @@ pub(super) async fn check_before_waking(
     let export: Box<Export> = settings(engine, &catalogue, volume, Epoch(0), request.clone()).into();
     let mut trial: Trial = Trial::new(&catalogue);
     trial.run(&TenancyCommand::Wake(volume.group).into())?;
-    trial
-        .run(&Command::Share(volume.group, SharingChange::Export(Some(export))))
-        .map(drop)
+    trial.run(&Command::Share(volume.group, SharingChange::Export(Some(export))))?;
+    match request.ignore_sector_size {
+        true => Ok(()),
+        false => Err(sectors::unknown_while_asleep(&volume.name)),
+    }
 }
 
 /// `ExportVolume`.

@@ -58,6 +58,13 @@ pub(super) async fn check(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> R
     }
 }
 
+/// The refusal for a sleeping volume. Reading would wake it, and a request that is refused must change nothing.
+pub(super) fn unknown_while_asleep(volume: &str) -> Status {
+    Reason::NeedsForce.refusal(format!(
+        "volume '{volume}' sleeps, so its sector size cannot be checked: run `cairn volume wake {volume}` first, or add {FLAG}"
+    ))
+}
+
 async fn has_large_sectors(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> io::Result<bool> {
     let (mut stream, socket) = UnixStream::pair()?;
     let connection: Tunnelled = Tunnelled {
