@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, Controller, keys, rot, wait};
+use serde_json::Value;
 use tokio::runtime::Runtime;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -16,7 +17,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
-use crate::user::{MIB, alone, await_volume, cairn, files, json, listed, noisy, read, write};
+use crate::user::{MIB, alone, await_volume, cairn, files, json, listed, noisy, read, typed, write};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";
@@ -111,6 +112,41 @@ fn outcome(runtime: &Runtime, client: &ControllerClient<Channel>) -> Result<Code
     })
 }
 
+/// Returns the file that stands in the way.
+fn obstruct_uploads(cluster: &Cluster) -> Result<PathBuf> {
+    let obstacle: PathBuf = cluster.dir().join("nas/packs");
+    fs::remove_dir_all(&obstacle)?;
+    fs::write(&obstacle, "")?;
+    Ok(obstacle)
+}
+
+/// The volume's snapshot, or null. It fails if there are several.
+fn only_snapshot(cluster: &Cluster) -> Result<Value> {
+    let list: Value = typed(cluster, "snapshot list secret")?;
+    ensure!(list["snapshots"][1].is_null(), "{list}");
+    Ok(list["snapshots"][0].clone())
+}
+
+#[test]
+fn a_backup_that_fails_at_once_can_be_deleted_with_its_snapshot() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "secret", MIB)?;
+        let (_controller, runtime, mut client) = connect(cluster)?;
+        obstruct_uploads(cluster)?;
+        let first = runtime.block_on(client.create_snapshot(backup_request()))?.into_inner();
+        let told: csi::Snapshot = first.snapshot.context("no snapshot")?;
+        ensure!(!told.ready_to_use && outcome(&runtime, &client)? != Code::Ok);
+        ensure!(!only_snapshot(cluster)?.is_null());
+        runtime.block_on(client.delete_snapshot(csi::DeleteSnapshotRequest {
+            snapshot_id: told.snapshot_id,
+            ..csi::DeleteSnapshotRequest::default()
+        }))?;
+        wait::until("the snapshot is gone", TIMEOUT, || {
+            only_snapshot(cluster)?.is_null().then_some(()).context("it is there")
+        })
+    })
+}
+
 #[test]
 fn a_backup_that_lacks_lost_blocks_fails_unless_its_class_accepts_it() -> Result<()> {
     with_fresh(&alone(), |cluster| {
@@ -150,9 +186,7 @@ fn a_retry_never_backs_up_a_later_instant() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         noisy(cluster, "secret", MIB)?;
         let (controller, runtime, client) = connect(cluster)?;
-        let obstacle: PathBuf = cluster.dir().join("nas/packs");
-        fs::remove_dir_all(&obstacle)?;
-        fs::write(&obstacle, "")?;
+        let obstacle: PathBuf = obstruct_uploads(cluster)?;
         ensure!(outcome(&runtime, &client)? != Code::Ok);
         fs::remove_file(obstacle)?;
         // This deletes the target's snapshots.

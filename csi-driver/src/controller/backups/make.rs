@@ -2,6 +2,9 @@
 //!
 //! The first call takes the snapshots, and one job copies them in turn. A controller that has restarted finds the committed backups in
 //! the repository, and the others' snapshots in the cluster. If one of those is deleted, the backup fails rather than mix two instants.
+//!
+//! Kubernetes deletes only what it has an id for, and stops asking after a final error. So the call that takes the snapshots returns the
+//! ids even if its job fails, and the next call reports the failure if it lasts.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -41,7 +44,7 @@ impl Backups {
             sources: order.volumes.keys().cloned().collect(),
             ..self.clone()
         };
-        let members: Vec<Member> = own.prepare(&paths, &order).await?;
+        let (members, is_first): (Vec<Member>, bool) = own.prepare(&paths, &order).await?;
         let left: Vec<(BackupPath, api::Snapshot)> = paths
             .iter()
             .zip(&members)
@@ -52,7 +55,14 @@ impl Backups {
             left.iter()
                 .try_for_each(|(path, snapshot)| copy(cluster, repository, &order, path, snapshot))
         });
-        let is_done: bool = is_committed || self.jobs.pursue(&class.namespace, &ids, job).await?;
+        let is_done: bool = is_committed
+            || match self.jobs.pursue(&class.namespace, &ids, job).await {
+                Err(error) if is_first => {
+                    tracing::warn!(%error, backup = name, "the first attempt at a backup has failed");
+                    false
+                }
+                pursued => pursued?,
+            };
         let lack: Option<String> = match is_done && !class.allows_lost_blocks {
             true => own.lack(&paths).await?,
             false => None,
@@ -91,13 +101,14 @@ impl Backups {
         .await
     }
 
-    /// Checks the members that are committed, and sees to it that the others have snapshots.
-    async fn prepare(&self, paths: &[BackupPath], order: &Order) -> Result<Vec<Member>, Status> {
+    /// Checks the members that are committed, and sees to it that the others have snapshots. Also returns whether any of those is new to
+    /// this controller.
+    async fn prepare(&self, paths: &[BackupPath], order: &Order) -> Result<(Vec<Member>, bool), Status> {
         let mut members: Vec<Member> = self.members(paths).await?;
         let done: Vec<BackupId> = members.iter().filter_map(Member::backup).collect();
         // The checks cost too much for each poll.
         if done.len() < members.len() && !members.iter().any(|member| matches!(member, Member::Unknown)) {
-            return Ok(members);
+            return Ok((members, false));
         }
         let (group, order): (Vec<BackupPath>, Order) = (paths.to_vec(), order.clone());
         let cuts: Vec<api::Snapshot> = self
@@ -113,7 +124,7 @@ impl Backups {
                 *member = Member::Cut(pending.insert(path.to_string(), cut.clone(), Instant::now()).into());
             }
         }
-        Ok(members)
+        Ok((members, !cuts.is_empty()))
     }
 }
 
