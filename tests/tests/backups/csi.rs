@@ -13,6 +13,7 @@ use tokio::runtime::Runtime;
 use tonic::Code;
 use tonic::transport::Channel;
 
+use crate::label;
 use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
@@ -143,6 +144,30 @@ fn a_backup_that_fails_at_once_can_be_deleted_with_its_snapshot() -> Result<()> 
         }))?;
         wait::until("the snapshot is gone", TIMEOUT, || {
             only_snapshot(cluster)?.is_null().then_some(()).context("it is there")
+        })
+    })
+}
+
+#[test]
+fn a_backup_deletes_a_snapshot_whose_lease_has_ended() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "secret", MIB)?;
+        let (_controller, runtime, mut client) = connect(cluster)?;
+        obstruct_uploads(cluster)?;
+        ensure!(outcome(&runtime, &client)? != Code::Ok);
+        // With an expired lease, this is what a killed worker leaves.
+        let left: Value = only_snapshot(cluster)?;
+        let name: &str = left["name"].as_str().context("no name")?;
+        let repository: &str = name.split('-').nth(1).context("no repository")?;
+        let lease: String = format!("cairn.storage/backup-lease-{repository}-{}", left["snapshot_id"]);
+        label::set(cluster, "secret", &lease, "1")?;
+        runtime.block_on(client.create_snapshot(csi::CreateSnapshotRequest {
+            name: "tuesday".to_owned(),
+            ..backup_request()
+        }))?;
+        wait::until("only the new snapshot is left", TIMEOUT, || {
+            ensure!(only_snapshot(cluster)?["name"] != name);
+            Ok(())
         })
     })
 }

@@ -344,6 +344,9 @@ impl Cluster {
         let snapshots: Vec<api::Snapshot> =
             cut().inspect_err(|error| self.report_unprepared(repository, &lacking, error))?;
         lacking.iter().for_each(|volume| self.report(volume, &label, &name));
+        for snapshot in &snapshots {
+            self.try_end_leases(repository, snapshot);
+        }
         Ok(snapshots)
     }
 

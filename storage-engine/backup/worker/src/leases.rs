@@ -44,9 +44,8 @@ impl Cluster {
             return work();
         }
         let has_room = |snapshot: &&api::Snapshot| {
-            self.end_leases(repository, snapshot)
-                .inspect_err(|error| tracing::debug!(%error, "the snapshots of killed workers are left to pruning"))
-                .is_ok_and(|others| others < LEASES_MAX)
+            self.try_end_leases(repository, snapshot)
+                .is_some_and(|others| others < LEASES_MAX)
         };
         let (leased, begun): (Vec<&api::Snapshot>, Instant) =
             (snapshots.iter().filter(has_room).collect(), Instant::now());
@@ -67,7 +66,13 @@ impl Cluster {
         result
     }
 
-    /// Returns how many leases of other snapshots the volume still has.
+    /// Deletes the snapshots of dead workers. Returns how many leases of other snapshots the volume still has, if that is known.
+    pub(crate) fn try_end_leases(&self, repository: &Repository, newest: &api::Snapshot) -> Option<usize> {
+        self.end_leases(repository, newest)
+            .inspect_err(|error| tracing::debug!(%error, "the snapshots of killed workers are left to pruning"))
+            .ok()
+    }
+
     fn end_leases(&self, repository: &Repository, newest: &api::Snapshot) -> Result<usize> {
         let mut leases: Labels = self.volume_once(&newest.volume)?.labels.into_iter().collect();
         leases.retain(|key, _| key.starts_with(LABELS) && *key != label(repository, newest));
