@@ -245,7 +245,7 @@ fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<Stri
 /// The engines' pods from the cache, sorted by node, those that leave last.
 pub(crate) fn pods(context: &Context) -> Vec<EnginePod> {
     let cached: Vec<Arc<Pod>> = context.cache.pods();
-    let pods: Vec<EnginePod> = sorted(cached.iter().map(Arc::as_ref).filter(|pod| is_engine(pod)));
+    let pods: Vec<EnginePod> = sorted(cached.iter().map(Arc::as_ref));
     context
         .certificates
         .note_plain(pods.iter().any(|pod| !pod.is_certified));
@@ -276,15 +276,9 @@ pub(crate) async fn fresh_pods(context: &Context) -> Result<Vec<EnginePod>, kube
 pub(crate) fn pod_of(context: &Context, node: &str) -> Option<EnginePod> {
     let cached: Vec<Arc<Pod>> = context.cache.pods();
     let is_there = |pod: &&Pod| pod.spec.as_ref().and_then(node_of).is_some_and(|own| own == node);
-    sorted(
-        cached
-            .iter()
-            .map(Arc::as_ref)
-            .filter(is_there)
-            .filter(|pod| is_engine(pod)),
-    )
-    .into_iter()
-    .next()
+    sorted(cached.iter().map(Arc::as_ref).filter(is_there))
+        .into_iter()
+        .next()
 }
 
 /// Any kubelet can create a mirror pod with any labels. If one passed for an engine without a certificate, all engines would admit
@@ -294,8 +288,9 @@ fn is_engine(pod: &Pod) -> bool {
     component.is_some_and(|own| own == "engine") && !pod.annotations().contains_key("kubernetes.io/config.mirror")
 }
 
+/// The engines among these pods. Every list passes through here, so the cached and the fresh one agree.
 fn sorted<'a>(pods: impl Iterator<Item = &'a Pod>) -> Vec<EnginePod> {
-    let mut pods: Vec<EnginePod> = pods.filter_map(EnginePod::of).collect();
+    let mut pods: Vec<EnginePod> = pods.filter(|pod| is_engine(pod)).filter_map(EnginePod::of).collect();
     pods.sort_by(|left, right| (left.leaving, &left.node).cmp(&(right.leaving, &right.node)));
     pods
 }
@@ -367,9 +362,12 @@ mod tests {
     #[test]
     fn a_mirror_pod_is_no_engine() {
         for (annotations, expected) in [(json!({}), true), (json!({"kubernetes.io/config.mirror": "x"}), false)] {
-            let pod =
-                json!({"metadata": {"labels": {"app.kubernetes.io/component": "engine"}, "annotations": annotations}});
-            assert_eq!(is_engine(&serde_json::from_value(pod).unwrap()), expected);
+            let pod = json!({
+                "metadata": {"labels": {"app.kubernetes.io/component": "engine"}, "annotations": annotations},
+                "spec": {"nodeName": "n1", "containers": []},
+            });
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(sorted(std::iter::once(&pod)).len(), usize::from(expected));
         }
     }
 
