@@ -35,6 +35,11 @@ pub(crate) fn is_ready(object: &Value) -> bool {
             .any(|one| one["type"] == "Ready" && one["status"] == "True")
 }
 
+/// Any kubelet can create a mirror pod with any labels and image, and report that it runs.
+fn is_running_and_genuine(pod: &Value) -> bool {
+    pod["status"]["phase"] == "Running" && pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null()
+}
+
 /// Why a pod does not run yet.
 pub(crate) fn obstacle(pod: &Value) -> &str {
     let waiting: &Value = &pod["status"]["containerStatuses"][0]["state"]["waiting"];
@@ -134,7 +139,7 @@ impl Kubectl {
         let labels: String = format!("--selector=app.kubernetes.io/name=cairn,app.kubernetes.io/component={component}");
         let namespace: String = self.own_namespace()?;
         let mut pods: Vec<Value> = self.list(&["pods", "--namespace", &namespace, &labels])?;
-        pods.retain(|pod| pod["status"]["phase"] == "Running");
+        pods.retain(is_running_and_genuine);
         pods.sort_by_key(|pod| !is_ready(pod));
         if pods.is_empty() {
             return Err(CliError::new(
@@ -174,5 +179,20 @@ impl Kubectl {
             ),
             "",
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_mirror_pod_is_not_cairns() {
+        for (annotations, expected) in [(Value::Null, true), (json!({"kubernetes.io/config.mirror": ""}), false)] {
+            let pod: Value = json!({"metadata": {"annotations": annotations}, "status": {"phase": "Running"}});
+            assert_eq!(is_running_and_genuine(&pod), expected);
+        }
     }
 }
