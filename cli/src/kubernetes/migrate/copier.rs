@@ -79,16 +79,13 @@ fn pull_secrets(given: &[String], holders: &[&Value]) -> Value {
     names.into_iter().map(|name| json!({"name": name})).collect()
 }
 
-/// Refuses a namespace in which the pod could not see `trusted.*` attributes. Changes nothing.
+/// Refuses a namespace that does not admit the pod, or in which it could not see the `trusted.*` attributes to keep. Changes nothing.
 pub(super) fn check_admission(session: &Session, claim: &Value, users: &[Value]) -> Result<(), CliError> {
-    if !trusted::are_kept(claim, &session.args) {
-        return Ok(());
-    }
     let driver: Value = session.kubectl.pods_of("csi-node")?.swap_remove(0);
     // An interrupted attempt may have left its pod, and its fence around the old PVC.
     let mut pod: Value = without_source(pod(claim, &driver, users));
     pod["metadata"]["name"] = json!(format!("{}-test", plan::temporary_name(claim)));
-    trusted::check(&pod, |pod| {
+    trusted::check(&pod, trusted::are_kept(claim, &session.args), |pod| {
         let admitted: String = session
             .kubectl
             .send(&["create", "--dry-run=server", "--output=json"], pod)?;

@@ -26,7 +26,14 @@ pub(super) fn with_capability(mut pod: Value) -> Value {
 }
 
 /// `admit` returns a pod as the API server would store it. If it refuses the unprivileged `pod` too, the flag would not help.
-pub(super) fn check(pod: &Value, admit: impl Fn(&Value) -> Result<Value, CliError>) -> Result<(), CliError> {
+pub(super) fn check(
+    pod: &Value,
+    keeps_them: bool,
+    admit: impl Fn(&Value) -> Result<Value, CliError>,
+) -> Result<(), CliError> {
+    if !keeps_them {
+        return admit(pod).map(drop);
+    }
     let has_it = |container: &Value| {
         let added: &[Value] = items(&container["securityContext"]["capabilities"]["add"]);
         container["name"] == "copy" && added.iter().any(|one| one == CAPABILITY)
@@ -62,12 +69,25 @@ mod tests {
     fn a_pod_that_would_be_blind_is_refused() {
         let plain = json!({"spec": {"containers": [{"name": "copy"}]}});
         let forbidden = || CliError::failed("forbidden", "");
-        assert_eq!(check(&plain, |pod| Ok(pod.clone())), Ok(()));
-        let baseline = check(&plain, |pod| (*pod == plain).then(|| pod.clone()).ok_or_else(forbidden));
-        let stripped = check(&plain, |_| Ok(plain.clone()));
+        assert_eq!(check(&plain, true, |pod| Ok(pod.clone())), Ok(()));
+        let baseline = check(&plain, true, |pod| {
+            (*pod == plain).then(|| pod.clone()).ok_or_else(forbidden)
+        });
+        let stripped = check(&plain, true, |_| Ok(plain.clone()));
         for refused in [baseline, stripped, check_answer(Some(false))] {
             assert!(refused.unwrap_err().remedy.contains("--ignore-trusted-attributes"));
         }
-        assert_eq!(check(&plain, |_| Err(forbidden())), Err(forbidden()));
+        assert_eq!(check(&plain, true, |_| Err(forbidden())), Err(forbidden()));
+    }
+
+    #[test]
+    fn an_unprivileged_pod_must_be_admitted_too() {
+        let plain = json!({"spec": {"containers": [{"name": "copy"}]}});
+        let forbidden = || CliError::failed("forbidden", "");
+        let baseline = check(&plain, false, |pod| {
+            (*pod == plain).then(|| pod.clone()).ok_or_else(forbidden)
+        });
+        assert_eq!(baseline, Ok(()));
+        assert_eq!(check(&plain, false, |_| Err(forbidden())), Err(forbidden()));
     }
 }

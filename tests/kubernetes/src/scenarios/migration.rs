@@ -16,7 +16,7 @@ const TREACHEROUS: &str =
 
 /// A namespace that admits no pod which can see `trusted.*` attributes needs the flag that drops them.
 fn refuses_blind_copy(cluster: &Cluster) -> Result<()> {
-    let label = |label: &str| kubectl(cluster, &["label", "namespace", "default", label]);
+    let label = |label: &str| kubectl(cluster, &["label", "--overwrite", "namespace", "default", label]);
     let line: &str = "kubectl cairn migrate data-mover-0 --dry-run";
     label("pod-security.kubernetes.io/enforce=baseline")?;
     patiently("the migration is refused", || {
@@ -25,6 +25,14 @@ fn refuses_blind_copy(cluster: &Cluster) -> Result<()> {
         Ok(())
     })?;
     shell(cluster, &format!("{line} --ignore-trusted-attributes")).ok()?;
+    label("pod-security.kubernetes.io/enforce=restricted")?;
+    patiently("the unprivileged pod is refused", || {
+        let said: String = shell(cluster, &format!("{line} --ignore-trusted-attributes"))
+            .run()?
+            .text();
+        ensure!(said.contains("violates PodSecurity"), "{said}");
+        Ok(())
+    })?;
     label("pod-security.kubernetes.io/enforce-")?;
     patiently("the migration is admitted", || shell(cluster, line).ok()).map(drop)
 }
