@@ -1,8 +1,8 @@
 //! Finds the PVCs that one pod writes, and refuses a revert of only some of them.
 //!
-//! An application may order its writes across all PVCs of its pod. The pod is often gone when a revert is requested, so the templates of
-//! StatefulSets and Deployments count as well. A database operator that runs bare pods leaves no template. If nothing else writes a PVC,
-//! it therefore belongs with the other PVCs of its owner.
+//! An application may order its writes across all PVCs of its pod. The pod is often gone when a revert is requested, so finished pods and
+//! the templates of workloads count as well. A database operator that runs bare pods leaves no template, so a PVC also belongs with the
+//! other PVCs of its owner. Only that owner's own servers tell more precisely: any other writer, or a task, may use just one of the PVCs.
 
 use std::collections::BTreeSet;
 
@@ -50,43 +50,75 @@ pub(super) fn share_a_pod(workload: &Value, one: &str, other: &str) -> bool {
 
 /// A pod is its own template.
 fn template_of(writer: &Value) -> &Value {
-    writer["spec"].get("template").unwrap_or(writer)
+    let workload: &Value = writer["spec"].get("jobTemplate").unwrap_or(writer);
+    workload["spec"].get("template").unwrap_or(writer)
 }
 
 /// The custom resource that owns a PVC. A pod or a StatefulSet tells more precisely what belongs together.
 fn owner_of(claim: &Value) -> Option<&Value> {
-    items(&claim["metadata"]["ownerReferences"])
+    owners(claim)
         .iter()
         .find(|owner| !["v1", "apps/v1"].contains(&text(&owner["apiVersion"])))
 }
 
-/// Whether two PVCs may hold one application's data. `writers` are pods and workloads.
-fn belong_together(writers: &[Value], one: &Value, other: &Value) -> bool {
-    let is_written = |writer: &Value, claim: &Value| writes(writer, template_of(writer), name(claim));
-    let own: Vec<&Value> = writers.iter().filter(|writer| is_written(writer, one)).collect();
-    if own.is_empty() {
-        return owner_of(one)
-            .zip(owner_of(other))
-            .is_some_and(|(first, second)| first["uid"] == second["uid"]);
+fn owners(object: &Value) -> &[Value] {
+    items(&object["metadata"]["ownerReferences"])
+}
+
+/// The pods and workloads of a namespace.
+struct Writers {
+    /// Pods that have not finished, and the workloads that keep pods running.
+    servers: Vec<Value>,
+    /// Finished pods, `Job`s and `CronJob`s.
+    tasks: Vec<Value>,
+}
+
+impl Writers {
+    async fn list(client: &Client, namespace: &str) -> Result<Self, Error> {
+        let of = |group: &str, kind: &str| Objects::new(client, group, kind, Some(namespace));
+        let pods: Vec<Value> = Objects::pods(client, namespace).list().await?;
+        let (mut tasks, mut servers): (Vec<Value>, Vec<Value>) = pods.into_iter().partition(has_ended);
+        for kind in ["StatefulSet", "Deployment"] {
+            servers.extend(of("apps", kind).list().await?);
+        }
+        // Those of a Deployment are its history.
+        let is_independent = |set: &Value| owners(set).iter().all(|owner| owner["kind"] != "Deployment");
+        servers.extend(of("apps", "ReplicaSet").list_where(is_independent).await?);
+        for kind in ["Job", "CronJob"] {
+            tasks.extend(of("batch", kind).list().await?);
+        }
+        Ok(Self { servers, tasks })
     }
-    own.into_iter()
-        .any(|writer| is_written(writer, other) && share_a_pod(writer, name(one), name(other)))
+
+    /// Whether two PVCs may hold one application's data.
+    fn connect(&self, one: &Value, other: &Value) -> bool {
+        let is_written = |writer: &Value, claim: &Value| writes(writer, template_of(writer), name(claim));
+        let writes_both = |writer: &Value| {
+            is_written(writer, one) && is_written(writer, other) && share_a_pod(writer, name(one), name(other))
+        };
+        let is_served_by = |owner: &Value| {
+            let is_its_own = |server: &&Value| owners(server).iter().any(|own| own["uid"] == owner["uid"]);
+            self.servers
+                .iter()
+                .filter(is_its_own)
+                .any(|server| is_written(server, one))
+        };
+        self.servers.iter().chain(&self.tasks).any(writes_both)
+            || owner_of(one)
+                .zip(owner_of(other))
+                .is_some_and(|(first, second)| first["uid"] == second["uid"] && !is_served_by(first))
+    }
 }
 
 /// Refuses to revert the PVCs `named` without the other Cairn PVCs that belong with them.
 pub(crate) async fn require_all(client: &Client, namespace: &str, named: &BTreeSet<&str>) -> Result<(), Error> {
-    let mut writers: Vec<Value> = Objects::pods(client, namespace)
-        .list_where(|pod| !has_ended(pod))
-        .await?;
-    for kind in ["StatefulSet", "Deployment"] {
-        writers.extend(Objects::new(client, "apps", kind, Some(namespace)).list().await?);
-    }
+    let writers: Writers = Writers::list(client, namespace).await?;
     let claims: Vec<Value> = Objects::claims(client, namespace).list().await?;
     let (reverted, others): (Vec<Value>, Vec<Value>) =
         claims.into_iter().partition(|claim| named.contains(name(claim)));
     let mut missing: Vec<&str> = Vec::new();
     for other in &others {
-        if reverted.iter().any(|one| belong_together(&writers, one, other))
+        if reverted.iter().any(|one| writers.connect(one, other))
             && binding::volume_of_claim(client, namespace, name(other))
                 .await?
                 .is_some()
@@ -202,6 +234,63 @@ mod tests {
                 is_refused(Vec::new(), owner, &["data-db-0"]).await,
                 expected,
                 "{owner:?}"
+            );
+        }
+    }
+
+    fn owned(mut object: Value, kind: &str, uid: &str) -> Value {
+        object["metadata"]["ownerReferences"] = json!([{"apiVersion": "x/v1", "kind": kind, "name": "db", "uid": uid}]);
+        object
+    }
+
+    fn finished(mut pod: Value, phase: &str) -> Value {
+        pod["status"] = json!({"phase": phase});
+        pod
+    }
+
+    #[tokio::test]
+    async fn a_writer_counts_while_none_of_its_pods_runs() {
+        let spec: Value = pod_spec(["data-db-0", "wal-db-0"], false);
+        let template: Value = json!({"template": {"spec": spec}});
+        for (writer, expected) in [
+            (finished(object("v1", "Pod", &spec), "Succeeded"), true),
+            (finished(object("v1", "Pod", &spec), "Failed"), true),
+            (object("batch/v1", "Job", &template), true),
+            (
+                object("batch/v1", "CronJob", &json!({"jobTemplate": {"spec": template}})),
+                true,
+            ),
+            (object("apps/v1", "ReplicaSet", &template), true),
+            (
+                owned(object("apps/v1", "ReplicaSet", &template), "Deployment", "2"),
+                false,
+            ),
+        ] {
+            assert_eq!(
+                is_refused(vec![writer.clone()], None, &["data-db-0"]).await,
+                expected,
+                "{writer}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_owners_server_separates_its_pvcs() {
+        let spec: Value = pod_spec(["data-db-0", "foreign"], false);
+        let template: Value = json!({"template": {"spec": spec}});
+        let own = |object: Value| owned(object, "Owner", "1");
+        for (writer, expected) in [
+            (object("apps/v1", "Deployment", &template), true),
+            (own(object("batch/v1", "Job", &template)), true),
+            (own(finished(object("v1", "Pod", &spec), "Succeeded")), true),
+            (own(object("apps/v1", "Deployment", &template)), false),
+            (own(object("v1", "Pod", &spec)), false),
+        ] {
+            let owner: Option<&str> = Some("postgresql.cnpg.io/v1");
+            assert_eq!(
+                is_refused(vec![writer.clone()], owner, &["data-db-0"]).await,
+                expected,
+                "{writer}"
             );
         }
     }

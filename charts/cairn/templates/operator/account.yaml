@@ -75,9 +75,12 @@ rules:
     resources: [csidrivers]
     resourceNames: [csi.cairn.storage]
     verbs: [get]
-  # A VolumeRevert must name all PVCs of a workload, also of one that is scaled to zero.
+  # A VolumeRevert must name all PVCs of a workload, also of one that is scaled to zero or between two runs.
   - apiGroups: [apps]
-    resources: [statefulsets, deployments]
+    resources: [statefulsets, deployments, replicasets]
+    verbs: [list]
+  - apiGroups: [batch]
+    resources: [jobs, cronjobs]
     verbs: [list]
   # What these requests need beyond their own objects is in the ClusterRole cairn-undo.
   - apiGroups: [cairn.storage]
