@@ -8,6 +8,8 @@
 //! The same happens when a PVC joins a group after its instant, or two groups merge, because a restore takes the newest backup of each.
 //! A PVC for each run of a job would then push out the history of the others. So `keep` is applied twice: to all backups of a volume, and
 //! to the first good one after each scheduled time. What either keeps stays, so a change of the schedule's times deletes nothing early.
+//!
+//! The first is the group's: a newcomer's own first backup does not count, or every join would keep one more instant for all members.
 
 #[cfg(test)]
 mod tests;
@@ -304,12 +306,18 @@ impl Plan {
     /// blocks takes the place of a good one.
     pub(super) fn expired<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
         let mut expired: Vec<&BackupId> = Vec::new();
+        let joins: BTreeSet<&BackupId> = self
+            .groups()
+            .into_iter()
+            .flat_map(|group| self.joins(all, group))
+            .collect();
         for backups in self.own(all).chunk_by(|one, next| one.id.volume == next.id.volume) {
             let mut unneeded: BTreeSet<String> = self.beyond_keep(backups, false);
             // That a backup lacks blocks is certain, and it may be so every night for months.
             let incomplete = backups.iter().filter(|backup| backup.lost_bytes > 0);
             unneeded.extend(incomplete.map(|backup| backup.id.name.clone()));
-            let scheduled: Vec<&Listed> = self.first_of_each_time(backups);
+            let mut scheduled: Vec<&Listed> = self.first_of_each_time(backups);
+            scheduled.retain(|backup| !joins.contains(&backup.id));
             let outdated: BTreeSet<String> = self.beyond_keep(&scheduled, false);
             for backup in scheduled.iter().filter(|backup| !outdated.contains(&backup.id.name)) {
                 unneeded.remove(&backup.id.name);
@@ -339,7 +347,25 @@ impl Plan {
         expired
     }
 
-    /// Of the good backups of one volume, the first after each scheduled time.
+    /// The backups that come after the group's first instant of their scheduled time, of volumes that were not part of that instant.
+    /// If a member's backup of that instant has failed or is damaged, its next one is a substitute, and no join.
+    fn joins<'a>(&self, all: &'a [Listed], group: &[Claim]) -> Vec<&'a BackupId> {
+        let due = |backup: &Listed| ScheduledName::parse(&backup.id.name).map(|name| name.due_unix_s);
+        let mut backups: Vec<&Listed> = group.iter().flat_map(|claim| self.of(all, &claim.volume)).collect();
+        backups.sort_by_cached_key(|backup| due(backup));
+        let firsts: Vec<&Listed> = self.first_of_each_time(&backups);
+        let is_join = |backup: &Listed| {
+            let up_to_it: &[&Listed] = &firsts[..firsts.partition_point(|first| due(first) <= due(backup))];
+            let first: Option<&&Listed> = up_to_it.last().filter(|first| due(first) < due(backup));
+            first
+                .and_then(|first| self.subjects.of(&first.id))
+                .is_some_and(|subject| !subject.together.contains(&backup.id.volume))
+        };
+        backups.retain(|backup| is_join(backup));
+        backups.into_iter().map(|backup| &backup.id).collect()
+    }
+
+    /// Of the good backups, which come oldest first, the first after each scheduled time.
     fn first_of_each_time<'a>(&self, backups: &[&'a Listed]) -> Vec<&'a Listed> {
         let (mut firsts, mut next): (Vec<&Listed>, Option<Timestamp>) = (Vec::new(), Some(Timestamp::MIN));
         for backup in backups.iter().copied().filter(|backup| backup.is_good()) {
