@@ -347,25 +347,39 @@ impl Plan {
         expired
     }
 
-    /// The backups that come after the group's first instant of their scheduled time, of volumes that were not part of that instant.
-    /// If a member's backup of that instant has failed or is damaged, its next one is a substitute, and no join.
+    /// The members' first backups after a scheduled time that do not stand for that time.
+    ///
+    /// The group's first instant does. It may lack a PVC that existed then, for example after a failure, so the instant at which the
+    /// last such PVC caught up does too.
     fn joins<'a>(&self, all: &'a [Listed], group: &[Claim]) -> Vec<&'a BackupId> {
-        let due = |backup: &Listed| ScheduledName::parse(&backup.id.name).map(|name| name.due_unix_s);
-        let mut backups: Vec<&Listed> = group.iter().flat_map(|claim| self.of(all, &claim.volume)).collect();
-        backups.sort_by_cached_key(|backup| due(backup));
-        let firsts: Vec<&Listed> = self.first_of_each_time(&backups);
-        let is_join = |backup: &Listed| {
-            let up_to_it: &[&Listed] = &firsts[..firsts.partition_point(|first| due(first) <= due(backup))];
-            let first: Option<&&Listed> = up_to_it.last().filter(|first| due(first) < due(backup));
-            first
-                .and_then(|first| self.subjects.of(&first.id))
-                .is_some_and(|subject| !subject.together.contains(&backup.id.volume))
-        };
-        backups.retain(|backup| is_join(backup));
-        backups.into_iter().map(|backup| &backup.id).collect()
+        let mut firsts: Vec<(u64, u64, &BackupId)> = Vec::new();
+        for claim in group {
+            let since_s: u64 = claim.since.as_second().cast_unsigned();
+            let own: Vec<&Listed> = self.first_of_each_time(&self.of(all, &claim.volume));
+            firsts.extend(
+                own.into_iter().filter_map(|backup| {
+                    Some((ScheduledName::parse(&backup.id.name)?.due_unix_s, since_s, &backup.id))
+                }),
+            );
+        }
+        firsts.sort_unstable();
+        let next = |due_s: u64| self.calendar.next(time(due_s).0);
+        let mut joins: Vec<&BackupId> = Vec::new();
+        for of_one_time in firsts.chunk_by(|one, other| next(one.0) == next(other.0)) {
+            let first_s: u64 = of_one_time[0].0;
+            let caught_up_s: u64 = of_one_time
+                .iter()
+                .rfind(|(due_s, since_s, _)| *since_s <= first_s || since_s > due_s)
+                .map_or(first_s, |last| last.0);
+            let others = of_one_time
+                .iter()
+                .filter(|one| ![first_s, caught_up_s].contains(&one.0));
+            joins.extend(others.map(|one| one.2));
+        }
+        joins
     }
 
-    /// Of the good backups, which come oldest first, the first after each scheduled time.
+    /// Of the good backups of one volume, the first after each scheduled time.
     fn first_of_each_time<'a>(&self, backups: &[&'a Listed]) -> Vec<&'a Listed> {
         let (mut firsts, mut next): (Vec<&Listed>, Option<Timestamp>) = (Vec::new(), Some(Timestamp::MIN));
         for backup in backups.iter().copied().filter(|backup| backup.is_good()) {

@@ -239,35 +239,30 @@ fn backups_between_two_scheduled_times_push_no_scheduled_one_out() {
 
 #[test]
 fn newcomers_add_no_scheduled_instant_to_their_group() {
-    let kept = |scheduled_with: &[&str]| {
+    // Six PVCs join, of which the first few existed at the scheduled time.
+    let kept = |existing: u64| {
         let (mut plan, mut all): (Plan, Vec<Listed>) = (plan("here", 4), backups("a", 4));
         all.extend((1..=6).map(|seconds| extra("a", seconds)));
         plan.claims.truncate(1);
         for joined in 1..=6 {
             let volume: String = format!("b{joined}");
             all.extend((joined..=6).map(|seconds| extra(&volume, seconds)));
+            let since: Timestamp = time(if joined <= existing { 0 } else { 4 * DAY_S + joined }).0;
             plan.claims.push(Claim {
                 volume,
+                since,
                 ..Claim::default()
             });
         }
-        let subject = Subject {
-            together: scheduled_with.iter().map(|volume| (*volume).to_owned()).collect(),
-            ..Subject::default()
-        };
-        plan.subjects = Subjects::with(&all[4].id, subject).into();
         let expired: Vec<&BackupId> = plan.expired(&all);
         let ids = all.iter().map(|backup| &backup.id);
         days(&Vec::from_iter(
             ids.filter(|id| id.volume == "a" && !expired.contains(id)),
         ))
     };
-    assert_eq!(
-        kept(&[]),
-        [0, 3, 4, 9, 10],
-        "one verified, two scheduled and two latest"
-    );
-    assert_eq!(kept(&["a", "b1"]), [0, 3, 4, 5, 9, 10], "a member keeps its substitute");
+    assert_eq!(kept(0), [0, 3, 4, 9, 10], "one verified, two scheduled and two latest");
+    assert_eq!(kept(6), kept(0));
+    assert_eq!(kept(2), [0, 3, 4, 6, 9, 10], "and the first that has all that existed");
 }
 
 #[test]
