@@ -285,6 +285,13 @@ rules:
     resources: [csidrivers]
     resourceNames: [csi.cairn.storage]
     verbs: [get]
+  # A VolumeRevert must name all PVCs of a workload, also of one that is scaled to zero or between two runs.
+  - apiGroups: [apps]
+    resources: [statefulsets, deployments, replicasets]
+    verbs: [list]
+  - apiGroups: [batch]
+    resources: [jobs, cronjobs]
+    verbs: [list]
   # What these requests need beyond their own objects is in the ClusterRole cairn-undo.
   - apiGroups: [cairn.storage]
     resources: [volumereverts, volumeundeletes, volumeundeletes/status, workloadrollbacks, workloadrollbacks/status]
@@ -1049,6 +1056,89 @@ spec:
         the drain when its StorageNode has the condition MayLeave
       reason: Forbidden
 ---
+# Source: cairn/templates/operator/mirror-pods.yaml
+# Any kubelet can create a mirror pod with any labels and image, and Cairn finds its own pods by their labels.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: cairn-mirror-pods
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: "cairn-system"}
+    objectSelector:
+      matchLabels: {app.kubernetes.io/name: cairn}
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}
+  validations:
+    - expression: "!object.metadata.?annotations[?'kubernetes.io/config.mirror'].hasValue()"
+      message: a mirror pod cannot have the label app.kubernetes.io/name=cairn in Cairn's namespace
+      reason: Forbidden
+---
+# Source: cairn/templates/operator/pod-status.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: cairn-pod-status
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: "cairn-system"}
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [pods/status]}
+  variables:
+    # Such a user can replace the pod's image, and so gains nothing from its status.
+    - name: mayPatchPod
+      expression: authorizer.group('').resource('pods').namespace(request.namespace).name(request.name).check('patch').allowed()
+    # Kubelets that share one identity cannot be told apart.
+    - name: isItsKubelet
+      expression: >-
+        request.userInfo.username.startsWith('system:node:')
+        ? request.userInfo.username == 'system:node:' + oldObject.spec.?nodeName.orValue('')
+        : 'system:nodes' in request.userInfo.?groups.orValue([])
+    - name: reported
+      expression: >-
+        [object.?status.?hostIP.orValue(''), object.?status.?podIP.orValue('')] +
+        object.?status.?podIPs.orValue([]).map(one, one.ip) +
+        object.?status.?initContainerStatuses.orValue([]).map(one, one.name + ':' + one.?state.?terminated.?message.orValue(''))
+    - name: reportedBefore
+      expression: >-
+        [oldObject.?status.?hostIP.orValue(''), oldObject.?status.?podIP.orValue('')] +
+        oldObject.?status.?podIPs.orValue([]).map(one, one.ip) +
+        oldObject.?status.?initContainerStatuses.orValue([]).map(one, one.name + ':' + one.?state.?terminated.?message.orValue(''))
+  validations:
+    - expression: >-
+        variables.isItsKubelet || oldObject.metadata.?labels[?'app.kubernetes.io/name'].orValue('') != 'cairn' ||
+        variables.reported == variables.reportedBefore || variables.mayPatchPod
+      message: only the kubelet of its node may report the addresses and the certificate request of a Cairn pod
+      reason: Forbidden
+    - expression: >-
+        [object.metadata.?annotations.orValue({}), oldObject.metadata.?annotations.orValue({})].all(keys, keys.all(key,
+        !(key.startsWith('cairn.storage/') || key.startsWith('app.kubernetes.io/')) ||
+        object.metadata.?annotations[?key] == oldObject.metadata.?annotations[?key])) || variables.mayPatchPod
+      message: the annotations that Cairn relies on cannot be changed through a pod's status
+      reason: Forbidden
+    - expression: >-
+        [object.metadata.?labels.orValue({}), oldObject.metadata.?labels.orValue({})].all(keys, keys.all(key,
+        !(key.startsWith('cairn.storage/') || key.startsWith('app.kubernetes.io/')) ||
+        object.metadata.?labels[?key] == oldObject.metadata.?labels[?key])) || variables.mayPatchPod
+      message: the labels that Cairn relies on cannot be changed through a pod's status
+      reason: Forbidden
+---
 # Source: cairn/templates/operator/guards.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -1068,3 +1158,33 @@ spec:
     selector:
       matchLabels: {app.kubernetes.io/name: cairn, app.kubernetes.io/component: guard}
     parameterNotFoundAction: Allow
+---
+# Source: cairn/templates/operator/mirror-pods.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: cairn-mirror-pods
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+spec:
+  policyName: cairn-mirror-pods
+  validationActions: [Deny]
+---
+# Source: cairn/templates/operator/pod-status.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: cairn-pod-status
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+spec:
+  policyName: cairn-pod-status
+  validationActions: [Deny]

@@ -27,7 +27,7 @@ use crate::pods;
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 /// Names the engine's pod that a trial was made for.
 const FOR: &str = "cairn.storage/engine-pod";
-const TRIALS: &str = "app.kubernetes.io/component=trial";
+const TRIALS: &str = "app.kubernetes.io/name=cairn,app.kubernetes.io/component=trial";
 const AT_ONCE_MAX: usize = 20;
 
 /// Tries it, and returns why the engine cannot be replaced yet. `engines` is the new DaemonSet.

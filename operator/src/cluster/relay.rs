@@ -33,7 +33,7 @@ pub(super) async fn end_others(
 ) -> Result<Vec<Pod>, Error> {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
     let relays: Vec<Pod> = pods
-        .list(&ListParams::default().labels("app.kubernetes.io/component=relay"))
+        .list(&ListParams::default().labels("app.kubernetes.io/name=cairn,app.kubernetes.io/component=relay"))
         .await?
         .items;
     for relay in relays

@@ -49,7 +49,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     progress::during("the chart's monitors get names", |_| monitors_get_names(cluster))?;
     progress::during("a pod gets metrics without names", |_| a_pod_gets_no_names(cluster))?;
     progress::during("a writer of pods' status gets no certificate", |_| {
-        status_gives_no_certificate(cluster)
+        status_gives_no_certificate(cluster).and_then(|()| mirror_pod_is_refused(cluster))
     })?;
     progress::during("a support bundle has no token", |_| bundle_has_no_token(cluster))
 }
@@ -134,6 +134,16 @@ fn status_gives_no_certificate(cluster: &Cluster) -> Result<()> {
             })?;
         }
     }
+    Ok(())
+}
+
+fn mirror_pod_is_refused(cluster: &Cluster) -> Result<()> {
+    let line: String = format!(
+        "run mirror -n {NAMESPACE} --image=none --dry-run=server --labels=app.kubernetes.io/name=cairn --annotations=kubernetes.io/config.mirror=x"
+    );
+    let on_node: &str = r#"--overrides={"spec":{"nodeName":"other"}}"#;
+    let said: String = cluster.kubectl().args(line.split(' ')).arg(on_node).run()?.text();
+    ensure!(said.contains("cairn-mirror-pods"), "{said}");
     Ok(())
 }
 
