@@ -166,6 +166,43 @@ fn a_newer_manual_backup_is_restored_unless_it_splits_a_group() -> Result<()> {
 }
 
 #[test]
+fn a_claim_with_only_manual_backups_is_not_passed_over() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        json(cluster, "target add nas dir nas --recovery-key-file key")?;
+        cluster.create_volume("data", MIB)?;
+        back_up_claim(cluster, "data", "monday")?;
+        for (volume, owner) in [
+            ("files", "shop/uploads"),
+            ("successor", "shop/db"),
+            ("ledger", "shop2/db"),
+        ] {
+            cluster.create_volume(volume, MIB)?;
+            label::set(cluster, volume, "cairn.storage/claim", owner)?;
+            json(cluster, &format!("create {volume} --to nas --name tuesday"))?;
+        }
+        let claims = |flags: &str| backup(cluster, &format!("restore --claims --from nas --namespace shop{flags}"));
+        let both: [&str; 2] = ["files@tuesday of PVC uploads", "--without files --without successor"];
+        refused(claims(""), 4, &both)?;
+        refused(claims(" --name tuesday"), 4, &both)?;
+        refused(claims(" --without files"), 4, &["successor@tuesday of PVC db"])?;
+        for (flags, words) in [
+            (" --without files --without successor", "db: data@monday"),
+            (" --scheduled", "db: data@monday"),
+            (" --name monday", "PVC uploads is not restored"),
+        ] {
+            let said: String = claims(flags).ok()?.stderr;
+            ensure!(said.contains(words), "{said}");
+        }
+
+        // The scheduled backup describes the PVC that had the volume before.
+        label::set(cluster, "data", "cairn.storage/objects", "")?;
+        label::set(cluster, "data", "cairn.storage/claim", "shop/renamed")?;
+        json(cluster, "create data --to nas --name wednesday")?;
+        refused(claims(""), 4, &["data@wednesday of PVC renamed"])
+    })
+}
+
+#[test]
 fn no_claim_is_left_out_unasked_or_unnamed() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         json(cluster, "target add nas dir nas --recovery-key-file key")?;

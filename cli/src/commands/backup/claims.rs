@@ -1,7 +1,8 @@
 //! `cairn backup restore --claims`: restores a namespace's volumes, with the manifests of their PVCs and PersistentVolumes.
 //!
 //! Each PVC gets its volume's newest backup. Only a schedule's or a sleep's backup describes the PVC and names its group, so a manual
-//! one takes both from such a backup of the same volume. A group is restored from one instant, or not at all.
+//! one takes both from such a backup of the same volume. Without one, its label still names the PVC, but not its access modes or
+//! volume mode, so the restore is refused until that volume is left out. A group is restored from one instant, or not at all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -94,6 +95,12 @@ fn claim_of(objects: &[Value; 2]) -> &str {
 
 fn namespace_of(objects: &[Value; 2]) -> &str {
     objects[0]["metadata"]["namespace"].as_str().unwrap_or_default()
+}
+
+/// The PVC that had the volume at the time of a backup, if it was in `namespace`.
+fn labelled_claim<'a>(manifest: &'a Manifest, namespace: &str) -> Option<&'a str> {
+    let (own, claim): (&str, &str) = manifest.subject.labels.get(CLAIM)?.split_once('/')?;
+    (own == namespace).then_some(claim)
 }
 
 pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError> {
@@ -248,19 +255,24 @@ fn warn_of_other_claims(repository: &Repository, args: &RestoreArgs, chosen: &[F
         .chain(&args.without)
         .map(String::as_str)
         .collect();
+    let namespace: &str = args.namespace.as_deref().unwrap_or_default();
     let all: Matches = repository.matches(None, &args.choice.filter())?;
     for Candidate { id, .. } in all.candidates.iter().rev() {
         if seen.contains(id.volume.as_str()) {
             continue;
         }
-        let objects: Option<[Value; 2]> = match repository.manifest(id) {
-            Err(Error::Damaged { .. }) => None,
-            read => cairn_backup::claims::stored(&read?),
+        let manifest: Manifest = match repository.manifest(id) {
+            Err(Error::Damaged { .. }) => continue,
+            read => read?,
         };
-        let Some(objects) = objects else { continue };
+        let objects: Option<[Value; 2]> = cairn_backup::claims::stored(&manifest);
+        let claim: Option<&str> = match (&objects, labelled_claim(&manifest, namespace)) {
+            (Some(objects), _) => (namespace_of(objects) == namespace).then_some(claim_of(objects)),
+            (None, Some(claim)) if !args.scheduled => Some(claim),
+            (None, _) => continue,
+        };
         seen.insert(&id.volume);
-        let claim: &str = claim_of(&objects);
-        if Some(namespace_of(&objects)) == args.namespace.as_deref()
+        if let Some(claim) = claim
             && chosen.iter().all(|found| found.claim() != claim)
         {
             remark(&format!(
@@ -454,6 +466,36 @@ fn check_partial(partial: &[(String, &BackupId, String)], found: &[Found]) -> Re
     Ok(())
 }
 
+/// Refuses to leave out PVCs that only manual backups name. `undescribed` has each PVC with the newest of them.
+fn check_undescribed(undescribed: &[(String, &BackupId)]) -> Result<(), Error> {
+    if undescribed.is_empty() {
+        return Ok(());
+    }
+    let (backups, flags): (Vec<String>, Vec<String>) = undescribed
+        .iter()
+        .map(|(claim, id)| (format!("{id} of PVC {claim}"), format!("--without {}", id.volume)))
+        .unzip();
+    Err(Error::Conflict(format!(
+        "a manual backup cannot recreate its PVC, and no scheduled backup of the same volume does so for {}, so nothing is restored: \
+         pass {} to restore the rest, then import each as a VolumeSnapshot (\"Restore one PVC from a backup\" in the manual); \
+         --scheduled skips all manual backups",
+        backups.join(", "),
+        flags.join(" ")
+    )))
+}
+
+/// The newest of a volume's `manual` backups that is of a PVC in `namespace` and newer than the `chosen` one, with that PVC.
+fn passed_over<'a>(
+    manual: &[(&'a BackupId, Manifest)],
+    chosen: Option<&Found>,
+    namespace: &str,
+) -> Option<(String, &'a BackupId)> {
+    manual
+        .iter()
+        .take_while(|(id, _)| chosen.is_none_or(|chosen| chosen.id != **id))
+        .find_map(|(id, manifest)| Some((labelled_claim(manifest, namespace)?.to_owned(), *id)))
+}
+
 /// The newest backup that describes a volume's PVC, whatever its name and time. `own` selects the volume.
 fn description(repository: &Repository, volume: &str, own: &Filter) -> Result<Option<Found>, Error> {
     let any = Filter {
@@ -491,12 +533,17 @@ fn prefer_manual(
     }
 }
 
-/// For each volume of the namespace, but those `without`. A group's backup counts only if all of its volumes have it.
-fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &RestoreArgs) -> Result<Vec<Found>, Error> {
-    let without: &[String] = &args.without;
+fn matches_without(repository: &Repository, filter: &Filter, without: &[String]) -> Result<Matches, Error> {
     let mut all: Matches = repository.matches(None, filter)?;
     all.candidates.retain(|one| !without.contains(&one.id.volume));
     all.missing.retain(|id, _| !without.contains(&id.volume));
+    Ok(all)
+}
+
+/// For each volume of the namespace, but those `without`. A group's backup counts only if all of its volumes have it.
+fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &RestoreArgs) -> Result<Vec<Found>, Error> {
+    let without: &[String] = &args.without;
+    let all: Matches = matches_without(repository, filter, without)?;
     check_missing(&all)?;
     let mut volumes: BTreeMap<(&str, (&str, u64)), Vec<&BackupId>> = BTreeMap::new();
     let mut names: BTreeSet<[&str; 3]> = BTreeSet::new();
@@ -511,6 +558,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &Rest
     }
     let mut found: Vec<Found> = Vec::new();
     let mut partial: Vec<(String, &BackupId, String)> = Vec::new();
+    let mut undescribed: Vec<(String, &BackupId)> = Vec::new();
     for ((_, (cluster, volume_id)), backups) in volumes {
         let (mut manual, mut described): (Vec<(&BackupId, Manifest)>, Option<Found>) = Default::default();
         for id in backups.into_iter().rev() {
@@ -544,6 +592,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &Rest
             ..filter.clone()
         };
         let chosen: Option<Found> = prefer_manual(repository, &own, &manual, described)?;
+        undescribed.extend(passed_over(&manual, chosen.as_ref(), namespace));
         let Some(mut chosen) = chosen.filter(|chosen| namespace_of(&chosen.objects) == namespace) else {
             continue;
         };
@@ -555,5 +604,6 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &Rest
         found.push(chosen);
     }
     check_corrupt(&corrupt, &readable)?;
-    check_partial(&partial, &found).map(|()| found)
+    check_partial(&partial, &found)?;
+    check_undescribed(&undescribed).map(|()| found)
 }
