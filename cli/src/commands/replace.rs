@@ -60,10 +60,17 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
     if let Some(name) = old_node {
         view.old_node = name;
     }
-    context.output.show(&view)
+    context.output.show(&view)?;
+    if view.last_copies.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::failed(
+        format!("disk {old} is still needed: {}", view.last_copies.join("; ")),
+        "keep it plugged in and its engine running; the same command succeeds once it is no longer needed",
+    ))
 }
 
-/// Waits until nothing is left on the old disk.
+/// Waits until no member is left on the old disk.
 async fn wait(context: &Context, begun: ReplacementView) -> Result<ReplacementView, CliError> {
     let mut view = begun;
     let bar = StepBar::start();

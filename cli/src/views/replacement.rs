@@ -17,7 +17,7 @@ pub struct ReplacementView {
     pub old_node: String,
     /// The node of the second; empty likewise.
     pub new_node: String,
-    /// Whether nothing is left on the old disk.
+    /// Whether no member of a group is left on the old disk.
     pub done: bool,
     /// Groups (volumes, and perhaps the meta group) that had a replica on it.
     pub groups: u32,
@@ -25,6 +25,9 @@ pub struct ReplacementView {
     pub groups_done: u32,
     /// Those that still have.
     pub items: Vec<ReplacementItemView>,
+    /// Why the old disk must be kept although the replacement is done, by volume.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub last_copies: Vec<String>,
 }
 
 /// A group whose replica is being replaced.
@@ -56,6 +59,7 @@ impl ReplacementView {
             groups: replacement.groups,
             groups_done: replacement.groups_done,
             items: replacement.items.iter().map(ReplacementItemView::new).collect(),
+            last_copies: replacement.last_copies.clone(),
         }
     }
 
@@ -131,8 +135,13 @@ impl View for ReplacementView {
             id => format!("disk {id} of {}", self.new_node),
         };
         if self.done {
+            let fate: &str = if self.last_copies.is_empty() {
+                "The old disk is no longer used."
+            } else {
+                "Keep the old disk."
+            };
             return format!(
-                "{old} is replaced by {new}: {} of {} groups moved. The old disk is no longer used.",
+                "{old} is replaced by {new}: {} of {} groups moved. {fate}",
                 self.groups_done, self.groups
             );
         }

@@ -207,6 +207,21 @@ fn replace_names_the_node_of_a_disk_that_is_gone_with_it() {
 }
 
 #[test]
+fn replace_fails_while_the_old_disk_may_have_a_last_copy() {
+    let fake = member();
+    fake.state().replacement = Some(cairn_api::control::Replacement {
+        old_disk_id: "disk-3".to_owned(),
+        groups: 1,
+        last_copies: vec!["volume 'data' has lost blocks".to_owned()],
+        ..Default::default()
+    });
+    let ran = run(&format!("disk replace disk-3 disk-2 --wait --engine {}", fake.address));
+    assert_eq!(ran.code, 1, "{ran:?}");
+    assert!(ran.stdout.contains("Keep the old disk."), "{ran:?}");
+    assert!(ran.stderr.contains("volume 'data' has lost blocks"), "{ran:?}");
+}
+
+#[test]
 fn replace_that_takes_too_long_goes_on_by_itself() {
     let fake = member();
     fake.state().replacement_is_stuck = true;

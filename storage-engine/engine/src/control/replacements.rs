@@ -16,8 +16,9 @@ use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::reason::Reason;
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::names::some_of;
+use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
-use cairn_catalogue::{Catalogue, Command, Fate, PlacementCommand, ReplicaMove, VolumeRecord, decide};
+use cairn_catalogue::{Catalogue, Command, Fate, PlacementCommand, ReplicaMove, VolumeRecord, decide, donors};
 use cairn_client::regions;
 use tonic::{Code, Status};
 
@@ -25,7 +26,7 @@ use super::admission::{Turn, turn};
 use super::disk_removal::refuse_last_copy;
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, fates, feature_gates, node, route};
+use crate::peers::{convert, fates, feature_gates, node, observe, route};
 use crate::state::Engine;
 
 /// Volumes that a refusal names.
@@ -162,6 +163,9 @@ async fn describe(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> R
         .filter_map(|region| catalogue.replacements.get(&region));
     let summed = regions::replacements(each.map(|replacement| convert::replacement(catalogue, replacement))).pop();
     let mut message = summed.ok_or_else(|| Status::not_found(format!("disk {old} is not being replaced")))?;
+    if message.done {
+        message.last_copies = last_copies(engine, catalogue, old).await;
+    }
     let leaves = |replica_move: &ReplicaMove| {
         replica_move
             .leaving
@@ -186,6 +190,21 @@ async fn describe(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> R
         .map(|(group, replica_move)| item(catalogue, old, group, replica_move, &survey));
     message.items = items.collect();
     Ok(message)
+}
+
+/// Why a disk without members must be kept all the same.
+async fn last_copies(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> Vec<String> {
+    let mut regions: Vec<DiskId> = convert::regions_of(catalogue, old);
+    regions.retain(|region| catalogue.removed_from(*region).next().is_some());
+    let Some(node) = regions.iter().find_map(|region| catalogue.node_of(*region)) else {
+        return Vec::new();
+    };
+    let seen: Observation = observe::around(engine, catalogue, node.id).await;
+    regions
+        .iter()
+        .flat_map(|region| donors::last_copies(catalogue, &seen, *region))
+        .map(|(_, why)| why)
+        .collect()
 }
 
 fn item(

@@ -336,6 +336,7 @@ pub fn replacement(catalogue: &Catalogue, replacement: &Replacement) -> api::Rep
         groups: replacement.groups,
         groups_done: replacement.groups.saturating_sub(left),
         items: Vec::new(),
+        last_copies: Vec::new(),
     }
 }
 

@@ -337,12 +337,13 @@ impl Task {
         }
     }
 
-    /// A disk that was replaced has nothing to do here.
+    /// A disk that was replaced has nothing to do here, once its former replicas are dropped.
     fn note_removed(&mut self, view: &Catalogue, disks: &[DiskId]) {
         for disk in disks.iter().filter(|disk| view.is_removed(**disk)) {
             if let Some(replacement) = view.replacements.get(disk)
                 && !replacement.is_spread()
                 && !replacement.is_taken_out()
+                && view.removed_from(*disk).next().is_none()
                 && self.removed.insert(*disk)
             {
                 tracing::warn!(
