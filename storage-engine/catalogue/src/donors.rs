@@ -10,7 +10,7 @@
 //!
 //! A fenced replica may also have the only copy of writes that the salvage has lost, and its engine starts before anybody can export
 //! them. So it is *retained* for as long as the bin would keep its volume, counted from its return. Only a rebuild that needs its disk,
-//! or a nearly full disk, ends that early. A removal or a retirement waits for it too.
+//! or a write or a replica that waits for more space there than the bin has, ends that early. A removal or a retirement waits for it too.
 //!
 //! Nothing of this is stored. The donor's engine decides from the catalogue and the leader's report, so a restart of either only
 //! repeats a verification, or begins the retention again.
@@ -44,7 +44,7 @@ pub struct Donor {
     pub disk: DiskId,
     /// Whether it is from before the volume's last salvage.
     pub is_fenced: bool,
-    /// Whether it has been back for less than the bin's retention, and its disk has space to spare.
+    /// Whether it has been back for less than the bin's retention, and nothing waits for its space.
     pub is_recent: bool,
     /// Whether the planner needs its disk for a rebuild ([`crate::planner::Findings::obstacles`]).
     pub is_obstacle: bool,
@@ -101,6 +101,18 @@ pub fn fenced(view: &Catalogue) -> BTreeMap<DiskId, BTreeSet<&str>> {
         }
     }
     found
+}
+
+/// The disks that may have a fenced replica, and on which something may come to wait for its space.
+pub fn fenced_disks(view: &Catalogue) -> impl Iterator<Item = DiskId> {
+    view.removed()
+        .filter(|(_, own)| !own.is_witness() && !view.is_removed(own.disk))
+        .filter(|(group, own)| {
+            view.volumes
+                .get(group)
+                .is_some_and(|volume| was_fenced(volume, own.replica))
+        })
+        .map(|(_, own)| own.disk)
 }
 
 /// Whether a completed salvage of a living volume has fenced this former replica.

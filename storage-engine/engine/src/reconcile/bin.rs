@@ -3,6 +3,8 @@
 //!
 //! A report that a write waits may be older than the last eviction. So it only starts a measurement, and what is being freed already
 //! counts as free. If that does not happen in time, as for a replica that its volume has no quorum to remove, it stops counting.
+//!
+//! The replicas that a salvage has fenced give way to the same demand, after the bin. [`super::donors`] drops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::bin::{Eviction, Expiry, give_way, last_deletions};
 use cairn_catalogue::planner::displacement::crowding_points;
-use cairn_catalogue::{Binned, Catalogue, Item};
+use cairn_catalogue::{Binned, Catalogue, Item, donors};
 use cairn_core::event::{BIN_WAIT, Command, CommandReply, Shortages, SpaceStatus, Waiter};
 use tokio::time::{Instant, timeout};
 use tonic::Request;
@@ -45,6 +47,7 @@ pub(super) struct BinDriver {
     expiry: Expiry,
     /// The bin at a revision of the catalogue.
     known: (LogIndex, Vec<Entry>),
+    /// The disks whose shortages the cores report.
     deletions: Arc<BTreeMap<DiskId, u64>>,
     expired_at: Option<Instant>,
     measured_at: BTreeMap<DiskId, Instant>,
@@ -72,18 +75,20 @@ impl Task for BinDriver {
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view: Arc<Catalogue> = engine.meta.view();
-        let was_empty: bool = self.known.1.is_empty();
+        let was_idle: bool = self.is_idle();
         if self.known.0 != view.applied {
-            self.deletions = Arc::new(last_deletions(&view));
+            let mut deletions: BTreeMap<DiskId, u64> = donors::fenced_disks(&view).map(|disk| (disk, 0)).collect();
+            deletions.extend(last_deletions(&view));
+            self.deletions = Arc::new(deletions);
             if std::mem::replace(&mut self.known, (view.applied, view.bin())).1 != self.known.1 {
                 (self.measured_at, self.expired_at) = Default::default();
             }
         }
-        let is_empty: bool = self.known.1.is_empty();
+        let (is_empty, is_idle): (bool, bool) = (self.known.1.is_empty(), self.is_idle());
         let requests: BTreeMap<DiskId, u64> = std::mem::take(&mut *engine.bin_requests.lock().await);
         let mut is_counted: bool = false;
         for (disk, thread) in engine.disks.serving() {
-            if !thread.is_unresponsive() && !(is_empty && was_empty && thread.stats().bin_bytes == 0) {
+            if !thread.is_unresponsive() && !(is_idle && was_idle && thread.stats().bin_bytes == 0) {
                 let evictions = self.look_at(engine, disk, &thread, requests.get(&disk).copied()).await;
                 evict(engine, evictions.unwrap_or_default(), purge::NEEDED).await;
                 is_counted |= thread.stats().bin_bytes > 0;
@@ -96,11 +101,16 @@ impl Task for BinDriver {
             let crowding: Vec<Entry> = crowding_points(&engine.meta.view());
             evict(engine, purges(crowding), "recovery points need its place").await;
         }
-        !is_empty || is_counted
+        !is_idle || is_counted
     }
 }
 
 impl BinDriver {
+    /// Whether no disk has anything that could give way.
+    fn is_idle(&self) -> bool {
+        self.known.1.is_empty() && self.deletions.is_empty()
+    }
+
     /// What has to go for this disk. `requested` is the largest write that other disks' leaders have reported.
     async fn look_at(
         &mut self,
@@ -152,6 +162,9 @@ impl BinDriver {
             if !held.leaving.is_empty() {
                 held.entries = std::mem::take(&mut held.leaving);
             }
+        }
+        if wants_fenced(&space, &held, demand) {
+            engine.fenced_wanted.lock().await.insert(disk, Instant::now());
         }
         let wanted: u64 = wanted_blocks(&space, &held, demand);
         let mut evictions: Vec<Eviction> = give_way(&view, disk, held.entries, wanted);
@@ -260,19 +273,28 @@ const fn lacking(space: &SpaceStatus, data_blocks: u64, free_blocks: u64) -> u64
         .saturating_sub(space.capacity_blocks)
 }
 
-/// What the bin has to give back.
-fn wanted_blocks(space: &SpaceStatus, held: &Holdings, demand: Demand) -> u64 {
+/// The blocks that writes lack, and those that a replica lacks to catch up if `spare` blocks are enough for it.
+fn lacking_most(space: &SpaceStatus, held: &Holdings, demand: Demand, spare: u64) -> Option<u64> {
     let lacks = |data_blocks: u64, free_blocks: u64| {
         Some(lacking(space, data_blocks, free_blocks)).filter(|blocks| free_blocks > 0 && *blocks > 0)
     };
     // Recovery points give way to writes first, but not to a replica that catches up.
     let for_writes: Option<u64> = lacks(held.needed.saturating_sub(held.points), demand.for_writes);
     // A rebuild that would not fit anyway takes nothing.
-    let for_catch_up: Option<u64> =
-        lacks(held.needed, demand.for_catch_up).filter(|blocks| *blocks <= held.entries.values().sum());
-    for_writes
-        .max(for_catch_up)
+    let for_catch_up: Option<u64> = lacks(held.needed, demand.for_catch_up).filter(|blocks| *blocks <= spare);
+    for_writes.max(for_catch_up)
+}
+
+/// What the bin has to give back.
+fn wanted_blocks(space: &SpaceStatus, held: &Holdings, demand: Demand) -> u64 {
+    lacking_most(space, held, demand, held.entries.values().sum())
         .map_or(0, |blocks| blocks.max(space.capacity_blocks / BATCH_PART))
+}
+
+/// Whether fenced replicas have to give way, because the bin has too little.
+fn wants_fenced(space: &SpaceStatus, held: &Holdings, demand: Demand) -> bool {
+    let binned: u64 = held.entries.values().sum();
+    held.fenced > 0 && lacking_most(space, held, demand, binned + held.fenced).is_some_and(|blocks| blocks > binned)
 }
 
 fn purges(entries: Vec<Entry>) -> Vec<Eviction> {
@@ -328,6 +350,44 @@ mod tests {
             };
             assert_eq!(unfreed_blocks(&space, &all), unfreed);
         }
+    }
+
+    #[test]
+    fn a_fenced_replica_gives_way_only_to_what_waits_and_after_the_bin() {
+        let space = SpaceStatus {
+            capacity_blocks: 1000,
+            ..SpaceStatus::default()
+        };
+        let binned = Binned {
+            deleted_unix_s: 0,
+            until_unix_s: 1,
+        };
+        let item = Item {
+            group: GroupId(2),
+            snapshot: None,
+        };
+        let held = Holdings {
+            entries: [((binned, item), 100)].into(),
+            needed: 990,
+            fenced: 200,
+            ..Holdings::default()
+        };
+        let wants = |for_writes, for_catch_up| {
+            wants_fenced(
+                &space,
+                &held,
+                Demand {
+                    for_writes,
+                    for_catch_up,
+                },
+            )
+        };
+        assert!(!wants(0, 0), "the disk is nearly full, but nothing waits");
+        assert_eq!([wants(110, 0), wants(111, 0)], [false, true]);
+        assert_eq!(
+            [110, 111, 310, 311].map(|blocks| wants(0, blocks)),
+            [false, true, true, false]
+        );
     }
 
     #[test]

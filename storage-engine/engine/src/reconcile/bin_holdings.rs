@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_api::history::Point;
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_catalogue::{Binned, Catalogue, Item, MoveStep, SnapshotPhase, VolumeRecord};
+use cairn_catalogue::{Binned, Catalogue, Item, MoveStep, SnapshotPhase, VolumeRecord, donors};
 use cairn_core::event::{Command, CommandReply};
 use cairn_core::map::SnapshotSpace;
 
@@ -25,6 +25,8 @@ pub(super) struct Holdings {
     pub(super) needed: u64,
     /// What recovery points keep of that.
     pub(super) points: u64,
+    /// What replicas that a salvage has fenced keep of that.
+    pub(super) fenced: u64,
 }
 
 pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, inspection: Command) -> Option<Holdings> {
@@ -47,6 +49,9 @@ pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, insp
             continue;
         }
         held.needed += stored;
+        if (view.volumes.get(&group)).is_some_and(|volume| donors::is_fenced(volume, &status)) {
+            held.fenced += stored;
+        }
         if status.history.oldest_point_unix_s.is_some()
             || view
                 .snapshots_of(group)

@@ -22,13 +22,15 @@ use super::{repairs, replicas};
 use crate::compat;
 use crate::disks::DiskSet;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, node, on_leader, purge};
+use crate::peers::{convert, on_leader, purge};
 use crate::state::Engine;
 
 /// How long another engine may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two offers to the same leader. Each has it ask for all its lost blocks again.
 const OFFER_PAUSE: Duration = Duration::from_secs(10);
+/// For how long a demand for space counts. It outlasts the pauses of a client that repeats a failed write.
+const WANTED_FOR: Duration = Duration::from_secs(30);
 
 /// The background task's memory.
 #[derive(Default)]
@@ -55,7 +57,6 @@ impl Task for DonorDriver {
         let volumes: Vec<&VolumeRecord> = local.iter().map(|(_, volume, _)| *volume).collect();
         let seen: Survey = survey::survey_volumes(engine, &view, &volumes, |_, holds| holds).await;
         let obstacles: BTreeSet<ReplicaId> = obstacles(engine, kept).await;
-        let crowded: BTreeSet<DiskId> = nearly_full(engine).await;
         for (disk, volume, status) in local {
             let found: Instant = *self.found.entry(status.replica).or_insert_with(Instant::now);
             let retention_s: u64 = volume.policy.protection.bin_s.unwrap_or(engine.config.bin_retention_s);
@@ -63,7 +64,7 @@ impl Task for DonorDriver {
             let donor: Donor = Donor {
                 disk,
                 is_fenced: donors::is_fenced(volume, &status),
-                is_recent: is_early && !crowded.contains(&disk),
+                is_recent: is_early && !is_space_wanted(engine, disk).await,
                 is_obstacle: obstacles.contains(&status.replica),
             };
             let leader: Option<(Member, &api::ReplicaStatus)> = survey::leader_of(volume, &seen);
@@ -86,8 +87,13 @@ impl Task for DonorDriver {
                 continue;
             }
             match replicas::drop(engine, disk, &name, volume.group, status.replica).await {
-                Ok(()) if donor.is_fenced && is_early => audit_early_drop(engine, volume, donor),
-                Ok(()) => {}
+                Ok(()) => {
+                    // This one's space may be enough, so the next one waits for a new measurement.
+                    engine.fenced_wanted.lock().await.remove(&disk);
+                    if donor.is_fenced && is_early {
+                        audit_early_drop(engine, volume, donor);
+                    }
+                }
                 Err(problem) => tracing::debug!(group = name, problem, "a former replica is not dropped yet"),
             }
         }
@@ -130,7 +136,7 @@ fn audit_early_drop(engine: &Engine, volume: &VolumeRecord, donor: Donor) {
     let reason: &str = if donor.is_recent || donor.is_obstacle {
         "the volume's rebuild needs its disk"
     } else {
-        "its disk is nearly full"
+        "a write or a rebuild waits for its space"
     };
     let disk: String = donor.disk.whole().to_string();
     tracing::warn!(
@@ -182,18 +188,10 @@ async fn fence_all<'a>(disks: &DiskSet, view: &'a Catalogue) -> Vec<(DiskId, &'a
     found
 }
 
-/// This engine's disks on which writes fail for lack of space, or soon will.
-async fn nearly_full(engine: &Engine) -> BTreeSet<DiskId> {
-    let disks = node::info(engine).await.disks.into_iter();
-    disks
-        .filter(|disk| {
-            matches!(
-                disk.condition(),
-                api::DiskCondition::NearlyFull | api::DiskCondition::Full
-            )
-        })
-        .filter_map(|disk| disk.disk_id.parse().ok())
-        .collect()
+/// Whether something waits for the space of the fenced replicas on this disk, as [`super::bin`] has measured it.
+async fn is_space_wanted(engine: &Engine, disk: DiskId) -> bool {
+    let wanted_at: Option<Instant> = engine.fenced_wanted.lock().await.get(&disk).copied();
+    wanted_at.is_some_and(|at| at.elapsed() < WANTED_FOR)
 }
 
 /// The donors whose disks the planner needs, out of `all`.

@@ -129,6 +129,8 @@ pub struct Engine {
     pub(crate) audit: Option<Arc<AuditLog>>,
     /// The largest write in blocks that leaders have reported for each of its disks, since the bin was last asked for their space.
     pub(crate) bin_requests: tokio::sync::Mutex<BTreeMap<DiskId, u64>>,
+    /// When something last waited for the space of the fenced replicas on each of its disks.
+    pub(crate) fenced_wanted: tokio::sync::Mutex<BTreeMap<DiskId, tokio::time::Instant>>,
     events: mpsc::UnboundedSender<DiskEvent>,
 }
 
@@ -152,6 +154,7 @@ impl Engine {
             signals: signals::Signals::default(),
             audit: config.audit.as_ref().map(|config| Arc::new(AuditLog::new(config))),
             bin_requests: tokio::sync::Mutex::default(),
+            fenced_wanted: tokio::sync::Mutex::default(),
             openings: Openings::load(&config.data_dir),
             probation: probation::Probation::load(&config.data_dir),
             keys: Keyring::new(config.encryption.as_ref()),

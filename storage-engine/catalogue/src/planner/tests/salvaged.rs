@@ -197,6 +197,7 @@ fn no_fenced_replica_makes_way_for_a_rebuild_that_is_paused() {
 fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() {
     let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
     let former: Member = salvage(&mut scene)[1];
+    assert!(donors::fenced_disks(&scene.catalogue).any(|disk| disk == former.disk));
     scene.run(PlacementCommand::EmptyDisk(former.disk));
     let view = &scene.catalogue;
     let verdicts: [Verdict; 2] = [true, false].map(|is_recent| {
