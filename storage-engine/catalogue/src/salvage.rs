@@ -10,7 +10,8 @@
 //! ([`crate::Cluster::unaccounted`]).
 //!
 //! Only the catalogue says whether a volume is encrypted. One that is found only on the disks gets a [lost key](WrappedKey::lost)
-//! unless it is known to be plaintext, because its clients would read ciphertext and write plaintext without any error.
+//! unless a person declares it to be plaintext, because its clients would read ciphertext and write plaintext without any error. That
+//! the survivors know of no encryption proves nothing: one meta leader with a key service is enough to create an encrypted volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -323,21 +324,13 @@ pub fn meta_quorum(best: &Catalogue, found: &[Remains]) -> Option<String> {
     quorum(best, &Vec::from_iter(found.iter().filter(is_member)))
 }
 
-/// What is known, apart from the catalogue, about the encryption of volumes that are only on the disks.
-#[derive(Clone, Default, Debug)]
-pub struct EncryptionEvidence {
-    /// A remaining engine has a key service.
-    pub has_key_service: bool,
-    /// The volumes that a person has declared to be unencrypted.
-    pub unencrypted: BTreeSet<GroupId>,
-}
-
 /// The catalogue that the next generation of the meta group starts with, on `founder` alone, and what was taken from the disks.
+/// `unencrypted` are the volumes that a person has declared to be plaintext.
 pub fn refound(
     best: &Catalogue,
     found: &[Remains],
     founder: Member,
-    evidence: &EncryptionEvidence,
+    unencrypted: &BTreeSet<GroupId>,
 ) -> Option<(Catalogue, Vec<String>)> {
     let old: &Cluster = best.cluster.as_ref()?;
     let metas = found.iter().filter(|one| one.spec.group == GroupId::META);
@@ -354,12 +347,10 @@ pub fn refound(
         *known = std::cmp::max_by_key(*known, one, |one| (one.revision, one.recency()));
     }
     next.applied = first;
-    let uses_encryption: bool = evidence.has_key_service || best.volumes.values().any(|own| own.encryption.is_some());
     // A source has a lower number than its clones, so it comes first.
     for (group, remains) in latest {
         if !next.volumes.contains_key(&group) {
-            let is_doubtful: bool = uses_encryption && !evidence.unencrypted.contains(&group);
-            told.push(adopt(&mut next, remains, is_doubtful));
+            told.push(adopt(&mut next, remains, !unencrypted.contains(&group)));
         }
         learn(&mut next, old, remains, &mut told);
     }

@@ -8,7 +8,6 @@ use cairn_core::event::{Base, Difference, Member};
 use cairn_core::membership::first_revision;
 
 use crate::duties::{self, Duty};
-use crate::salvage::EncryptionEvidence;
 use crate::samples::{add_volume, disk, node, planned, run, sample};
 use crate::{
     Catalogue, CloneOrigin, Command, MoveStep, Remains, SalvageCommand, SnapshotCommand, SnapshotPhase, VolumeRecord,
@@ -217,34 +216,29 @@ fn a_volume_that_is_only_on_the_disks_has_a_lost_key_unless_it_is_known_to_be_pl
     let [plain, other] = ["plain", "other"].map(|name| add_volume(&mut old, name, 8192, &[1, 2, 3]));
     let mut lost: Catalogue = old.clone();
     let late: GroupId = add_volume(&mut lost, "late", 8192, &[1, 2, 3]);
-    let is_locked = |old: &Catalogue, source: Option<GroupId>, has_key_service: bool, declared: &[GroupId]| {
+    let is_locked = |old: &Catalogue, source: Option<GroupId>, declared: &[GroupId]| {
         let mut found: Remains = remains(&lost, late, 0, 9);
         found.spec.base = source.map(|group| Base {
             group,
             snapshot: SnapshotId(1),
             blocks: 2,
         });
-        let evidence: EncryptionEvidence = EncryptionEvidence {
-            has_key_service,
-            unencrypted: declared.iter().copied().collect(),
-        };
+        let declared: BTreeSet<GroupId> = declared.iter().copied().collect();
         let founder: Member = found.member;
-        let next: Catalogue = salvage::refound(old, &[found], founder, &evidence).unwrap().0;
+        let next: Catalogue = salvage::refound(old, &[found], founder, &declared).unwrap().0;
         let stored: Catalogue = codec::decode_catalogue(&codec::encode_catalogue(&next)).unwrap();
         stored.volumes[&late]
             .encryption
             .as_ref()
             .is_some_and(|key| key.is_lost() && key.is_erased())
     };
-    assert!(!is_locked(&old, None, false, &[]));
-    assert!(is_locked(&old, None, true, &[]));
-    assert!(!is_locked(&old, None, true, &[late]));
+    assert!(is_locked(&old, None, &[]), "although no known volume is encrypted");
+    assert!(!is_locked(&old, None, &[late]));
     old.volumes
         .update(other, |own| own.encryption = Some(planned(other.get(), 1).key))
         .unwrap();
-    assert!(is_locked(&old, None, false, &[]));
-    assert!(!is_locked(&old, Some(plain), true, &[]));
-    assert!(is_locked(&old, Some(other), true, &[late]));
+    assert!(!is_locked(&old, Some(plain), &[]));
+    assert!(is_locked(&old, Some(other), &[late]));
 }
 
 #[test]
@@ -263,7 +257,7 @@ fn an_old_catalogue_learns_from_the_disks_and_forgets_nothing_that_it_never_knew
         of_moved.clone(),
         remains(&lost, late, 0, 9),
     ];
-    let (next, told) = salvage::refound(&old, &found, of_moved.member, &EncryptionEvidence::default()).unwrap();
+    let (next, told) = salvage::refound(&old, &found, of_moved.member, &BTreeSet::new()).unwrap();
     assert_eq!(
         codec::decode_catalogue(&codec::encode_catalogue(&next)).as_ref(),
         Ok(&next)
@@ -292,9 +286,7 @@ fn two_salvages_that_know_nothing_of_each_other_share_no_number_and_forget_nothi
     let old: Catalogue = sample(3);
     let [one, other] = [1, 3].map(|number: u8| {
         let founder = Member::data(ReplicaId(0), node(number), disk(number));
-        let mut next: Catalogue = salvage::refound(&old, &[], founder, &EncryptionEvidence::default())
-            .unwrap()
-            .0;
+        let mut next: Catalogue = salvage::refound(&old, &[], founder, &BTreeSet::new()).unwrap().0;
         let made: GroupId = add_volume(&mut next, "new", 8192, &[number]);
         (next, made)
     });
@@ -323,9 +315,7 @@ fn a_late_report_to_the_lost_meta_group_drops_no_voter() {
     )
     .unwrap();
     let joining: ReplicaId = old.moves().next().unwrap().1.joining.replica;
-    let mut next: Catalogue = salvage::refound(&old, &[], member(0, 3), &EncryptionEvidence::default())
-        .unwrap()
-        .0;
+    let mut next: Catalogue = salvage::refound(&old, &[], member(0, 3), &BTreeSet::new()).unwrap().0;
     assert_eq!((next.moves().count(), next.departing().count()), (0, 1));
     assert_eq!(
         duties::to_make(&next, group, replica),
@@ -360,9 +350,7 @@ fn a_replica_that_returns_corrects_the_record_unless_its_history_is_fenced() {
     };
     let mut unsalvaged: Catalogue = old.clone();
     assert!(commit(&mut unsalvaged, returned(LogIndex(40))) && unsalvaged.volumes == old.volumes);
-    let mut next: Catalogue = salvage::refound(&old, &[], member(0, 5), &EncryptionEvidence::default())
-        .unwrap()
-        .0;
+    let mut next: Catalogue = salvage::refound(&old, &[], member(0, 5), &BTreeSet::new()).unwrap().0;
     let mut moved: Catalogue = next.clone();
     assert!(commit(&mut moved, returned(LogIndex(40))));
     let volume = &moved.volumes[&group];

@@ -13,7 +13,6 @@ use cairn_api::history::Revert;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::state::Operation;
 use cairn_api::units::{ByteSize, counted};
-use cairn_catalogue::salvage::EncryptionEvidence;
 use cairn_catalogue::{
     Catalogue, Command, NodeRecord, Remains, SalvageCommand, SnapshotCommand, SnapshotKind, SnapshotPhase,
     SnapshotRecord, VolumeRecord, codec, salvage,
@@ -333,23 +332,15 @@ pub(super) async fn cluster(
     let disk = disks.filter(|disk| best.disk(*disk).is_some() && !engine.disks.is_unresponsive(*disk));
     let disk = disk.min_by_key(|disk| best.is_given_up(*disk));
     let own = disk.map(|disk| Member::data(ReplicaId(0), engine.node(), disk));
-    let evidence: EncryptionEvidence = EncryptionEvidence {
-        has_key_service: left.has_key_service,
-        unencrypted: request
-            .get_ref()
-            .unencrypted_volume_ids
-            .iter()
-            .copied()
-            .map(GroupId)
-            .collect(),
-    };
-    let Some((next, learnt)) = own.and_then(|own| salvage::refound(&best, &left.replicas, own, &evidence)) else {
+    let declared: &[u64] = &request.get_ref().unencrypted_volume_ids;
+    let unencrypted: BTreeSet<GroupId> = declared.iter().copied().map(GroupId).collect();
+    let Some((next, learnt)) = own.and_then(|own| salvage::refound(&best, &left.replicas, own, &unencrypted)) else {
         return Err(Status::failed_precondition(format!(
             "engine '{}' has no disk for the meta group",
             engine.config.name
         )));
     };
-    check_unencrypted(&next, &evidence)?;
+    check_unencrypted(&next, &unencrypted)?;
     let reply = api::SalvageReply {
         node: engine.config.name.clone(),
         consequences: [consequences(&best, &left), learnt].concat(),
@@ -408,8 +399,8 @@ async fn what_is_left(engine: &Arc<Engine>, others: &[String]) -> Result<(Catalo
 }
 
 /// A mistyped id must not go unnoticed, since the salvage cannot be repeated.
-fn check_unencrypted(next: &Catalogue, evidence: &EncryptionEvidence) -> Result<(), Status> {
-    for group in &evidence.unencrypted {
+fn check_unencrypted(next: &Catalogue, unencrypted: &BTreeSet<GroupId>) -> Result<(), Status> {
+    for group in unencrypted {
         let why: &str = match next.volumes.get(group) {
             None => "the salvage finds no such volume",
             Some(volume) if volume.encryption.is_some() => {

@@ -32,8 +32,6 @@ pub(crate) struct Left {
     /// The most recent copy of the catalogue.
     pub(crate) catalogue: Option<Catalogue>,
     pub(crate) replicas: Vec<Remains>,
-    /// One of them has a key service.
-    pub(crate) has_key_service: bool,
 }
 
 /// What a replica here says of itself.
@@ -58,7 +56,6 @@ pub(crate) async fn describe(engine: &Engine, disk: DiskId, status: &GroupStatus
 pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> Result<api::GetRemainsReply, Status> {
     let mut reply = api::GetRemainsReply {
         node_id: engine.node().to_string(),
-        has_key_service: !engine.keys.services().is_empty(),
         ..Default::default()
     };
     let view: Arc<Catalogue> = engine.meta.view();
@@ -158,7 +155,6 @@ pub(crate) async fn gather(
         if theirs.as_ref().is_some_and(|copy| is_rival(&engine.meta, copy)) {
             continue;
         }
-        left.has_key_service |= reply.has_key_service;
         left.nodes.extend(reply.has_disk.then_some(node.id));
         for bytes in &reply.replicas {
             left.replicas

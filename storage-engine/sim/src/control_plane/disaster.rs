@@ -148,7 +148,7 @@ impl World {
                     &best,
                     &found,
                     member(founder, ReplicaId(0)),
-                    &salvage::EncryptionEvidence::default(),
+                    &found.iter().map(|one| one.spec.group).collect(),
                 )?;
                 self.note("meta groups salvaged", (founder, best.applied, next.applied));
                 if best.applied < self.catalogue().applied {
