@@ -168,9 +168,25 @@ pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(G
 
 /// Those of [`last_copies`] that may be the last intact copy of a block which the volume still has.
 pub(crate) fn last_blocks(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
-    let Some(node) = giving_node(view, seen, disk) else {
-        return Vec::new();
-    };
+    giving_node(view, seen, disk).map_or_else(Vec::new, |node| blocks_on(view, seen, disk, &node.name))
+}
+
+/// [`last_copies`] for a disk whose replacement is done. A node is forgotten with its last disk until its engine registers again, and
+/// nobody knows meanwhile whether the disk serves. So its blocks count, unless it was declared lost.
+pub fn last_copies_after(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
+    let is_forgotten: bool = view.node_of(disk).is_none()
+        && view
+            .replaced_regions(disk)
+            .any(|known| known.old == disk && !known.was_lost);
+    if is_forgotten {
+        blocks_on(view, seen, disk, "that disk")
+    } else {
+        last_copies(view, seen, disk)
+    }
+}
+
+/// The volumes that may need a block of their former replica on a disk, which the sentences call `place`.
+fn blocks_on(view: &Catalogue, seen: &Observation, disk: DiskId, place: &str) -> Vec<(GroupId, String)> {
     let told = |group: Group<'_>| {
         let has_losses = |member: &Member| {
             seen.replicas
@@ -186,10 +202,9 @@ pub(crate) fn last_blocks(view: &Catalogue, seen: &Observation, disk: DiskId) ->
             _ => return None,
         };
         let text: String = format!(
-            "{} {why}, and its former replica on {} may have the last intact copy of a block: {remedy}, or give that replica up with \
+            "{} {why}, and its former replica on {place} may have the last intact copy of a block: {remedy}, or give that replica up with \
              `cairn disk remove {} --force`",
             view.group_name(group.id),
-            node.name,
             disk.whole()
         );
         Some((group.id, text))

@@ -196,13 +196,13 @@ async fn describe(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> R
 async fn last_copies(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> Vec<String> {
     let mut regions: Vec<DiskId> = convert::regions_of(catalogue, old);
     regions.retain(|region| catalogue.removed_from(*region).next().is_some());
-    let Some(node) = regions.iter().find_map(|region| catalogue.node_of(*region)) else {
+    let Some(known) = regions.iter().find_map(|region| catalogue.replacements.get(region)) else {
         return Vec::new();
     };
-    let seen: Observation = observe::around(engine, catalogue, node.id).await;
+    let seen: Observation = observe::around(engine, catalogue, known.old_node).await;
     regions
         .iter()
-        .flat_map(|region| donors::last_copies(catalogue, &seen, *region))
+        .flat_map(|region| donors::last_copies_after(catalogue, &seen, *region))
         .map(|(_, why)| why)
         .collect()
 }
