@@ -888,7 +888,8 @@ pub struct VolumeEncryption {
     /// Version of the master key.
     #[prost(uint32, tag = "4")]
     pub key_version: u32,
-    /// The volume is being deleted, and its wrapped key has been erased.
+    /// The volume is being deleted, and its wrapped key has been erased. Also set if a salvage has
+    /// lost the key, in which case `key_name` is "(lost)".
     #[prost(bool, tag = "5")]
     pub erased: bool,
 }
@@ -1012,6 +1013,9 @@ pub struct ReplicaStatus {
     /// Leader only: the volume has a witness, and only one replica with its data votes.
     #[prost(bool, tag = "128")]
     pub one_copy: bool,
+    /// Leader only: in the last 90 seconds, a recovery point was dropped or skipped for lack of space or of places.
+    #[prost(bool, tag = "135")]
+    pub losing_points: bool,
 }
 /// Corrupt blocks that no replica could supply. Reads of these blocks fail until they are repaired, overwritten or
 /// trimmed.
@@ -1312,6 +1316,9 @@ pub struct Volume {
     /// While replicas differ, the snapshot that keeps each one's version from later writes. Empty if there is none.
     #[prost(string, tag = "121")]
     pub versions_snapshot: ::prost::alloc::string::String,
+    /// Recovery points are on, and in the last 90 seconds one was dropped or skipped for lack of space or of places.
+    #[prost(bool, tag = "135")]
+    pub losing_points: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1601,7 +1608,7 @@ pub struct ExportVolumeRequest {
     /// Keeps an existing export's values for the fields left empty. Setting either CHAP credential replaces both.
     #[prost(bool, tag = "7")]
     pub keep: bool,
-    /// Allows the first export of a written volume whose sector size is not the target's, 512 bytes.
+    /// Allows the export of content that was made for larger sectors than the target's, 512 bytes.
     #[prost(bool, tag = "8")]
     pub ignore_sector_size: bool,
 }
@@ -1867,6 +1874,10 @@ pub struct Replacement {
     /// Replica moves off the old disk that are in progress.
     #[prost(message, repeated, tag = "8")]
     pub items: ::prost::alloc::vec::Vec<ReplacementItem>,
+    /// Why the old disk must be kept although the replacement is done: one sentence for each volume whose former replica there may
+    /// have the last copy of a block or write. Only ReplaceDisk and GetReplacement set it. Always empty in 0.1.0.
+    #[prost(string, repeated, tag = "9")]
+    pub last_copies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2634,6 +2645,9 @@ pub struct SalvageClusterRequest {
     /// Control addresses of additional engines to query, which this engine's catalogue may not list.
     #[prost(string, repeated, tag = "2")]
     pub engines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IDs of volumes that are only on the disks, and that the caller knows to be unencrypted.
+    #[prost(uint64, repeated, tag = "3")]
+    pub unencrypted_volume_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5438,8 +5452,8 @@ pub mod control_client {
             }
             call(&mut self.0, request.into_request())
         }
-        /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta leader keeps
-        /// them in memory, and returns them from GetHealth. Idempotent.
+        /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta group's members
+        /// keep them in memory, and the leader returns them from GetHealth. Idempotent.
         pub fn report_problems(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportProblemsRequest>,
@@ -6145,8 +6159,8 @@ pub mod control_server {
             &self,
             request: Request<super::UndeleteVolumesRequest>,
         ) -> Result<Response<super::UndeleteReply>, Status>;
-        /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta leader keeps
-        /// them in memory, and returns them from GetHealth. Idempotent.
+        /// Replaces the problems that the operator or a worker has found and that engines cannot see. The meta group's members
+        /// keep them in memory, and the leader returns them from GetHealth. Idempotent.
         async fn report_problems(
             &self,
             request: Request<super::ReportProblemsRequest>,

@@ -923,6 +923,9 @@ pub struct Origin {
     /// a salvage has lost the snapshot
     #[prost(bool, tag = "8")]
     pub lost: bool,
+    /// the first volume with the data key, or 0 if that is the source
+    #[prost(uint64, tag = "9")]
+    pub key_owner: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeSnapshot {
