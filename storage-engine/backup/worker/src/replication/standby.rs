@@ -250,7 +250,7 @@ fn follow_placement(cluster: &Cluster, volume: &api::Volume, token: u64, owed: &
     match cluster.label(name, [(COPY_UNMET, label)]) {
         Err(error @ Error::Unavailable(_)) => return Err(error),
         Err(error) => {
-            tracing::warn!(volume = name, %error, %refused, "cannot note the placement that a standby volume lacks")
+            tracing::warn!(volume = name, %error, %refused, "cannot note the placement that a standby volume lacks");
         }
         Ok(()) => {}
     }
