@@ -75,7 +75,7 @@ spec:
                       type: boolean
                     ignoreSectorSize:
                       default: false
-                      description: Whether a written volume is exported with 512-byte sectors although its sector size is 4096. A partition table that was made for 4096 is then not found.
+                      description: Whether the volume is exported with 512-byte sectors although it has a partition table or filesystem for 4096, which a host then does not find.
                       type: boolean
                     initiators:
                       description: The iSCSI names of the initiators that may log in. The default is all.

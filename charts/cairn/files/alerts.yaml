@@ -77,6 +77,11 @@ groups:
         for: "0m"
         labels: {"severity":"warning"}
         annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook WitnessFilling` says what to do.","summary":"The witnesses on a disk have used half of their space for writes that missing replicas lack."}
+      - alert: "CairnRecoveryPointsLost"
+        expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_losing_recovery_points == 1"
+        for: "0m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook RecoveryPointsLost` says what to do.","summary":"A volume loses its recovery points or takes no new ones, because a disk is about to fill or it has too many snapshots."}
       - alert: "CairnBlocksDamaged"
         expr: "increase(cairn_disk_blocks_damaged_total[1d]) > 0"
         for: "0m"
