@@ -46,10 +46,13 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
     let name = || volume.name.clone();
     let mut changes: Vec<Change> = Vec::new();
     let limits = volume.limits.unwrap_or_default();
-    let iops: Option<u64> = spec.iops.filter(|iops| *iops != limits.iops);
+    // A limit that follows the tenant's default is none of the volume's own, even if the spec has the same number.
+    let own = |limit: u64, is_explicit: Option<bool>| if is_explicit == Some(false) { 0 } else { limit };
+    let iops: Option<u64> = spec.iops.filter(|iops| *iops != own(limits.iops, volume.iops_explicit));
     // The definition lets nothing in that cannot be read.
     let bandwidth: Option<u64> = spec.bandwidth.as_deref().and_then(bytes).map(i64::unsigned_abs);
-    let bytes_per_s: Option<u64> = bandwidth.filter(|bytes| *bytes != limits.bytes_per_s);
+    let bytes_per_s: Option<u64> =
+        bandwidth.filter(|bytes| *bytes != own(limits.bytes_per_s, volume.bandwidth_explicit));
     if iops.is_some() || bytes_per_s.is_some() {
         changes.push(Change::Limits(LimitVolumeRequest {
             name: name(),
@@ -91,6 +94,24 @@ mod tests {
     use cairn_api::control::Replica;
 
     use super::*;
+
+    #[test]
+    fn a_limit_that_equals_the_tenants_default_is_asked_for_once() {
+        let count = |iops_explicit: Option<bool>, spec: &str| {
+            let volume = Volume {
+                limits: Some(cairn_api::control::VolumeLimits {
+                    iops: 1000,
+                    ..Default::default()
+                }),
+                iops_explicit,
+                ..Volume::default()
+            };
+            changes(&volume, &serde_json::from_str(spec).unwrap()).len()
+        };
+        let states: [Option<bool>; 3] = [Some(false), Some(true), None];
+        assert_eq!(states.map(|state| count(state, r#"{"iops": 1000}"#)), [1, 0, 0]);
+        assert_eq!(states.map(|state| count(state, r#"{"iops": 0}"#)), [0, 1, 1]);
+    }
 
     #[test]
     fn only_what_differs_is_asked_for() {

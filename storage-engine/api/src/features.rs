@@ -77,6 +77,8 @@ pub enum Feature {
     BinOnDemand,
     /// A standby is refused a strict spread that its cluster cannot provide.
     StandbySpread,
+    /// A QoS limit that was asked for is recorded as such, and does not follow its tenant's default.
+    ExplicitLimits,
 }
 
 impl Feature {
@@ -102,7 +104,7 @@ impl Feature {
             Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
             Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
             Self::Witness => 13,
-            Self::SharedReports => 14,
+            Self::SharedReports | Self::ExplicitLimits => 14,
             Self::Standing | Self::Readers | Self::Comparison | Self::BinOnDemand => 14,
             Self::Requests | Self::UsageByLabels | Self::MountRecords | Self::StandbySpread => 14,
         }

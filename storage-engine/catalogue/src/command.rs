@@ -182,6 +182,8 @@ pub struct LimitChange {
     pub bytes_per_s: Option<Option<u64>>,
     /// Milliseconds' worth of both.
     pub burst_ms: Option<u32>,
+    /// The limits that it sets do not follow the tenant's defaults. It needs version 14 of the rules.
+    pub is_explicit: bool,
 }
 
 /// A change of the settings that move no data. What is absent stays as it is.

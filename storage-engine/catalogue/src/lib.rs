@@ -98,8 +98,8 @@ pub use sharing::{Sharer, Sharing, SharingChange};
 pub use table::{Record, Table};
 pub use undo::{Binned, Item, Protection, SnapshotKind, UndoCommand};
 pub use wire::{
-    BackupReport, BackupSpace, Backups, Counter, FenceStage, Gap, Meter, Meters, Month, MountFence, PoolNames, Quota,
-    Reading, RevertRecord, RevertStage, RevisionChange, Rewrite, Sample, Terms, Tier, UsageRow,
+    BackupReport, BackupSpace, Backups, Counter, ExplicitLimits, FenceStage, Gap, Meter, Meters, Month, MountFence,
+    PoolNames, Quota, Reading, RevertRecord, RevertStage, RevisionChange, Rewrite, Sample, Terms, Tier, UsageRow,
 };
 
 #[cfg(test)]

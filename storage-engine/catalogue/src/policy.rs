@@ -6,7 +6,7 @@ use cairn_api::ids::NodeId;
 use cairn_api::labels::EVICTING_HOLDER;
 
 use crate::undo::Protection;
-use crate::wire::{Terms, Tier};
+use crate::wire::{ExplicitLimits, Terms, Tier};
 
 /// What a node may fail together with. Nodes without a zone are in one zone; so with racks, within a zone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -77,6 +77,8 @@ pub struct VolumePolicy {
     pub terms: Terms,
     /// Where those have put it.
     pub tier: Tier,
+    /// Which of its QoS limits were asked for.
+    pub explicit: ExplicitLimits,
 }
 
 impl VolumePolicy {

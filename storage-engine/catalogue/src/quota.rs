@@ -3,6 +3,10 @@
 //! A command is refused if it raises a tenant's use of a resource and leaves it above the limit. Use follows only from what was asked
 //! for: the stored count, and the pools that a volume belongs in. So repairs never raise it. A volume that is sent to another pool
 //! counts in both until it has arrived, and a cold or sleeping one counts as it did before. So every way back is open.
+//!
+//! A volume without a QoS limit gets its tenant's default written into its record. A limit that was asked for is marked as explicit,
+//! and only the others change and end with the default. The command says whether to mark, and says so only once every engine has
+//! version 14 of the rules. So older entries replay as they were decided: their limits follow the default if they equal it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +20,7 @@ use crate::command::{Command, TenancyCommand};
 use crate::indices::VolumeKey;
 use crate::policy::VolumePolicy;
 use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
-use crate::wire::Quota;
+use crate::wire::{ExplicitLimits, Quota};
 
 /// Amounts by resource.
 pub type Use = BTreeMap<String, u64>;
@@ -82,14 +86,28 @@ impl Quota {
         }
     }
 
-    /// These limits, without those that equal the defaults.
-    pub(crate) fn strip(&self, limits: VolumeLimits) -> VolumeLimits {
+    /// A volume's limits, without those that follow the defaults.
+    pub(crate) fn strip(&self, volume: &VolumeRecord) -> VolumeLimits {
+        let (limits, explicit): (VolumeLimits, ExplicitLimits) = (volume.limits, volume.policy.explicit);
         VolumeLimits {
-            iops: limits.iops.filter(|own| *own != self.default_iops),
-            bytes_per_s: limits.bytes_per_s.filter(|own| *own != self.default_bytes_per_s),
+            iops: limits.iops.filter(|own| explicit.iops || *own != self.default_iops),
+            bytes_per_s: limits
+                .bytes_per_s
+                .filter(|own| explicit.bytes_per_s || *own != self.default_bytes_per_s),
             ..limits
         }
     }
+}
+
+/// For a volume's IOPS and bandwidth limits: true if it is marked as explicit, false if it follows the default, and otherwise `None`.
+pub fn explicit_limits(catalogue: &Catalogue, volume: &VolumeRecord) -> (Option<bool>, Option<bool>) {
+    let (all, explicit): (VolumeLimits, ExplicitLimits) = (volume.limits, volume.policy.explicit);
+    let quota = catalogue.accounts.quotas.get(&volume.policy.terms.tenant);
+    let own: VolumeLimits = quota.map_or(all, |quota| quota.strip(volume));
+    (
+        (explicit.iops || own.iops != all.iops).then_some(explicit.iops),
+        (explicit.bytes_per_s || own.bytes_per_s != all.bytes_per_s).then_some(explicit.bytes_per_s),
+    )
 }
 
 /// Those that it is in, or is promised.

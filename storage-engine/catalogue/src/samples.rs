@@ -159,6 +159,7 @@ fn settings() -> impl Strategy<Value = Command> {
             iops: (iops > 5).then(|| (iops > 8).then_some(iops)),
             bytes_per_s: (iops < 9).then_some(None),
             burst_ms: (burst > 0).then_some(burst * 25_000),
+            is_explicit: iops.is_multiple_of(2),
         },
     });
     let coming = prop::collection::vec(1_u8..5, 0..3);

@@ -225,6 +225,40 @@ fn a_tenants_default_limit_does_not_become_a_volumes_own() -> Result<()> {
 }
 
 #[test]
+fn a_limit_that_was_asked_for_stays_though_it_equals_the_default() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        let iops = |cluster: &Cluster, name: &str| cluster.volume(name).map(|volume| volume["limits"]["iops"].as_u64());
+        for site in [&east, &west] {
+            typed(site.cluster, "tenant set shop --default-iops 500")?;
+        }
+        typed(
+            east.cluster,
+            "volume create new --size 1Mi --replicas 1 --tenant shop --iops 500",
+        )?;
+        typed(east.cluster, "volume set data --tenant shop")?;
+        typed(east.cluster, "volume set wal --tenant shop --iops 500")?;
+        east.round().and_then(|_| west.round())?;
+        typed(east.cluster, "volume limit data --iops 500")?;
+        typed(east.cluster, "volume limit wal --iops none")?;
+        typed(east.cluster, "volume clone data other --tenant lab")?;
+        json(east.cluster, "create data --to s3 --name one")?;
+        json(west.cluster, "restore s3/data@one restored")?;
+        east.round().and_then(|_| west.round())?;
+        for (site, names) in [
+            (&east, &["data", "new", "other"][..]),
+            (&west, &["data", "restored"][..]),
+        ] {
+            typed(site.cluster, "tenant set shop --default-iops 800")?;
+            for name in names {
+                ensure!(iops(site.cluster, name)? == Some(500), "{name} has lost its limit");
+            }
+            ensure!(iops(site.cluster, "wal")? == Some(800), "wal ignores the default");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_standbys_rounds_wait_for_no_limit_and_grow_past_its_quota() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         (0..40).try_for_each(|block| write(east.cluster, 0, "data", 2 * block, &[7; 4096]))?;

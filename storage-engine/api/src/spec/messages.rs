@@ -46,6 +46,19 @@ impl From<VolumeTerms> for VolumeSpec {
 }
 
 impl VolumeSpec {
+    /// A volume's settings, with no limit where it follows these defaults of its tenant. Those belong to the quota, and change with it.
+    pub fn without_default_limits(volume: &Volume, iops: u64, bytes_per_s: u64) -> Self {
+        let all: Self = Self::from(volume);
+        let own = |limit: Option<u64>, is_explicit: Option<bool>, default: u64| {
+            limit.filter(|limit| is_explicit.unwrap_or(*limit != default))
+        };
+        Self {
+            iops: Some(own(all.iops.flatten(), volume.iops_explicit, iops)),
+            bandwidth: Some(own(all.bandwidth.flatten(), volume.bandwidth_explicit, bytes_per_s)),
+            ..all
+        }
+    }
+
     /// Its tenant, zones, locality and policies for cold data, with defaults for those that it does not name.
     pub fn terms(&self) -> VolumeTerms {
         VolumeTerms {

@@ -213,16 +213,6 @@ impl VolumeSpec {
         self
     }
 
-    /// With no limit where it has a tenant's default. That belongs to the quota, and changes with it.
-    #[must_use]
-    pub fn without_default_limits(self, iops: u64, bytes_per_s: u64) -> Self {
-        Self {
-            iops: self.iops.map(|own| own.filter(|own| *own != iops)),
-            bandwidth: self.bandwidth.map(|own| own.filter(|own| *own != bytes_per_s)),
-            ..self
-        }
-    }
-
     /// As a change that a user makes: a limit that it names no longer follows the volume's size.
     #[must_use]
     pub fn with_fixed_limits(self) -> Self {

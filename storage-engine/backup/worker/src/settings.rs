@@ -38,9 +38,14 @@ pub(crate) fn read(notes: &BTreeMap<String, String>) -> Option<(String, VolumeSp
     parse(notes).map(|note| (note.cluster, VolumeSpec::read_known(note.settings)))
 }
 
-/// The limits that the volume of these notes had from its tenant.
-pub(crate) fn defaults(notes: &BTreeMap<String, String>) -> VolumeSpec {
-    VolumeSpec::read_known(parse(notes).into_iter().flat_map(|note| note.defaults))
+/// The limits that the primary of these notes had from its tenant, of the kinds that its standby has not recorded as explicit.
+pub(crate) fn defaults(notes: &BTreeMap<String, String>, standby: &api::Volume) -> VolumeSpec {
+    let all: VolumeSpec = VolumeSpec::read_known(parse(notes).into_iter().flat_map(|note| note.defaults));
+    VolumeSpec {
+        iops: all.iops.filter(|_| standby.iops_explicit != Some(true)),
+        bandwidth: all.bandwidth.filter(|_| standby.bandwidth_explicit != Some(true)),
+        ..all
+    }
 }
 
 /// Whether these notes are of a volume that has had all of its primary's settings.
@@ -77,7 +82,7 @@ impl Cluster {
         if spec.iops.flatten().or(spec.bandwidth.flatten()).is_some()
             && let Some(quota) = self.tenant(volume)?.and_then(|tenant| tenant.quota)
         {
-            spec = spec.without_default_limits(quota.default_iops, quota.default_bytes_per_s);
+            spec = VolumeSpec::without_default_limits(volume, quota.default_iops, quota.default_bytes_per_s);
         }
         Ok(spec)
     }

@@ -126,6 +126,7 @@ pub(super) fn policy_to_wire(policy: VolumePolicy) -> Option<wire::Policy> {
         restore_bytes: policy.restore_bytes,
         terms: Some(policy.terms).filter(|terms| *terms != wire::Terms::default()),
         tier: Some(policy.tier).filter(|tier| *tier != wire::Tier::default()),
+        explicit: Some(policy.explicit).filter(|explicit| *explicit != wire::ExplicitLimits::default()),
         protection: super::undo::protection_to_wire(policy.protection),
         labels: policy.labels,
     })
@@ -139,10 +140,12 @@ pub(super) fn policy_from_wire(policy: Option<wire::Policy>) -> Result<VolumePol
         policy.terms.take().unwrap_or_default(),
         policy.tier.take().unwrap_or_default(),
     );
+    let explicit: wire::ExplicitLimits = policy.explicit.unwrap_or_default();
     let set: PolicyChange = change_from_wire(Some(policy))?;
     Ok(VolumePolicy {
         terms,
         tier,
+        explicit,
         protection,
         settled_pool,
         replicas,

@@ -9,6 +9,7 @@ use crate::change::{Change, Decision, Outcome, Refusal};
 use crate::command::LimitChange;
 use crate::limits::{check_limits, check_size};
 use crate::records::VolumeRecord;
+use crate::wire::ExplicitLimits;
 
 /// The volume, unless it is being deleted.
 pub(crate) fn living(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
@@ -70,6 +71,10 @@ pub(super) fn set_limits(volume: &mut VolumeRecord, change: &LimitChange) -> Res
         bytes_per_s: change.bytes_per_s.unwrap_or(known.bytes_per_s),
         burst_ms: change.burst_ms.unwrap_or(known.burst_ms),
     };
+    let explicit: &mut ExplicitLimits = &mut volume.policy.explicit;
+    let is_explicit = |limit: Option<u64>| change.is_explicit && limit.is_some();
+    explicit.iops = change.iops.map_or(explicit.iops, is_explicit);
+    explicit.bytes_per_s = change.bytes_per_s.map_or(explicit.bytes_per_s, is_explicit);
     check_limits(&volume.limits)
 }
 

@@ -119,7 +119,7 @@ pub(super) fn set_terms(
         .get(&from.tenant)
         .filter(|_| from.tenant != to.tenant)
     {
-        volume.limits = former.strip(volume.limits);
+        volume.limits = former.strip(volume);
     }
     volume.policy.terms.clone_from(to);
     Ok(())
@@ -188,12 +188,12 @@ pub(crate) fn set_quota(catalogue: &Catalogue, tenant: &str, quota: Option<&Quot
             "the cluster has {QUOTAS_MAX} quotas, the maximum: remove one"
         )));
     }
-    // A limit that equals the old default follows the new one, so that a default can be taken back.
+    // A limit that came from the old default follows the new one, so that a default can be taken back.
     let volumes = catalogue
         .volumes
         .with(VolumeKey::OfTenant(tenant.into()))
         .filter_map(|volume| {
-            let limits: VolumeLimits = known.map_or(volume.limits, |known| known.strip(volume.limits));
+            let limits: VolumeLimits = known.map_or(volume.limits, |known| known.strip(volume));
             let limits: VolumeLimits = quota.map_or(limits, |quota| quota.complete(limits));
             (limits != volume.limits).then(|| {
                 Change::Volume(VolumeRecord {

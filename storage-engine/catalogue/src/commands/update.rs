@@ -36,6 +36,7 @@ impl Update {
                 iops: spec.iops,
                 bytes_per_s: spec.bandwidth,
                 burst_ms: spec.burst_ms,
+                is_explicit: false,
             },
             bin_s: spec.bin_s,
             points: spec.points,
@@ -58,15 +59,14 @@ impl Update {
             points: self.points,
             ..Protection::default()
         };
+        let limits: LimitChange = self.limits;
+        let names_limit: bool = limits.iops.is_some() || limits.bytes_per_s.is_some() || limits.burst_ms.is_some();
         let steps: [Option<Command>; 4] = [
             (change != PolicyChange::default()).then(|| MaintenanceCommand::SetPolicy { group, change }.into()),
             self.terms
                 .clone()
                 .map(|(from, to)| TenancyCommand::SetTerms(group, from, to).into()),
-            (self.limits != LimitChange::default()).then_some(Command::LimitVolume {
-                group,
-                change: self.limits,
-            }),
+            names_limit.then_some(Command::LimitVolume { group, change: limits }),
             (protection != Protection::default()).then_some(Command::Undo(UndoCommand::Protect(group, protection))),
         ];
         Some(steps.into_iter().flatten().collect())

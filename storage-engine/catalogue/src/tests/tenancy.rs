@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use crate::samples::{commands, disk, node, run, sample};
 use crate::{
-    Catalogue, Command, Counter, FenceStage, MountFence, Quota, Reading, Refusal, Sample, SharingChange, Sleep,
-    SnapshotPhase, TenancyCommand, Terms, UsageRow, VolumePolicy, codec, tiering,
+    Catalogue, Command, Counter, FenceStage, LimitChange, MountFence, Quota, Reading, Refusal, Sample, SharingChange,
+    Sleep, SnapshotPhase, TenancyCommand, Terms, UsageRow, VolumePolicy, codec, tiering,
 };
 
 const FIRST: GroupId = GroupId::FIRST_VOLUME;
@@ -262,6 +262,45 @@ fn only_the_open_attempt_puts_a_volume_to_sleep_and_no_quota_refuses_it() {
         tiering::needed(&catalogue).map(|(_, own)| own).collect::<Vec<&str>>(),
         [&name]
     );
+}
+
+#[test]
+fn only_a_limit_that_is_marked_as_explicit_outlasts_an_equal_default() {
+    let limit = |iops: Option<u64>, is_explicit: bool| Command::LimitVolume {
+        group: FIRST,
+        change: LimitChange {
+            iops: Some(iops),
+            is_explicit,
+            ..LimitChange::default()
+        },
+    };
+    let terms: Terms = shop(&[]).volumes[&FIRST].policy.terms.clone();
+    let ends: [(Command, Option<u64>); 3] = [
+        (set_quota(&[], 2), Some(2)),
+        (TenancyCommand::SetQuota("shop".to_owned(), None).into(), None),
+        (TenancyCommand::SetTerms(FIRST, terms, Terms::default()).into(), None),
+    ];
+    for (end, times) in ends {
+        for (changes, stays) in [
+            (vec![limit(Some(100), true)], true),
+            (vec![limit(Some(100), false)], false),
+            (vec![limit(Some(100), true), limit(None, true)], false),
+        ] {
+            let mut catalogue: Catalogue = shop(&[]);
+            for command in changes.iter().chain([&end]) {
+                let (_, logged) = codec::decode_command(&codec::encode_command(1, command)).unwrap();
+                run(&mut catalogue, &logged).unwrap();
+            }
+            let limits = catalogue.volumes[&FIRST].limits;
+            let iops: Option<u64> = if stays {
+                Some(100)
+            } else {
+                times.map(|times| times * 100)
+            };
+            assert_eq!(limits.iops, iops, "{changes:?}, {end:?}");
+            assert_eq!(limits.bytes_per_s, times.map(|times| times << 20));
+        }
+    }
 }
 
 #[test]

@@ -19,8 +19,8 @@ use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::without_room_for;
 use cairn_catalogue::shape::WITNESS_COUNT;
 use cairn_catalogue::{
-    Catalogue, Command, LABELS_MAX, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, Terms,
-    Tier, Update, VolumePhase, VolumePolicy,
+    Catalogue, Command, ExplicitLimits, LABELS_MAX, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord,
+    Source, Terms, Tier, Update, VolumePhase, VolumePolicy,
 };
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
@@ -30,7 +30,7 @@ use super::admission::{self, Trial, Turn};
 use super::encryption::{self, DataKey};
 use super::inheritance::{self, Resolved};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::{clones, freeze, hung, moves, overcommit, points, restore, terms};
+use super::{clones, freeze, hung, moves, overcommit, points, restore, settings, terms};
 use crate::compat;
 use crate::meta::group::MetaError;
 use crate::peers::quorum;
@@ -229,7 +229,12 @@ async fn policy(
         }
         feature_gates::catalogue_with(engine, needed).await?;
     }
+    let is_recorded: bool = settings::records_explicit_limits(engine);
     Ok(Some(VolumePolicy {
+        explicit: ExplicitLimits {
+            iops: is_recorded && volume.limits.iops.is_some(),
+            bytes_per_s: is_recorded && volume.limits.bytes_per_s.is_some(),
+        },
         settled_pool: Some(volume.pool.clone()),
         replicas: u32::try_from(volume.replicas).ok(),
         restore_bytes,

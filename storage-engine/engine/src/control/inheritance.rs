@@ -28,11 +28,10 @@ fn spec_of(catalogue: &Catalogue, volume: &VolumeRecord) -> VolumeSpec {
 
 /// What a clone takes from its source. The other settings follow from the blocks that it shares ([`super::clones`]).
 fn inherited_by_clone(catalogue: &Catalogue, source: &VolumeRecord) -> VolumeSpec {
-    let spec: VolumeSpec = spec_of(catalogue, source).only(Setting::is_metadata);
-    match catalogue.accounts.quotas.get(&source.policy.terms.tenant) {
-        Some(quota) => spec.without_default_limits(quota.default_iops, quota.default_bytes_per_s),
-        None => spec,
-    }
+    let quota = catalogue.accounts.quotas.get(&source.policy.terms.tenant);
+    let (iops, bytes_per_s): (u64, u64) = quota.map_or((0, 0), |quota| (quota.default_iops, quota.default_bytes_per_s));
+    VolumeSpec::without_default_limits(&convert::volume(catalogue, source), iops, bytes_per_s)
+        .only(Setting::is_metadata)
 }
 
 /// Resolves a request's settings, and writes those that have a field into it.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
+use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::state::{Operation, Role};
 use cairn_catalogue::{Catalogue, Command, LimitChange, VolumeRecord};
@@ -10,7 +11,7 @@ use tonic::Status;
 
 use super::{exempt, overcommit};
 use crate::peers::survey::{self, Survey};
-use crate::peers::volume_state;
+use crate::peers::{feature_gates, volume_state};
 use crate::state::Engine;
 
 /// On the meta leader: raises the size in the catalogue. The engine whose replica leads the volume's group does the rest.
@@ -52,6 +53,11 @@ async fn refuse_standby(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &Vo
     Ok(())
 }
 
+/// Whether a limit that is asked for may be recorded as such. An engine that ignores the record would let it follow the default.
+pub(super) fn records_explicit_limits(engine: &Engine) -> bool {
+    feature_gates::are_known(engine, &engine.meta.view(), Feature::ExplicitLimits)
+}
+
 /// On the meta leader: changes what a volume may be asked for. Gateways hear of it from their engines.
 pub(super) async fn limit(engine: &Arc<Engine>, request: api::LimitVolumeRequest) -> Result<api::Volume, Status> {
     let catalogue = engine.meta.barrier().await?;
@@ -63,6 +69,7 @@ pub(super) async fn limit(engine: &Arc<Engine>, request: api::LimitVolumeRequest
         iops: request.iops.map(some),
         bytes_per_s: request.bytes_per_s.map(some),
         burst_ms: request.burst_ms,
+        is_explicit: records_explicit_limits(engine),
     };
     engine.meta.execute(&Command::LimitVolume { group, change }).await?;
     engine.signals.wake();

@@ -138,6 +138,8 @@ async fn confirm_worker(
 ///
 /// While an engine lacks [`Feature::Spec`], the update is decided whole, and then committed in steps.
 pub(super) async fn commit(engine: &Engine, update: &Update, actor: Actor) -> Result<(), Status> {
+    let mut update: Update = update.clone();
+    update.limits.is_explicit = settings::records_explicit_limits(engine);
     let (view, whole): (Arc<Catalogue>, Command) = (engine.meta.view(), update.clone().into());
     match (
         update.steps().as_deref(),

@@ -166,6 +166,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         VolumePhase::Creating | VolumePhase::Ready => (api::VolumeState::Ready, VolumeHealth::Unavailable),
         VolumePhase::Deleting => (api::VolumeState::Deleting, VolumeHealth::Deleting),
     };
+    let (iops_explicit, bandwidth_explicit) = cairn_catalogue::quota::explicit_limits(catalogue, volume);
     api::Volume {
         name: volume.name.clone(),
         volume_id: volume.group.get(),
@@ -193,6 +194,8 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         replicas_wanted: u32::try_from(volume.replicas_wanted()).unwrap_or(u32::MAX),
         health: health.name().to_owned(),
         limits: Some(limits_message(&volume.limits)),
+        iops_explicit,
+        bandwidth_explicit,
         encryption: volume.encryption.as_ref().map(encryption),
         origin: volume.origin.as_ref().map(|origin| api::VolumeOrigin {
             name: origin.name.clone(),

@@ -122,10 +122,9 @@ pub(super) fn configure(
         .and_then(|shape| settings::read(&shape.notes))
         .and_then(|(same, earlier)| (same == sender).then_some(earlier));
     let owed: VolumeSpec = own.leaves(owed(&volume, &placement, earlier.as_ref()));
-    // A limit that equals a tenant's default may be the volume's own, or none. So it stays if it matches either way, in either cluster.
-    let defaults: VolumeSpec = settings::defaults(&shape.notes);
+    // A limit that an earlier release has recorded may be the volume's own though it equals the primary's default. So it stays.
+    let defaults: VolumeSpec = settings::defaults(&shape.notes, &volume);
     let all: VolumeSpec = wanted
-        .changes_from(&present)
         .changes_from(&cluster.own_settings(&volume)?)
         .only(|setting| (setting.get)(&defaults).is_none_or(|value| Some(value) != (setting.get)(&present)));
     let mut change: VolumeSpec = if was_configured || marks::is_empty(&volume) || settings::is_configured(&shape.notes)

@@ -248,6 +248,7 @@ fn limit_to_wire(group: GroupId, change: LimitChange) -> wire::LimitVolume {
         iops: change.iops.map(Option::unwrap_or_default),
         bytes_per_s: change.bytes_per_s.map(Option::unwrap_or_default),
         burst_ms: change.burst_ms,
+        explicit: change.is_explicit,
     }
 }
 
@@ -276,6 +277,7 @@ fn limit_from_wire(limit: wire::LimitVolume) -> LimitChange {
         iops: limit.iops.map(some_if_any),
         bytes_per_s: limit.bytes_per_s.map(some_if_any),
         burst_ms: limit.burst_ms,
+        is_explicit: limit.explicit,
     }
 }
 
