@@ -74,6 +74,19 @@ fn only_a_named_initiator_with_the_secret_logs_in_until_the_export_ends() -> Res
 }
 
 #[test]
+fn a_target_that_anybody_can_discover_does_not_name_its_volume() -> Result<()> {
+    with_portals("127.0.0.1", |cluster| {
+        let target: String = export(cluster, "payroll", &["--chap-file", &chap_file(cluster)?])?;
+        let portal: String = cluster.engines[0].iscsi_url("", "").replace("//0", "");
+        let listed: String = Tool::new("iscsi-ls").args(["-i", OTHER, &portal]).ok()?.stdout;
+        ensure!(listed.contains(&target) && !listed.contains("payroll"), "{listed}");
+        // The disk's identifier follows from the name, so other settings keep it.
+        ensure!(cluster.json(&["volume", "export", "payroll", "--iscsi", "--initiator", NAMED])?["target"] == target);
+        Ok(())
+    })
+}
+
+#[test]
 fn an_initiator_that_logs_in_again_does_not_reach_a_reverted_volume() -> Result<()> {
     with_portals("127.0.0.1", |cluster| {
         let before = export(cluster, "disk", &[])?;

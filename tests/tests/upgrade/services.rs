@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::fleet::Release::{New, Old};
 use crate::fleet::{self, TIMEOUT, cairn, json, with_cluster};
 
+const INITIATOR: &str = "iqn.2026-12.test:host";
 const SECRET: &str = "a-secret-of-the-test";
 const DATA_BYTES: u32 = 256 << 10;
 const PLAN: Plan = Plan {
@@ -46,11 +47,12 @@ fn a_relayed_client_an_iscsi_export_and_a_sleeping_volume_survive_an_upgrade() -
 
         cluster.use_binaries(&New.binaries()?);
         log_in(&cluster.engines[1], target)?;
+        let export: &str = "volume export sql_lun --iscsi --multipath --chap-file chap.toml";
+        cairn(cluster, export)?;
+        log_in(&cluster.engines[1], target)?;
+        // Only with a list of initiators does a new export have the volume's name in its target's.
         cairn(cluster, "volume unexport sql_lun")?;
-        cairn(
-            cluster,
-            "volume export sql_lun --iscsi --multipath --chap-file chap.toml",
-        )?;
+        cairn(cluster, &format!("{export} --initiator {INITIATOR}"))?;
         ensure!(
             log_in(&cluster.engines[1], target)? == identifiers,
             "the disk has changed"
@@ -104,7 +106,11 @@ fn upgrade_under_a_relayed_client(cluster: &mut Cluster) -> Result<()> {
 /// Returns the page that identifies the disk.
 fn log_in(engine: &Engine, target: &str) -> Result<String> {
     let (port, host): (u16, &str) = engine.config.iscsi.context("no portal")?;
-    let inquire = |login: &str| Tool::new("iscsi-inq").arg(format!("iscsi://{login}{host}:{port}/{target}/0"));
+    let inquire = |login: &str| {
+        Tool::new("iscsi-inq")
+            .args(["-i", INITIATOR])
+            .arg(format!("iscsi://{login}{host}:{port}/{target}/0"))
+    };
     let page: String = wait::until("the target accepts its secret", TIMEOUT, || {
         Ok(inquire(&format!("host%{SECRET}@"))
             .args(["-e", "1", "-c", "131"])

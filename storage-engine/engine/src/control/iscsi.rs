@@ -149,14 +149,17 @@ async fn history_of(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecor
 /// A valid iSCSI name (RFC 7143, section 4.2.7). Its end keeps an initiator that logs in again from reaching another volume, or another
 /// history of this one with its old cache.
 /// Earlier releases left underscores in, and a disk's identifier follows from the name, so only a disk with NAA type 6 loses them.
-fn target_name(volume: &str, cluster: &str, (group, history): (GroupId, Epoch), has_naa6: bool) -> String {
+fn target_name(volume: Option<&str>, cluster: &str, (group, history): (GroupId, Epoch), has_naa6: bool) -> String {
     let end: String = match history.get() {
-        0 => format!(".{cluster:.8}-{group}"),
-        history => format!(".{cluster:.8}-{group}-{history:x}"),
+        0 => format!("{cluster:.8}-{group}"),
+        history => format!("{cluster:.8}-{group}-{history:x}"),
     };
-    let volume: &str = &volume.replace('_', if has_naa6 { "-" } else { "_" });
-    let mut name: String = format!("iqn.2026-12.storage.cairn:{volume}");
-    name.truncate(NAME_BYTES_MAX - end.len());
+    let mut name: String = "iqn.2026-12.storage.cairn:".to_owned();
+    if let Some(volume) = volume {
+        name.push_str(&volume.replace('_', if has_naa6 { "-" } else { "_" }));
+        name.truncate(NAME_BYTES_MAX - end.len() - 1);
+        name.push('.');
+    }
     name + &end
 }
 
@@ -176,17 +179,19 @@ fn settings(
     let kept: Option<&Export> = volume.sharing.iscsi.as_deref().filter(|_| request.keep);
     let mut export: Export = kept.cloned().unwrap_or_default();
     export.has_naa6 = (volume.sharing).gets_naa6(feature_gates::are_known(engine, catalogue, Feature::Naa6));
-    // Initiators know a disk by its target's name. Nobody can have logged in to one that is too long.
-    export.target = match volume.sharing.iscsi.as_deref() {
-        Some(before) if before.target.len() <= NAME_BYTES_MAX => before.target.clone(),
-        _ => target_name(&volume.name, &cluster, (volume.group, history), export.has_naa6),
-    };
     if !request.initiators.is_empty() {
         export.initiators = request.initiators.iter().map(|name| name.to_lowercase()).collect();
     }
     if request.chap.is_some() || request.mutual_chap.is_some() {
         (export.chap, export.mutual_chap) = (request.chap.map(credential), request.mutual_chap.map(credential));
     }
+    // Discovery needs no secret, so without a list of initiators anybody can read the target's name.
+    let shown: Option<&str> = (!export.initiators.is_empty()).then_some(volume.name.as_str());
+    // Initiators know a disk by its target's name. Nobody can have logged in to one that is too long.
+    export.target = match volume.sharing.iscsi.as_deref() {
+        Some(before) if before.target.len() <= NAME_BYTES_MAX => before.target.clone(),
+        _ => target_name(shown, &cluster, (volume.group, history), export.has_naa6),
+    };
     export
 }
 
@@ -244,11 +249,17 @@ mod tests {
 
     #[test]
     fn a_target_name_is_valid_and_tells_volumes_apart() {
-        let name = |volume: &str, group: u64| target_name(volume, "0123abcd-ef", (GroupId(group), Epoch(0)), true);
+        let name =
+            |volume: &str, group: u64| target_name(Some(volume), "0123abcd-ef", (GroupId(group), Epoch(0)), true);
         assert_eq!(name("data", 2), "iqn.2026-12.storage.cairn:data.0123abcd-2");
         assert_eq!(name("sql_data", 3), "iqn.2026-12.storage.cairn:sql-data.0123abcd-3");
         assert!(
-            target_name("sql_data", "0123abcd", (GroupId(3), Epoch(26)), false).ends_with(":sql_data.0123abcd-3-1a")
+            target_name(Some("sql_data"), "0123abcd", (GroupId(3), Epoch(26)), false)
+                .ends_with(":sql_data.0123abcd-3-1a")
+        );
+        assert_eq!(
+            target_name(None, "0123abcd-ef", (GroupId(3), Epoch(26)), true),
+            "iqn.2026-12.storage.cairn:0123abcd-3-1a"
         );
         let long: [String; 2] = [4, 5].map(|group| name(&"a".repeat(253), group));
         assert!(long[0].len() == NAME_BYTES_MAX && long[0] != long[1]);
