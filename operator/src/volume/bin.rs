@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::claims::{MIGRATION_PREFIX, is_carried_over};
+use cairn_api::claims::{MIGRATION_PREFIX, OMITTED, is_carried_over};
 use cairn_api::control::{DeleteVolumeRequest, GetClusterRequest, ProtectVolumeRequest, Volume};
 use cairn_api::features::Feature;
 use cairn_api::labels::ORPHANED;
@@ -20,21 +20,29 @@ use crate::context::Context;
 use crate::health::HealthReport;
 use crate::pool::bytes;
 
+/// The most that the count of one part's omitted entries adds to a note.
+const COUNT_BYTES_MAX: usize = 48;
+
 fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
     let (name, mut owners) = (claim.name_any(), claim.owner_references().iter());
     name.starts_with(MIGRATION_PREFIX) || owners.any(|owner| owner.kind == "Pod" && is_ephemeral_of(&name, &owner.name))
 }
 
-/// A note as text. What does not fit is left out: annotations before labels, and the longest first.
+/// A note as text. What does not fit is left out, the longest entries of a part first, and counted under [`OMITTED`]. The PVC's labels
+/// go last, because backup schedules select by them.
 pub(crate) fn fitted(mut note: Map<String, Value>) -> Option<String> {
     for part in [
         "annotations",
-        "labels",
         "namespaceLabels",
         "namespaceAnnotations",
         "immutable",
+        "labels",
     ] {
-        let mut excess: usize = json!(note).to_string().len().saturating_sub(CLAIM_BYTES_MAX);
+        let note_bytes: usize = json!(note).to_string().len();
+        if note_bytes <= CLAIM_BYTES_MAX {
+            break;
+        }
+        let mut excess: usize = note_bytes + COUNT_BYTES_MAX - CLAIM_BYTES_MAX;
         let Some(Value::Object(entries)) = note.get_mut(part) else {
             continue;
         };
@@ -43,9 +51,18 @@ pub(crate) fn fitted(mut note: Map<String, Value>) -> Option<String> {
             .map(|(key, value)| (key.len() + value.to_string().len(), key.clone()))
             .collect();
         lengths.sort_unstable();
+        let mut count: u64 = 0;
         while let Some((length, key)) = lengths.pop().filter(|_| excess > 0) {
             entries.remove(&key);
             excess = excess.saturating_sub(length);
+            count += 1;
+        }
+        if count > 0
+            && let Value::Object(counts) = note.entry(OMITTED).or_insert_with(|| json!({}))
+        {
+            // A note that is amended may lack entries already.
+            let earlier: u64 = counts.get(part).and_then(Value::as_u64).unwrap_or(0);
+            counts.insert(part.to_owned(), json!(earlier.saturating_add(count)));
         }
     }
     Some(json!(note).to_string()).filter(|text| text.len() <= CLAIM_BYTES_MAX)
@@ -176,8 +193,18 @@ mod tests {
         let note: Value = json!({"annotations": {"cnpg.io/nodeSerial": "1", "dump": "x".repeat(CLAIM_BYTES_MAX)}});
         assert_eq!(
             fitted(from_value(note).unwrap()).unwrap(),
-            r#"{"annotations":{"cnpg.io/nodeSerial":"1"}}"#
+            r#"{"annotations":{"cnpg.io/nodeSerial":"1"},"omitted":{"annotations":1}}"#
         );
+    }
+
+    #[test]
+    fn labels_go_last_and_every_omission_is_counted() {
+        let half: Value = json!({"key": "x".repeat(CLAIM_BYTES_MAX / 2)});
+        let note: Value =
+            json!({"labels": half, "annotations": half, "namespaceLabels": half, OMITTED: {"annotations": 2}});
+        let note: Value = serde_json::from_str(&fitted(from_value(note).unwrap()).unwrap()).unwrap();
+        assert_eq!(note["labels"], half);
+        assert_eq!(note[OMITTED], json!({"annotations": 3, "namespaceLabels": 1}));
     }
 
     #[test]

@@ -4,6 +4,8 @@ use crate::labels::{SLEEP_CHANGED, SLEEPING};
 
 /// The key of NAMESPACE/NAME in the note of a PVC that only the CSI driver has seen. Such a note lacks the PVC's class and metadata.
 pub const PROVISIONED_FOR: &str = "provisionedFor";
+/// The key under which the note of a PVC counts, for each of its parts, the entries that did not fit.
+pub const OMITTED: &str = "omitted";
 /// The start of the name of a PVC that `cairn migrate` copies to. The uid of the original follows.
 pub const MIGRATION_PREFIX: &str = "cairn-migrate-";
 

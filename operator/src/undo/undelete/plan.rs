@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_api::claims::PROVISIONED_FOR;
 use cairn_api::units::ByteSize;
+use cairn_backup::claims::{CLAIM_PARTS, omissions};
 use cairn_client::Kind;
 use serde_json::{Value, json};
 
@@ -266,6 +267,24 @@ async fn admit(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume]) -> Resu
     scene.undelete(pass, chosen, true).await
 }
 
+/// Warns of what did not fit into a PVC's note. The namespace's parts matter only if that is recreated.
+fn omission_warnings(noted: &Value, claim: &str, recreated_namespace: Option<&str>) -> Vec<String> {
+    let warning = |kind: &str, object: &str, parts: &[(&str, &str)]| {
+        omissions(noted, parts).map(|lacking| {
+            format!("{kind} {object} comes back without {lacking}, which did not fit into the operator's note: apply its manifest again")
+        })
+    };
+    let parts: [(&str, &str); 2] = [
+        ("namespaceLabels", "labels"),
+        ("namespaceAnnotations", "OpenShift annotations"),
+    ];
+    let of_namespace: Option<String> = recreated_namespace.and_then(|own| warning("namespace", own, &parts));
+    warning("PVC", claim, &CLAIM_PARTS)
+        .into_iter()
+        .chain(of_namespace)
+        .collect()
+}
+
 /// The status lists the volumes even if the plan is refused.
 pub(super) async fn make(
     pass: &Pass<'_>,
@@ -287,7 +306,9 @@ pub(super) async fn make(
     }
     let pods: Vec<Value> = Objects::pods(pass.client, &pass.namespace).list().await?;
     let mut warnings: BTreeSet<String> = BTreeSet::new();
+    let recreated_namespace: Option<&str> = scene.namespace.is_null().then_some(&*pass.namespace);
     for own in &mut found {
+        warnings.extend(omission_warnings(&note(own), &own.claim, recreated_namespace));
         let claim: &Value = scene.claim(&own.claim);
         if is_taken(scene, own) || is_terminating(claim) {
             own.displaces = Some(uid(claim).to_owned());
@@ -324,6 +345,16 @@ pub(super) async fn make(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plan_names_what_the_note_lacks() {
+        let noted: Value = json!({"omitted": {"annotations": 2, "namespaceLabels": 1}});
+        let warnings: Vec<String> = omission_warnings(&noted, "data", Some("shop"));
+        assert!(warnings[0].starts_with("PVC data comes back without 2 of its annotations,"));
+        assert!(warnings[1].starts_with("namespace shop comes back without 1 of its labels,"));
+        assert_eq!(omission_warnings(&noted, "data", None), warnings[..1]);
+        assert_eq!(omission_warnings(&json!({}), "data", Some("shop")).len(), 0);
+    }
 
     #[test]
     fn a_claim_template_must_not_ask_for_anything_else() {

@@ -1,8 +1,9 @@
 //! Recreates a volume's Kubernetes objects from what the operator has noted of them.
 
+use cairn_api::claims::OMITTED;
 use cairn_api::labels::DRIVER;
 use cairn_backup_core::format::Manifest;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::create::KUBERNETES_LABEL;
 
@@ -27,6 +28,24 @@ fn portable(mut object: Value) -> Value {
     object
 }
 
+/// The annotation that says what a recreated PVC lacks of the original.
+const LACKS: &str = "cairn.storage/recreated-without";
+/// The parts of a note that describe the PVC, each with its name in a message.
+pub const CLAIM_PARTS: [(&str, &str); 3] = [
+    ("labels", "labels"),
+    ("annotations", "annotations"),
+    ("immutable", "fields dataSource, dataSourceRef and selector"),
+];
+
+/// What did not fit into these parts of a note, such as "2 of its labels and 1 of its annotations".
+pub fn omissions(note: &Value, parts: &[(&str, &str)]) -> Option<String> {
+    let counts: Vec<String> = parts
+        .iter()
+        .filter_map(|(part, title)| Some(format!("{} of its {title}", note[OMITTED][*part].as_u64()?)))
+        .collect();
+    (!counts.is_empty()).then(|| counts.join(" and "))
+}
+
 /// The PersistentVolume and the PVC, each reserved for the other.
 pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size_bytes: u64) -> [Value; 2] {
     let size: Value = json!({"storage": format!("{}Ki", size_bytes / 1024)});
@@ -41,6 +60,11 @@ pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size
             "resources": {"requests": {"storage": note.get("request").unwrap_or(&size["storage"])}},
         },
     });
+    if let Some(lacking) = omissions(note, &CLAIM_PARTS) {
+        let mut annotations: Map<String, Value> = note["annotations"].as_object().cloned().unwrap_or_default();
+        annotations.insert(LACKS.to_owned(), json!(lacking));
+        claim["metadata"]["annotations"] = Value::Object(annotations);
+    }
     for (field, value) in note["immutable"].as_object().into_iter().flatten() {
         claim["spec"][field] = value.clone();
     }
@@ -60,6 +84,16 @@ pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recreated_pvc_says_what_it_lacks() {
+        let note: Value = json!({"annotations": {"kept": "1"}, OMITTED: {"annotations": 2, "namespaceLabels": 1}});
+        let [_, claim]: [Value; 2] = objects(&note, ("shop", "data"), "v", 4096);
+        assert_eq!(
+            claim["metadata"]["annotations"],
+            json!({"kept": "1", LACKS: "2 of its annotations"})
+        );
+    }
 
     #[test]
     fn restored_objects_name_no_node_and_no_attributes_class() {
