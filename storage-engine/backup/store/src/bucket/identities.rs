@@ -52,6 +52,8 @@ const AZURE_WORKLOAD: Variables = (
 );
 const AZURE_INSTANCE: Variables = (&[], &["AZURE_CLIENT_ID", "IDENTITY_ENDPOINT"]);
 const AWS_METADATA: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
+/// Where the crate turns when Google's metadata host fails, even one that the user has named.
+const GOOGLE_METADATA_IP: &str = "169.254.169.254";
 /// The crate panics if one of these is no URL.
 const URLS: [&str; 5] = [
     AWS_METADATA,
@@ -169,10 +171,16 @@ pub(super) fn azure(identity: Identity, transport: &Transport) -> Result<AzureCr
 /// Without a key, Google's application default credentials: its metadata service answers for pods and for machines alike.
 pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCredentialProvider> {
     let expiry: Expiry = Expiry::default();
+    let named_host: Option<String> = variable("GCE_METADATA_HOST")?.or(variable("GCE_METADATA_ROOT")?);
+    let has_fallback: bool = variable("GCE_METADATA_IP")?.is_some();
+    let service: Service = Service {
+        only_metadata_host: named_host.filter(|_| !has_fallback),
+        ..Service::new(transport, TokenService::Google, &expiry)
+    };
     let builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(ANY)
         .with_retry(once())
-        .with_http_connector(Service::new(transport, TokenService::Google, &expiry));
+        .with_http_connector(service);
     let built = match (key, variable("GOOGLE_APPLICATION_CREDENTIALS")?) {
         // The crate's error may quote the key.
         (Some(key), _) => builder.with_service_account_key(key).build().map_err(|_| {
@@ -190,11 +198,24 @@ pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCred
     Ok(renewing(built?.credentials(), expiry))
 }
 
+/// Sends a request for the standard metadata address to the named host instead, since the former may answer with another identity. A
+/// refusal would hide the named host's error, and whether that is transient.
+fn redirected(uri: Uri, only_metadata_host: Option<&str>) -> std::result::Result<Uri, AnyError> {
+    match only_metadata_host {
+        Some(host) if uri.host() == Some(GOOGLE_METADATA_IP) => {
+            Ok(uri.to_string().replacen(GOOGLE_METADATA_IP, host, 1).parse::<Uri>()?)
+        }
+        _ => Ok(uri),
+    }
+}
+
 /// Carries the crate's requests. Whatever may pass becomes an [`HttpError`], and nothing else does.
 #[derive(Clone, Debug)]
 struct Service {
     transport: Transport,
     allows_plain: bool,
+    /// Google's metadata host, if the user has named one and no fallback.
+    only_metadata_host: Option<String>,
     kind: TokenService,
     expiry: Expiry,
 }
@@ -204,13 +225,15 @@ impl Service {
         Self {
             transport: transport.for_identities(),
             allows_plain: false,
+            only_metadata_host: None,
             kind,
             expiry: expiry.clone(),
         }
     }
 
     async fn exchange(&self, request: HttpRequest) -> std::result::Result<HttpResponse, AnyError> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        head.uri = redirected(head.uri, self.only_metadata_host.as_deref())?;
         if head.uri.scheme_str() != Some("https") && !self.allows_plain && !is_loopback(&head.uri) {
             let mut refusal = HttpResponse::new("its URL must begin with https://".to_owned().into());
             *refusal.status_mut() = hyper::StatusCode::FORBIDDEN;
@@ -253,6 +276,15 @@ impl HttpService for Service {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_named_metadata_host_is_not_replaced_by_the_standard_address() {
+        let asked = |uri: &str, host: Option<&str>| redirected(uri.parse().unwrap(), host).unwrap().to_string();
+        let (standard, oauth): (&str, &str) = ("http://169.254.169.254/token?a=b", "https://oauth.test/token");
+        assert_eq!(asked(standard, Some("named.test:81")), "http://named.test:81/token?a=b");
+        assert_eq!(asked(standard, None), standard);
+        assert_eq!(asked(oauth, Some("named.test:81")), oauth);
+    }
 
     #[test]
     fn sts_is_in_the_partition_of_its_region() {
