@@ -83,6 +83,25 @@ fn change_owners(site: &Site<'_>, writer: &Kubelet) -> Result<()> {
     Ok(())
 }
 
+/// Each round leaves a file and its directory with the sizes and the future modification times that the reader has cached.
+fn restore_future_times(site: &Site<'_>, reader: &Kubelet, writer: &Kubelet) -> Result<()> {
+    site.run(writer, "mkdir ahead")?;
+    for round in 1..=3 {
+        site.run(
+            writer,
+            &format!(
+                "rm -f ahead/name?; echo {round} >ahead/file; : >ahead/name{round}; touch -d @2145916800 ahead/file ahead"
+            ),
+        )?;
+        let seen: String = site.run(reader, "cat ahead/file; ls ahead; stat -c %Y ahead/file ahead")?;
+        ensure!(
+            seen == format!("{round}\nfile\nname{round}\n2145916800\n2145916800\n"),
+            "{seen}"
+        );
+    }
+    site.run(writer, "rm -r ahead").map(drop)
+}
+
 /// Makes the volume `copy` by way of a backup and a clone.
 fn copy_volume(site: &Site<'_>) -> Result<()> {
     let dir: &Path = site.cluster.dir();
@@ -148,6 +167,7 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
                 &writer,
                 &format!("mkdir -m 777 open; setpriv --reuid 9 dash -ec '{reopen}'; rm -r open"),
             )?;
+            restore_future_times(site, &other, &writer)?;
             migrate(site, &other, &writer)?;
             migrate_attribute(site, &other)?;
 

@@ -13,18 +13,37 @@ const LAST_FRAGMENT: u32 = 1 << 31;
 pub(super) const EMPTY: [u8; 4] = LAST_FRAGMENT.to_be_bytes();
 const REPLY: u32 = 1;
 const SYSTEM_ERR: u32 = 5;
+// Operations.
+const ACCESS: u32 = 3;
+const CREATE: u32 = 6;
+const GETATTR: u32 = 9;
+const GETFH: u32 = 10;
+const LINK: u32 = 11;
+const LOOKUP: u32 = 15;
+const LOOKUPP: u32 = 16;
+const OPEN: u32 = 18;
+const PUTFH: u32 = 22;
+const PUTROOTFH: u32 = 24;
+const READDIR: u32 = 26;
+const REMOVE: u32 = 28;
+const RESTOREFH: u32 = 31;
+const SAVEFH: u32 = 32;
 const SETATTR: u32 = 34;
 const WRITE: u32 = 38;
-const PUTFH: u32 = 22;
-const SEQUENCE: u32 = 53;
 const CREATE_SESSION: u32 = 43;
-/// CREATE, OPEN, REMOVE, and the SAVEFH of a RENAME or LINK.
-const DIRECTORY_CHANGES: [u32; 4] = [6, 18, 28, 32];
+const SEQUENCE: u32 = 53;
+/// A RENAME or LINK begins with SAVEFH.
+const DIRECTORY_CHANGES: [u32; 4] = [CREATE, OPEN, REMOVE, SAVEFH];
 // Bits of attributes.
+const TYPE: u64 = 1 << 1;
+const CHANGE: u64 = 1 << 3;
 const SIZE: u64 = 1 << 4;
 const MODE: u64 = 1 << 33;
 const OWNER: u64 = 1 << 36;
 const GROUP: u64 = 1 << 37;
+const CTIME: u64 = 1 << 52;
+const MTIME: u64 = 1 << 53;
+const MOUNTED_ON_FILEID: u64 = 1 << 55;
 const UNSTABLE: u32 = 0;
 const NFS4ERR_IO: u32 = 5;
 /// What a dead device can cause: IO, NXIO, INVAL, NOSPC, ROFS, STALE, BADHANDLE and SERVERFAULT.
@@ -93,6 +112,21 @@ impl Record {
         Some(index + 1 + self.word(index)?.div_ceil(4) as usize)
     }
 
+    /// The position after the bitmap whose length is at `index`.
+    fn skip_bitmap(&self, index: usize) -> Option<usize> {
+        Some(index + 1 + self.word(index)? as usize)
+    }
+
+    /// The first 64 attributes of the bitmap at `index`, if it has that many.
+    fn mask(&self, index: usize) -> Option<u64> {
+        self.word(index).filter(|words| *words >= 2)?;
+        Some(u64::from(self.word(index + 1)?) | u64::from(self.word(index + 2)?) << 32)
+    }
+
+    fn hyper(&self, index: usize) -> Option<u64> {
+        Some(u64::from(self.word(index)?) << 32 | u64::from(self.word(index + 1)?))
+    }
+
     fn after_tag(&self, index: usize) -> Option<u32> {
         self.word(self.skip(TAG_BYTES)? + index)
     }
@@ -142,10 +176,9 @@ impl Record {
     /// In a SETATTR whose attributes end with an unpadded owner or group: the positions of their length, of its length and of the end.
     fn unterminated_owner(&self) -> Option<[usize; 3]> {
         let bitmap: usize = self.call_of(SETATTR)? + 5;
-        let words: u32 = self.word(bitmap).filter(|words| *words >= 2)?;
-        let mask: u64 = u64::from(self.word(bitmap + 1)?) | u64::from(self.word(bitmap + 2)?) << 32;
+        let mask: u64 = self.mask(bitmap)?;
         let has = |attributes: u64| -> bool { mask & attributes != 0 };
-        let list: usize = bitmap + 1 + words as usize;
+        let list: usize = self.skip_bitmap(bitmap)?;
         let mut name: usize = list + 1 + 2 * usize::from(has(SIZE)) + usize::from(has(MODE));
         if has(OWNER) && has(GROUP) {
             name = self.skip(name)?;
@@ -182,6 +215,94 @@ impl Record {
         for (index, word) in [(0, mark), (STATUS, NFS4ERR_IO), (count, 3), (status, NFS4ERR_IO)] {
             self.set_word(index, word);
         }
+    }
+
+    /// Clients keep a file's content, and a directory's names, while its change attribute stays the same. Ganesha reports the later
+    /// of mtime and ctime as that, so restoring a future mtime would hide every change since. This bases the attribute on the ctime,
+    /// which no client can set. Linux asks for both times whenever it asks for the attribute.
+    ///
+    /// The `change_info4` of a directory has no times and stays as it is. It differs from the corrected value, which only makes a
+    /// client drop its cache.
+    pub(super) fn base_change_on_ctime(&mut self) {
+        let is_whole: bool = self.word(0).is_some_and(|mark| mark & LAST_FRAGMENT != 0);
+        let mut next: Option<usize> = self
+            .skip(TAG_BYTES)
+            .filter(|_| is_whole)
+            .map(|count| count + FIRST_OPERATION);
+        while let Some(result) = next {
+            next = self.pass_result(result);
+        }
+    }
+
+    /// Corrects the result at `index`, and returns the position of the next one if Linux can have asked for attributes there.
+    fn pass_result(&mut self, index: usize) -> Option<usize> {
+        self.word(index + 1).filter(|status| *status == 0)?;
+        let body: usize = index + 2;
+        match self.word(index)? {
+            LOOKUP | LOOKUPP | PUTFH | PUTROOTFH | RESTOREFH | SAVEFH => Some(body),
+            ACCESS => Some(body + 2),
+            WRITE => Some(body + 4),
+            LINK => Some(body + 5),
+            SEQUENCE => Some(body + 9),
+            GETFH => self.skip(body),
+            SETATTR => self.skip_bitmap(body),
+            CREATE => self.skip_bitmap(body + 5),
+            OPEN => self.skip_refused_delegation(self.skip_bitmap(body + 10)?),
+            GETATTR => self.pass_attributes(body),
+            READDIR => {
+                // After the verifier, each entry has a 1, a cookie, a name and attributes.
+                let mut entry: usize = body + 2;
+                while self.word(entry)? == 1 {
+                    entry = self.pass_attributes(self.skip(entry + 3)?)?;
+                }
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// The export grants no delegations. A refusal may have a reason, and two of the reasons have a flag (RFC 8881, 18.16.2).
+    fn skip_refused_delegation(&self, index: usize) -> Option<usize> {
+        match (self.word(index)?, self.word(index + 1)?) {
+            (0, _) => Some(index + 1),
+            (3, 1 | 2) => Some(index + 3),
+            (3, _) => Some(index + 2),
+            _ => None,
+        }
+    }
+
+    /// Corrects the attributes whose bitmap is at `bitmap`, and returns the position after them.
+    fn pass_attributes(&mut self, bitmap: usize) -> Option<usize> {
+        if let Some((index, change)) = self.corrected_change(bitmap) {
+            self.0[index * 4..][..8].copy_from_slice(&change.to_be_bytes());
+        }
+        self.skip(self.skip_bitmap(bitmap)?)
+    }
+
+    /// The position and the new value of the change attribute, if it is based on the mtime.
+    fn corrected_change(&self, bitmap: usize) -> Option<(usize, u64)> {
+        let (mask, list): (u64, usize) = (self.mask(bitmap)?, self.skip_bitmap(bitmap)?);
+        // Attributes are in the order of their bits, so the change attribute is found from the start and the times from the end.
+        let ends: u64 = mask & !(CTIME - SIZE) & !(TYPE | MOUNTED_ON_FILEID);
+        if ends != CHANGE | CTIME | MTIME || (bitmap + 3..list).any(|index| self.word(index) != Some(0)) {
+            return None;
+        }
+        let change: usize = list + 1 + usize::from(mask & TYPE != 0);
+        let times: usize = self
+            .skip(list)?
+            .checked_sub(6 + 2 * usize::from(mask & MOUNTED_ON_FILEID != 0))?;
+        let time =
+            |index: usize| -> Option<(i64, u32)> { Some((self.hyper(index)?.cast_signed(), self.word(index + 2)?)) };
+        let (ctime, mtime): ((i64, u32), (i64, u32)) = (time(times)?, time(times + 3)?);
+        let nanoseconds = |(seconds, rest): (i64, u32)| -> u64 {
+            seconds
+                .cast_unsigned()
+                .wrapping_mul(1_000_000_000)
+                .wrapping_add(rest.into())
+        };
+        // Ganesha adds 1 after a SETATTR within the same tick of its clock.
+        let added: u64 = self.hyper(change)?.wrapping_sub(nanoseconds(mtime));
+        (mtime > ctime).then_some((change, nanoseconds(ctime).wrapping_add(added)))
     }
 
     /// The reply that fails this call with an I/O error, also on a hard mount.
@@ -258,6 +379,87 @@ mod tests {
             let failed: Vec<u8> = [&encode(&[LAST_FRAGMENT | 96]), &reply(NFS4ERR_IO, &[0], WRITE).0[4..]].concat();
             assert_eq!(passed.0, if stability == UNSTABLE { failed } else { sent });
         }
+    }
+
+    /// A successful reply with these results after SEQUENCE and PUTFH.
+    fn results(words: &[u32]) -> Record {
+        let mut record: Record = reply(0, &[0], 0);
+        record.0.truncate(record.0.len() - 8);
+        record.0.extend(encode(words));
+        record.set_word(0, LAST_FRAGMENT);
+        record
+    }
+
+    /// What Linux asks for after a write, or with more around it, for a ctime of 2 s.
+    fn attributes(has_more: bool, change: u32, mtime_seconds: u32) -> Vec<u32> {
+        let times: [u32; 6] = [0, 2, 0, 0, mtime_seconds, 0];
+        if has_more {
+            [
+                &[3, 0x1a, 0xb0_0002, 0, 56, 1, 0, change, 9, 9, 0o644][..],
+                &times,
+                &[9, 9],
+            ]
+            .concat()
+        } else {
+            [&[2, 0x18, 0x30_0000, 40, 0, change, 9, 9][..], &times].concat()
+        }
+    }
+
+    #[test]
+    fn a_future_mtime_does_not_hide_the_ctime_from_the_change_attribute() {
+        let open = |delegation: &[u32]| -> Vec<u32> {
+            [
+                &[OPEN, 0][..],
+                &[9; 10],
+                &[1, 9],
+                delegation,
+                &[GETFH, 0, 5, 9, 9, ACCESS, 0, 9, 9],
+            ]
+            .concat()
+        };
+        let preceding: [&[u32]; 9] = [
+            &[],
+            &[LOOKUP, 0, GETFH, 0, 4, 9],
+            &[SETATTR, 0, 2, 9, 9],
+            &[WRITE, 0, 9, 9, 9, 9],
+            &[CREATE, 0, 9, 9, 9, 9, 9, 0, GETFH, 0, 4, 9],
+            &[SAVEFH, 0, PUTFH, 0, LINK, 0, 9, 9, 9, 9, 9, RESTOREFH, 0],
+            &open(&[0]),
+            &open(&[3, 0]),
+            &open(&[3, 2, 0]),
+        ];
+        let cases: [(u32, u32, u32); 3] = [
+            (4, 4_000_000_000, 2_000_000_000),
+            (4, 4_000_000_001, 2_000_000_001),
+            (1, 2_000_000_001, 2_000_000_001),
+        ];
+        for (mtime_seconds, sent, passed) in cases {
+            for has_more in [false, true] {
+                let replies = |change: u32| -> Vec<Record> {
+                    let values: Vec<u32> = attributes(has_more, change, mtime_seconds);
+                    let entry: Vec<u32> = [&[1, 9, 9, 5, 9, 9][..], &values].concat();
+                    let listing: Vec<u32> = [&[READDIR, 0, 9, 9][..], &entry, &entry, &[0, 1]].concat();
+                    let others: [Vec<u32>; 9] = preceding.map(|before| [before, &[GETATTR, 0], &values].concat());
+                    others.iter().chain([&listing]).map(|words| results(words)).collect()
+                };
+                for (mut record, expected) in replies(sent).into_iter().zip(replies(passed)) {
+                    for length in 0..record.0.len() {
+                        Record(record.0[..length].to_vec()).base_change_on_ctime();
+                    }
+                    record.base_change_on_ctime();
+                    assert_eq!(record.0, expected.0);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn data_that_looks_like_attributes_is_not_changed() {
+        const READ: u32 = 25;
+        let words: Vec<u32> = [&[READ, 0, 1, 64, GETATTR, 0][..], &attributes(false, 4_000_000_000, 4)].concat();
+        let mut record: Record = results(&words);
+        record.base_change_on_ctime();
+        assert_eq!(record.0, results(&words).0);
     }
 
     #[tokio::test]

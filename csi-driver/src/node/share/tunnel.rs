@@ -76,6 +76,7 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
                     if pending().calls.remove(&reply.xid()) == Some(true) {
                         reply.require_stable();
                     }
+                    reply.base_change_on_ctime();
                     hold(&reply, lease).await;
                 }
                 io::Result::Ok(reply.bytes())
