@@ -120,8 +120,14 @@ fn a_disk_with_a_lost_block_is_replaced_and_only_that_block_fails() -> Result<()
         )?;
         let newcomer: usize = cluster.add_engine(&options())?;
         let (old, new): (String, String) = (cluster.disk_id(0)?, cluster.disk_id(newcomer)?);
-        let done: Value = cluster.json(&["disk", "replace", &old, &new, "--wait", "--timeout", "120s"])?;
-        ensure!(done["done"] == true, "{done}");
+        let replace = ["disk", "replace", &old, &new, "--wait", "--timeout", "120s"];
+        let ran = cluster.cairn().args(replace).run()?;
+        // The replica has moved, but the old disk may yet return the block.
+        ensure!(
+            ran.code == Some(1) && ran.stderr.contains("is still needed"),
+            "{}",
+            ran.text()
+        );
         cluster.engines[0].kill()?;
         for number in [LOST - 1, LOST + 1] {
             let read: Vec<u8> = wait::until("an intact block is read", TIMEOUT, || {
