@@ -13,6 +13,8 @@ pub struct Tls {
     pub key: PathBuf,
     /// The authority that clients' certificates must come from, PEM; none if they need not show any.
     pub client_ca: Option<PathBuf>,
+    /// Whether client certificates without a name may use all volumes.
+    pub allow_unnamed_clients: bool,
     /// Whether clients without TLS are refused.
     pub required: bool,
 }
@@ -134,6 +136,9 @@ impl Config {
                 tls.certificate, tls.key
             )?;
             writeln!(out, "required = {}", tls.required)?;
+            if tls.allow_unnamed_clients {
+                writeln!(out, "allow_unnamed_clients = true")?;
+            }
             if let Some(client_ca) = &tls.client_ca {
                 writeln!(out, "client_ca = {client_ca:?}")?;
             }

@@ -135,6 +135,10 @@ impl Identity {
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let damaged = |error: x509_parser::asn1_rs::Err<_>| IdentityError::Damaged(error.to_string());
         let (_, certificate) = X509Certificate::from_der(certificate).map_err(damaged)?;
+        // Names that cannot be read must not pass for none.
+        if let Err(error) = certificate.subject_alternative_name() {
+            return Err(IdentityError::Damaged(error.to_string()));
+        }
         let uris = uris(&certificate);
         let &[uri] = uris.as_slice() else {
             return Err(IdentityError::Nobody(uris.len()));
@@ -153,14 +157,14 @@ pub(crate) fn cluster_of(certificate: &CertificateDer<'static>) -> Option<String
     cluster.map(str::to_owned)
 }
 
-/// What a certificate says in SPIFFE's terms.
+/// What a certificate says in SPIFFE's terms, even with capitals in the scheme or a slash missing.
 fn uris<'a>(certificate: &'a X509Certificate<'_>) -> Vec<&'a str> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names
         .map(|names| names.value.general_names.as_slice())
         .unwrap_or_default();
     let uris = names.iter().filter_map(|name| match name {
-        GeneralName::URI(uri) if uri.starts_with(SCHEME) => Some(*uri),
+        GeneralName::URI(uri) if uri.to_ascii_lowercase().starts_with("spiffe:") => Some(*uri),
         _ => None,
     });
     uris.collect()

@@ -40,8 +40,8 @@ impl Authority {
         ];
         request.extend(key);
         openssl(&request)?;
-        let names =
-            "subjectAltName=DNS:localhost,IP:127.0.0.1\nbasicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth\n";
+        let names = "subjectAltName=DNS:localhost,IP:127.0.0.1,URI:spiffe://cairn/engine/a\n\
+                     basicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth\n";
         fs::write(dir.join("server.ext"), names)?;
         let mut sign = vec![
             "x509",
@@ -66,11 +66,26 @@ impl Authority {
         Ok(Self { dir: dir.to_path_buf() })
     }
 
+    /// Makes `client-cert.pem` with these alternative names, and its key.
+    fn issue_client(&self, names: &str) -> Result<()> {
+        Tool::new("openssl")
+            .args(["req", "-x509", "-days", "2", "-subj", "/CN=client", "-nodes"])
+            .args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"])
+            .args(["-CA", "ca-cert.pem", "-CAkey", "ca-key.pem"])
+            .args(["-keyout", "client-key.pem", "-out", "client-cert.pem"])
+            .args(["-addext", "basicConstraints=CA:FALSE", "-addext"])
+            .arg(format!("subjectAltName={names}"))
+            .dir(&self.dir)
+            .ok()?;
+        Ok(())
+    }
+
     fn server(&self, required: bool) -> Tls {
         Tls {
             certificate: self.dir.join("server-cert.pem"),
             key: self.dir.join("server-key.pem"),
             client_ca: None,
+            allow_unnamed_clients: false,
             required,
         }
     }
@@ -170,6 +185,39 @@ fn a_certificate_for_one_volume_opens_that_one_only() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_certificate_must_name_this_cluster_unless_unnamed_ones_are_allowed() -> Result<()> {
+    let dir = scratch_dir("tls")?;
+    let authority = Authority::make(&dir)?;
+    for allow_unnamed_clients in [false, true] {
+        let server = Tls {
+            client_ca: Some(dir.join("ca-cert.pem")),
+            allow_unnamed_clients,
+            ..authority.server(true)
+        };
+        with_fresh(&one_engine(server), |cluster| {
+            cluster.create_volume("own", 16 << 20)?;
+            let port = cluster.engines[0].config.nbd;
+            let uri = format!("nbds://127.0.0.1:{port}/own?tls-certificates={}", dir.display());
+            for (names, is_served) in [
+                ("URI:spiffe://cairn/volume/own", true),
+                ("DNS:client", allow_unnamed_clients),
+                ("URI:spiffe://staging/administrator/x", false),
+                ("URI:spiffe://cairn/volumes/own", false),
+                ("URI:SPIFFE://cairn/viewer/x", false),
+                ("URI:spiffe://cairn/volume/a,URI:spiffe://cairn/volume/b", false),
+            ] {
+                authority.issue_client(names)?;
+                let ran = Tool::new("nbdinfo").arg(&uri).run()?;
+                ensure!((ran.code == Some(0)) == is_served, "{names}: {}", ran.text());
+            }
+            Ok(())
+        })?;
+    }
+    fs::remove_dir_all(&dir)?;
+    Ok(())
+}
+
 /// Other people's clients compare the server's certificate with the address that they connect to.
 #[test]
 fn the_commands_that_export_prints_work_with_certificates_that_cairn_makes() -> Result<()> {
@@ -196,6 +244,7 @@ fn the_commands_that_export_prints_work_with_certificates_that_cairn_makes() -> 
         certificate: server.join("certificate.pem"),
         key: server.join("key.pem"),
         client_ca: Some(server.join("authority.pem")),
+        allow_unnamed_clients: false,
         required: true,
     };
     with_fresh(&one_engine(tls), |cluster| {

@@ -217,6 +217,7 @@ fn nbd(file: FileNbd) -> Result<NbdConfig, ConfigError> {
             certificate: tls.certificate,
             key: tls.key,
             client_ca: tls.client_ca,
+            allow_unnamed_clients: tls.allow_unnamed_clients,
             required: tls.required,
         }),
     })

@@ -199,6 +199,9 @@ pub struct FileTls {
     pub key: PathBuf,
     /// PEM file of the authority of clients' certificates; clients need none if absent.
     pub client_ca: Option<PathBuf>,
+    /// Let client certificates without a SPIFFE URI use all volumes.
+    #[serde(default)]
+    pub allow_unnamed_clients: bool,
     /// Refuse clients on TCP that do not start TLS.
     #[serde(default)]
     pub required: bool,

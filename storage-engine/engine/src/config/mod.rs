@@ -177,6 +177,8 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// PEM file of the authority that clients' certificates must come from.
     pub client_ca: Option<PathBuf>,
+    /// Let client certificates without a SPIFFE URI use all volumes.
+    pub allow_unnamed_clients: bool,
     /// Refuse clients that do not start TLS.
     pub required: bool,
 }

@@ -129,7 +129,7 @@ impl From<Status> for Miss {
 pub(super) struct Lookups<'a> {
     engine: &'a Arc<Engine>,
     source: Source,
-    /// Who the client is, if its certificate says that in the cluster's terms.
+    /// Who the client is, in this cluster. `None` if it is admitted without a name.
     pub(super) identity: Option<Identity>,
     /// A client that only asks about a volume does not wake it.
     pub(super) is_entering: bool,
@@ -382,7 +382,7 @@ fn find<'a>(
     Ok((volume, of.map(|of| find_snapshot(catalogue, volume, of)).transpose()?))
 }
 
-/// Whether a client may use a volume. One whose certificate is from another authority than the cluster's own, or that need not show any, may use all.
+/// Whether a client may use a volume. One that is admitted without a name may use all.
 fn may_use(identity: Option<&Identity>, volume: &str) -> bool {
     identity.is_none_or(|identity| match identity.role {
         Role::Volume => identity.name == volume,

@@ -2,6 +2,7 @@
 //! local replica.
 //!
 //! A TCP client needs a certificate, unless it is root or the engine's user on this machine, or the network is declared trusted.
+//! Whoever shows a certificate is judged by it, even if none was needed.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ use crate::control::Tunnelled;
 use crate::metrics::Metrics;
 use crate::sockets;
 use crate::state::Engine;
-use crate::state::nbd_tls::NbdTls;
+use crate::state::nbd_tls::{ClientNames, NbdTls};
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// How long a negotiation may take in all, without the time that answers take: a client that only looks around ends it by itself.
@@ -43,14 +44,27 @@ const UNKNOWN_USER: &str =
 struct Entry {
     tls: TlsPolicy,
     needs_certificate: bool,
+    names: ClientNames,
 }
 
 impl Entry {
     /// For a connection that a socket's mode or the control API has admitted.
-    const ADMITTED: Self = Self {
-        tls: TlsPolicy::Off,
-        needs_certificate: false,
-    };
+    fn admitted() -> Self {
+        Self {
+            tls: TlsPolicy::Off,
+            needs_certificate: false,
+            names: ClientNames::default(),
+        }
+    }
+
+    /// Who the client is so far, or why it may not name an export. `None` may use all volumes.
+    fn identify(&self, session: &Session) -> Result<Option<Identity>, String> {
+        match session.client_certificate() {
+            Some(certificate) => self.names.admit(Identity::of(certificate)),
+            None if self.needs_certificate => Err(UNKNOWN_USER.to_owned()),
+            None => Ok(None),
+        }
+    }
 }
 
 /// Why NBD cannot be served.
@@ -100,7 +114,7 @@ pub fn spawn(
                 &limit,
                 socket,
                 Source::Tunnel(machine),
-                Entry::ADMITTED,
+                Entry::admitted(),
                 super::hand_over_unix,
             );
         }
@@ -121,6 +135,7 @@ async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, tls: NbdTls) {
                 let entry: Entry = Entry {
                     tls: tls.policy(),
                     needs_certificate: !is_trusted && !is_own_user(&stream),
+                    names: tls.client_names(engine.credentials.as_deref()),
                 };
                 let machine: Machine = Machine::of(remote.ip(), stream.local_addr().ok().map(|own| own.ip()));
                 start(
@@ -148,7 +163,7 @@ async fn serve_unix(engine: Arc<Engine>, listener: UnixListener) {
                     &limit,
                     stream,
                     Source::Socket,
-                    Entry::ADMITTED,
+                    Entry::admitted(),
                     super::hand_over_unix,
                 );
             }
@@ -225,9 +240,13 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     entry: Entry,
     hand_over: fn(S) -> std::io::Result<OwnedFd>,
 ) -> Result<(), String> {
-    let mut session = Session::new(entry.tls);
+    let mut session = Session::new(entry.tls.clone());
     let mut lookups = Lookups::new(engine, remote);
-    let negotiation = negotiate(&mut stream, &mut session, &mut lookups, entry.needs_certificate).await;
+    let negotiation = negotiate(&mut stream, &mut session, &mut lookups, &entry).await;
+    // Most clients do not show the reason for a refusal, so the log has it.
+    if session.client_certificate().is_some() {
+        entry.identify(&session)?;
+    }
     negotiation.map_err(|error| error.to_string())?;
     let Some(info) = session.export().cloned() else {
         return match session.close_reason() {
@@ -244,7 +263,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     session: &mut Session,
     lookups: &mut Lookups<'_>,
-    needs_certificate: bool,
+    entry: &Entry,
 ) -> std::io::Result<()> {
     let mut deadline = Instant::now() + NEGOTIATION_TIMEOUT;
     // What the client sent while it waited for an answer.
@@ -252,10 +271,10 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
     let mut output = Vec::new();
     loop {
         let asked = Instant::now();
-        if needs_certificate && session.client_certificate().is_none() {
-            refuse(session);
+        match entry.identify(session) {
+            Ok(identity) => lookups.identity = identity,
+            Err(reason) => refuse(session, &reason),
         }
-        lookups.identity = session.client_certificate().and_then(|own| Identity::of(own).ok());
         match session.question().cloned() {
             Some(Question::List) => {
                 let exports = while_there(stream, &mut ahead, lookups.list()).await?;
@@ -317,11 +336,11 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Answers all that a client without authority has asked. One answer may bring up a question that it has sent ahead.
-fn refuse(session: &mut Session) {
+fn refuse(session: &mut Session, reason: &str) {
     while let Some(question) = session.question() {
         match question {
             Question::List => session.answer_list(&[]),
-            Question::Lookup(_) => session.answer_lookup(Err(LookupRefusal::Refused(UNKNOWN_USER.to_owned()))),
+            Question::Lookup(_) => session.answer_lookup(Err(LookupRefusal::Refused(reason.to_owned()))),
         }
     }
 }

@@ -1,10 +1,12 @@
 //! TLS for NBD clients: the files of `[nbd.tls]`, reloaded when they change. Established connections are not affected.
+//!
+//! A CA may serve several clusters and other purposes, so its signature alone admits nobody: see [`ClientNames`].
 
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::ensure;
 use cairn_nbd::{TlsConfigError, TlsFiles, TlsPolicy, TlsServer};
-use cairn_tls::{Validity, Watched, pem};
+use cairn_tls::{Credentials, Identity, IdentityError, Validity, Watched, pem};
 
 use crate::config::TlsConfig;
 
@@ -17,6 +19,37 @@ struct Loaded {
     policy: TlsPolicy,
     /// `None` if the dates cannot be read.
     validity: Option<Validity>,
+    /// The cluster that the server's certificate names.
+    cluster: Option<String>,
+}
+
+/// Which names in client certificates are accepted. By default none is.
+#[derive(Debug, Default)]
+pub(crate) struct ClientNames {
+    /// `None` if no certificate of this engine says which cluster it is in.
+    cluster: Option<String>,
+    allows_unnamed: bool,
+}
+
+impl ClientNames {
+    /// Judges what was read from a client's certificate. `None` is a client without a name, which may use all volumes.
+    pub(crate) fn admit(&self, named: Result<Identity, IdentityError>) -> Result<Option<Identity>, String> {
+        match (named, &self.cluster) {
+            (Ok(identity), Some(own)) if identity.cluster == *own => Ok(Some(identity)),
+            (Ok(identity), Some(own)) => Err(format!("{identity} is not of cluster {own}")),
+            (Ok(identity), None) => Err(format!(
+                "{identity} is refused, because this engine does not know its cluster's name: configure [tls], or give \
+                 [nbd.tls] a certificate with a URI like spiffe://CLUSTER/engine/NAME"
+            )),
+            (Err(IdentityError::Nobody(0)), _) if self.allows_unnamed => Ok(None),
+            (Err(IdentityError::Nobody(0)), _) => Err(
+                "the client's certificate has no name: issue one with `cairn authority issue volume/NAME`, or set \
+                 `allow_unnamed_clients` in [nbd.tls]"
+                    .to_owned(),
+            ),
+            (Err(error), _) => Err(error.to_string()),
+        }
+    }
 }
 
 impl NbdTls {
@@ -34,6 +67,15 @@ impl NbdTls {
     /// What counts for the next client.
     pub(crate) fn policy(&self) -> TlsPolicy {
         self.current().map_or(TlsPolicy::Off, |loaded| loaded.policy)
+    }
+
+    /// The names that the next client may have. The cluster is that of the engine's `own` certificate, or else of the server's.
+    pub(crate) fn client_names(&self, own: Option<&Credentials>) -> ClientNames {
+        let cluster: Option<String> = own.map(|own| own.current().identity.cluster.clone());
+        ClientNames {
+            cluster: cluster.or_else(|| self.current()?.cluster),
+            allows_unnamed: self.0.as_ref().is_some_and(|(config, _)| config.allow_unnamed_clients),
+        }
     }
 
     /// When the certificate that clients are shown expires.
@@ -67,7 +109,9 @@ fn read(config: &TlsConfig) -> Result<Loaded, TlsConfigError> {
         key: config.key.clone(),
         client_ca: config.client_ca.clone(),
     })?;
-    let validity: Option<Validity> = pem::certificates(&config.certificate)?.first().and_then(Validity::of);
+    let chain = pem::certificates(&config.certificate)?;
+    let cluster: Option<String> = chain.first().and_then(|own| Some(Identity::of(own).ok()?.cluster));
+    let validity: Option<Validity> = chain.first().and_then(Validity::of);
     if let Some(validity) = validity {
         validity.warn_of_end(&config.certificate.display());
     }
@@ -76,7 +120,11 @@ fn read(config: &TlsConfig) -> Result<Loaded, TlsConfigError> {
     } else {
         TlsPolicy::Optional(server)
     };
-    Ok(Loaded { policy, validity })
+    Ok(Loaded {
+        policy,
+        validity,
+        cluster,
+    })
 }
 
 #[cfg(test)]
@@ -86,6 +134,30 @@ mod tests {
     use cairn_tls::{Authority, Paths};
 
     use super::*;
+
+    #[test]
+    fn a_client_must_name_this_cluster_or_be_allowed_to_name_nothing() {
+        let own: Identity = "prod/volume/data".parse().unwrap();
+        for allows_unnamed in [false, true] {
+            let mut names = ClientNames {
+                cluster: Some("prod".to_owned()),
+                allows_unnamed,
+            };
+            assert_eq!(names.admit(Ok(own.clone())), Ok(Some(own.clone())));
+            let unnamed = names.admit(Err(IdentityError::Nobody(0)));
+            assert_eq!(unnamed.ok(), allows_unnamed.then_some(None));
+            for named in [
+                "staging/administrator/x".parse::<Identity>(),
+                "prod/volumes/data".parse::<Identity>(),
+                Err(IdentityError::Nobody(2)),
+                Err(IdentityError::Damaged("cut off".to_owned())),
+            ] {
+                assert!(names.admit(named.clone()).is_err(), "{named:?}");
+            }
+            names.cluster = None;
+            assert!(names.admit(Ok(own.clone())).is_err(), "no cluster to compare with");
+        }
+    }
 
     #[test]
     fn the_certificate_in_use_is_reported_and_an_expired_one_does_not_replace_it() {
@@ -105,6 +177,7 @@ mod tests {
             certificate: paths.certificate.clone(),
             key: paths.key.clone(),
             client_ca: None,
+            allow_unnamed_clients: false,
             required: true,
         }))
         .unwrap();
