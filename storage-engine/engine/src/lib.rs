@@ -36,7 +36,7 @@ mod file_worker;
 mod files;
 pub mod identity;
 pub mod keys;
-mod limits;
+pub mod limits;
 pub mod listen;
 pub mod logs;
 pub mod meta;

@@ -1,6 +1,7 @@
-//! The process's limit on open file descriptors.
+//! The process's limits on open file descriptors and on locked memory.
 
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::mman::{MlockAllFlags, mlockall};
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
 use crate::config::Config;
 
@@ -35,4 +36,34 @@ pub(crate) fn raise_descriptors(config: &mut Config) {
         }
         Err(error) => tracing::warn!(%error, "the limit of open files cannot be raised"),
     }
+}
+
+/// Keeps keys and plaintext out of swap, or warns if the machine has swap. It may lower a limit of the whole process for a moment, so it
+/// must be called before any disk is started.
+pub fn keep_out_of_swap() {
+    let Err(error) = lock_without_limit() else { return };
+    // The first line is a heading. A kernel without swap has no such file.
+    if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
+        tracing::warn!(
+            %error,
+            "this process cannot lock its memory, so keys and plaintext of encrypted volumes may be written to swap: set \
+             LimitMEMLOCK=infinity for the service, grant CAP_IPC_LOCK, or encrypt or disable swap"
+        );
+    }
+}
+
+/// Locks every page from its first use on, but only if no limit applies: under one, later allocations would fail.
+fn lock_without_limit() -> nix::Result<()> {
+    let on_fault: MlockAllFlags = MlockAllFlags::from_bits_retain(nix::libc::MCL_ONFAULT);
+    let flags: MlockAllFlags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | on_fault;
+    if setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY).is_ok() {
+        return mlockall(flags);
+    }
+    // With a limit of zero the kernel grants the call only to a process that is exempt from the limit. The process's own list of
+    // capabilities cannot tell: CAP_IPC_LOCK within a user namespace exempts from nothing.
+    let (soft, hard) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
+    setrlimit(Resource::RLIMIT_MEMLOCK, 0, hard)?;
+    let locked: nix::Result<()> = mlockall(flags);
+    setrlimit(Resource::RLIMIT_MEMLOCK, soft, hard)?;
+    locked
 }

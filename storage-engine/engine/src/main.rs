@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cairn_engine::args::Args;
 use cairn_engine::config::{COMMENTED_DEFAULT, Config, address_in};
 use cairn_engine::disks::real::Reactors;
-use cairn_engine::{certificate, check, daemon, export, logs, relay};
+use cairn_engine::{certificate, check, daemon, export, limits, logs, relay};
 use clap::{CommandFactory as _, Parser as _};
 use nix::sys::stat::{Mode, umask};
 
@@ -109,6 +109,9 @@ fn run(config: Config, is_relay: bool) -> anyhow::Result<()> {
     // the flag. It needs CAP_SYS_RESOURCE.
     if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
         tracing::debug!(%error, "cannot become an I/O flusher");
+    }
+    if config.encryption.is_some() {
+        limits::keep_out_of_swap();
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

@@ -182,3 +182,39 @@ fn without_its_master_key_a_volume_stays_closed() -> Result<()> {
     keys::write(cluster.dir(), 1)?;
     Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.disconnect()
 }
+
+/// The first word after `key` in a file of `/proc/PID`.
+fn process_field(pid: u32, file: &str, key: &str) -> Result<String> {
+    let text: String = fs::read_to_string(format!("/proc/{pid}/{file}"))?;
+    let rest: Option<&str> = text.lines().find_map(|line| line.trim_start().strip_prefix(key));
+    let word: Option<&str> = rest.and_then(|rest| rest.split_whitespace().next());
+    Ok(word.with_context(|| format!("no {key} in {text}"))?.to_owned())
+}
+
+#[test]
+fn an_engine_with_a_key_service_locks_its_memory_unless_a_limit_applies() -> Result<()> {
+    const CAP_IPC_LOCK: u64 = 1 << 14;
+    let options = ClusterOptions {
+        engines: 1,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = keys::cluster(&options, |_| Ok(()))?;
+    let pid: u32 = cluster.engines[0].pid()?;
+    let capabilities: u64 = u64::from_str_radix(&process_field(pid, "status", "CapEff:")?, 16)?;
+    let users: String = fs::read_to_string(format!("/proc/{pid}/uid_map"))?;
+    let is_exempt: bool = capabilities & CAP_IPC_LOCK != 0 && users.split_whitespace().eq(["0", "0", "4294967295"]);
+    let limit: String = process_field(pid, "limits", "Max locked memory")?;
+    let locked: String = process_field(pid, "status", "VmLck:")?;
+    ensure!(
+        (locked != "0") == (is_exempt || limit == "unlimited"),
+        "{locked} kB are locked, with a limit of {limit} and capabilities {capabilities:x}"
+    );
+
+    cluster.engines[0].terminate(TIMEOUT)?;
+    cluster.engines[0].config.master_keys = None;
+    cluster.engines[0].start()?;
+    cluster.engines[0].wait_ready(TIMEOUT)?;
+    let locked: String = process_field(cluster.engines[0].pid()?, "status", "VmLck:")?;
+    ensure!(locked == "0", "{locked} kB are locked without a key service");
+    Ok(())
+}
