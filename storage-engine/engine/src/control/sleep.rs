@@ -25,8 +25,36 @@ use crate::peers::traffic::ClusterTraffic;
 use crate::peers::{feature_gates, lookup, on_leader, pools, route, standing, volume_state};
 use crate::reconcile::tiers::end_attempts;
 use crate::state::Engine;
+use crate::state::channels::Client;
 
 const ORDERS_MAX: usize = 100;
+
+/// Whether these points, which a sleep would drop, may show more than the volume's present content. The newest point never expires, but
+/// it shows the present once the volume is idle. All others expire, so an idle volume can sleep in the end.
+fn has_history(points: &[api::RecoveryPoint]) -> bool {
+    points.len() > 1 || points.iter().any(|point| point.kept_bytes > 0)
+}
+
+/// Only the volume's leader knows them. Those of a volume whose points were turned off are about to be dropped, and are left out.
+async fn points(
+    engine: &Engine,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    leader: NodeId,
+) -> Result<Vec<api::RecoveryPoint>, Status> {
+    if volume.policy.protection.points != Some(true) {
+        return Ok(Vec::new());
+    }
+    let node = catalogue
+        .nodes
+        .get(&leader)
+        .ok_or_else(|| Status::unavailable(format!("volume '{}' has no leader now", volume.name)))?;
+    let request: api::GetVolumeRequest = api::GetVolumeRequest {
+        name: volume.name.clone(),
+    };
+    let mut client: Client = engine.channels.client(&node.control_address)?;
+    Ok(client.list_points(route::forward(request)).await?.into_inner().points)
+}
 
 /// What a worker needs to put it to sleep now.
 async fn order(
@@ -49,7 +77,7 @@ async fn order(
     if let Some(why) = tiering::obstacle(catalogue, volume) {
         return Err(Status::failed_precondition(text(why)));
     }
-    let (_, status) = survey::leader_of(volume, &seen)
+    let (leader, status) = survey::leader_of(volume, &seen)
         .filter(|_| traffic.has_all_engines)
         .ok_or_else(|| Status::unavailable(text("an engine does not answer")))?;
     if !status.holder.is_empty() || traffic.is_open(volume) {
@@ -67,6 +95,12 @@ async fn order(
         return Err(Status::failed_precondition(text(
             "it has lost blocks: see `cairn runbook BlocksLost`",
         )));
+    }
+    if has_history(&points(engine, catalogue, volume, leader.node).await?) {
+        return Err(Status::failed_precondition(text(&format!(
+            "it has recovery points, which its backup would not keep: wait until they expire, or run `cairn volume protect {} --points off`",
+            volume.name
+        ))));
     }
     let order: api::SleepOrder = api::SleepOrder {
         volume: volume.name.clone(),
@@ -384,5 +418,20 @@ pub(super) async fn awake(engine: &Arc<Engine>, name: &str, known: Arc<Catalogue
     match wake_for_use(engine, name, &known).await? {
         Some(_) => route::current_catalogue(engine).await,
         None => Ok(known),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_single_point_that_keeps_nothing_is_no_history() {
+        let point = |kept_bytes: u64| api::RecoveryPoint {
+            kept_bytes,
+            ..Default::default()
+        };
+        assert!(!has_history(&[]) && !has_history(&[point(0)]));
+        assert!(has_history(&[point(4096)]) && has_history(&[point(0), point(0)]));
     }
 }

@@ -1,6 +1,7 @@
 //! The steps that must succeed. Any other may be refused, as long as that changes nothing.
 
 use super::{Cluster, Content, Holder, Model, Origin, Role, Volume};
+use crate::setting::Setting;
 use crate::step::Operation::*;
 use crate::step::{Site, Step};
 
@@ -54,7 +55,8 @@ impl Volume {
             Unexport => self.is_exported,
             Revert => !self.snapshots.contains_key(step.undo()),
             Delete => is_bare,
-            Sleep => is_bare && self.binned_snapshots.is_empty(),
+            // Which recovery points it has depends on the clock.
+            Sleep => is_bare && self.binned_snapshots.is_empty() && !self.data.settings.contains_key(&Setting::Points),
             Wake => matches!(self.content, Content::Asleep | Content::Waking),
             _ => false,
         }
