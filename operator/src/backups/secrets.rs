@@ -10,6 +10,9 @@
 //!
 //! Tools replace the user's Secret. So the shared one also has each target's recovery key, once that has opened the repository, and a
 //! Secret without one gets it back.
+//!
+//! Targets share a Secret by default, and keep it when they move. So a key that was generated for one repository starts no other: whoever
+//! has it for the first would read both. The user removes it to get a new one, so it is not put back while a repository may be started.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -98,6 +101,12 @@ impl KeyKeeper for Given {
             .block_on(self.put_recovery_key(text.as_bytes()))
             .map(|_| ())
             .map_err(|error| Error::Failed(format!("cannot write {self}: {error}")))
+    }
+
+    fn admit_reuse(&self) -> Result<(), Error> {
+        Err(Error::Invalid(format!(
+            "the location is empty, and {self} was generated for another repository: if you expected backups, correct the location. For a new repository, give the target its own Secret with secretName and the chart's value backups.secrets. Or, if no other target uses this Secret, save that key and remove it from the Secret"
+        )))
     }
 }
 
@@ -247,10 +256,17 @@ impl Kept {
             read => Given(self.0.clone(), read?),
         };
         let (location, file): (Location, String) = (given.location(wished)?, format!("{name}.json"));
-        let given: Given = self.complete(given, &file).await;
+        let known: Option<Target> = self
+            .known(&file)
+            .filter(|known| known.location.to_string() == location.to_string());
+        let may_start_repository: bool = known.is_none() && unconfirmed_place(wished).is_none();
+        let given: Given = if may_start_repository {
+            given
+        } else {
+            self.complete(given, &file).await
+        };
         let mut recovery: Option<Vec<u8>> = given.recovery_key();
-        let known: Option<Target> = self.known(&file);
-        let mut target: Target = match known.filter(|known| known.location.to_string() == location.to_string()) {
+        let mut target: Target = match known {
             Some(mut known) => {
                 known.location = location;
                 known

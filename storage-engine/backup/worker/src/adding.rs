@@ -17,6 +17,11 @@ pub trait KeyKeeper: fmt::Display {
     fn read(&self) -> Result<Option<Vec<u8>>>;
     /// Keeps a new one durably, never in the place of another.
     fn write(&self, text: &str) -> Result<()>;
+    /// Whether a new repository may take the key that is there, although it was generated for another one. By default it may, since the
+    /// user has named this place for it.
+    fn admit_reuse(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// A target that was added.
@@ -78,7 +83,7 @@ impl Location {
 }
 
 impl Target {
-    /// Tries the store, and opens its repository or makes one. A new one takes the recovery key that is there, if there is one. `known` is
+    /// Tries the store, and opens its repository or makes one. A new one takes the recovery key that is there, if its keeper admits that. `known` is
     /// the target that was at this place before. If the recovery key does not open the repository, one of the `former` targets may.
     pub fn add(
         location: &Location,
@@ -129,6 +134,9 @@ impl Target {
         let found: Result<Contents> = contents(&*store);
         let is_new: bool = found == Ok(Contents::Empty);
         let (repository, probed): (Repository, Result<()>) = if is_new {
+            if matches!(kept, Some((_, Some(_)))) {
+                keeper.admit_reuse()?;
+            }
             test(&*store)?;
             let key = RepositoryKey::new(random()?);
             let recovery: RecoveryKey = kept_or_new(kept, keeper, &key)?;
@@ -187,5 +195,51 @@ impl Target {
         let kept: Option<Kept> = read(keeper)?;
         let repository = Repository::identify(self.store(runtime, patience)?, self.key.clone())?;
         repository.add_recovery_key(&kept_or_new(kept, keeper, &self.key)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Exclusive(RefCell<Option<Vec<u8>>>);
+
+    impl fmt::Display for Exclusive {
+        fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+            formatter.write_str("the keeper")
+        }
+    }
+
+    impl KeyKeeper for Exclusive {
+        fn read(&self) -> Result<Option<Vec<u8>>> {
+            Ok(self.0.borrow().clone())
+        }
+
+        fn write(&self, text: &str) -> Result<()> {
+            self.0.replace(Some(text.into()));
+            Ok(())
+        }
+
+        fn admit_reuse(&self) -> Result<()> {
+            Err(Error::Invalid(String::new()))
+        }
+    }
+
+    #[test]
+    fn a_generated_key_starts_no_second_repository_unless_its_keeper_admits_it() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let keeper = Exclusive::default();
+        let add = |dir: &tempfile::TempDir| {
+            let (location, timeout) = (Location::Dir(dir.path().into()), Duration::from_secs(15));
+            Target::add(&location, &keeper, None, Vec::new(), runtime.handle(), timeout).map(|added| added.is_new)
+        };
+        assert_eq!([add(&first), add(&first)], [Ok(true), Ok(false)]);
+        assert!(matches!(add(&second), Err(Error::Invalid(_))));
+        keeper.write(&RecoveryKey::new([7; 32]).to_text()).unwrap();
+        assert_eq!(add(&second), Ok(true));
     }
 }
