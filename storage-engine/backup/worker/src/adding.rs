@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_generated_key_starts_no_second_repository_unless_its_keeper_admits_it() {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
         let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let keeper = Exclusive::default();
         let add = |dir: &tempfile::TempDir| {
