@@ -1319,6 +1319,13 @@ pub struct Volume {
     /// Recovery points are on, and in the last 90 seconds one was dropped or skipped for lack of space or of places.
     #[prost(bool, tag = "135")]
     pub losing_points: bool,
+    /// True if the IOPS limit was asked for, false if it follows the tenant's default. Absent without a limit, and where the
+    /// engines have not recorded it: such a limit follows the default if it equals it.
+    #[prost(bool, optional, tag = "150")]
+    pub iops_explicit: ::core::option::Option<bool>,
+    /// The same for the bandwidth limit.
+    #[prost(bool, optional, tag = "151")]
+    pub bandwidth_explicit: ::core::option::Option<bool>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -340,6 +340,9 @@ pub struct LimitVolume {
     pub bytes_per_s: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "4")]
     pub burst_ms: ::core::option::Option<u32>,
+    /// see ExplicitLimits; version 14 of the rules
+    #[prost(bool, tag = "5")]
+    pub explicit: bool,
 }
 /// 0 for none.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -606,6 +609,17 @@ pub struct Policy {
     pub terms: ::core::option::Option<Terms>,
     #[prost(message, optional, tag = "10")]
     pub tier: ::core::option::Option<Tier>,
+    /// version 14 of the rules
+    #[prost(message, optional, tag = "11")]
+    pub explicit: ::core::option::Option<ExplicitLimits>,
+}
+/// The limits that were asked for, and do not follow the tenant's defaults.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplicitLimits {
+    #[prost(bool, tag = "1")]
+    pub iops: bool,
+    #[prost(bool, tag = "2")]
+    pub bytes_per_s: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdvanceSwap {
