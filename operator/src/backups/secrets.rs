@@ -3,7 +3,8 @@
 //!
 //! A repository's key is never deleted from the shared Secret, because it may be the last way to the backups. When its target is deleted or
 //! gets another location, the key is retired: it stays without the credentials, and opens the repository for a later target
-//! whose recovery key does not.
+//! whose recovery key does not. If the snapshots that volumes keep for that repository cannot be deleted then, a further entry says so,
+//! and each poll tries again.
 //!
 //! An edit that points a target at an empty location may be a typing error, after which no restore would find the backups. It starts a
 //! repository only if an annotation names that location, so the annotation confirms no later edit.
@@ -34,6 +35,8 @@ use crate::crds::{BackupTarget, TargetIdentity};
 const TARGETS: &str = "cairn-backup-targets";
 const DEFAULT: &str = "cairn-backup";
 const RECOVERY_KEY: &str = "recoveryKey";
+/// Before the name of a retired entry, it names an empty one that stays until the volumes' snapshots for that repository are deleted.
+const SNAPSHOTS_LEFT: &str = "snapshots-of-";
 /// The annotation of a target that confirms a new repository at the URL or directory that is its value.
 const NEW_REPOSITORY: &str = "cairn.storage/new-repository";
 /// How long a look waits for a store that stops answering.
@@ -134,14 +137,19 @@ impl Kept {
     pub(super) async fn read(pod: &Pod, wished: &[BackupTarget]) -> Result<Self> {
         let api: Api<Secret> = Api::namespaced(pod.client.clone(), &pod.namespace);
         let kept = Self(api.clone(), api.get(TARGETS).await?.data.unwrap_or_default());
+        for retired in kept.1.keys().filter_map(|entry| entry.strip_prefix(SNAPSHOTS_LEFT)) {
+            if kept.drop_snapshots(pod, retired).await {
+                kept.set(json!({format!("{SNAPSHOTS_LEFT}{retired}"): null})).await?;
+            }
+        }
         let is_gone = |name: &str| wished.iter().all(|target| target.name_any() != name);
         for file in kept
             .1
             .keys()
             .filter(|file| file.strip_suffix(".json").is_some_and(is_gone))
         {
-            kept.drop_snapshots(pod, file).await;
-            kept.retire(file).await?;
+            let has_snapshots: bool = !kept.drop_snapshots(pod, file).await;
+            kept.retire(file, has_snapshots).await?;
         }
         pod.files
             .names()
@@ -155,25 +163,25 @@ impl Kept {
         serde_json::from_slice(&self.1.get(file)?.0).ok()
     }
 
-    /// Deletes the snapshots that volumes keep for a target, unless another one has the same repository.
-    async fn drop_snapshots(&self, pod: &Pod, file: &str) {
-        let same = |target: &Target| {
+    /// Deletes the snapshots that volumes keep for a target, unless another one has the same repository. Returns false if that failed.
+    async fn drop_snapshots(&self, pod: &Pod, file: &str) -> bool {
+        let is_shared = |target: &Target| {
             self.1
                 .keys()
-                .filter(|other| other.ends_with(".json"))
-                .filter(|other| self.known(other).is_some_and(|other| other.id() == target.id()))
-                .count()
+                .filter(|other| other.ends_with(".json") && other.as_str() != file)
+                .any(|other| self.known(other).is_some_and(|other| other.id() == target.id()))
         };
-        let Some(target) = self.known(file).filter(|target| same(target) == 1) else {
-            return;
+        let Some(target) = self.known(file).filter(|target| !is_shared(target)) else {
+            return true;
         };
         let dropped: Result<usize> = match pod.cluster().await {
             Ok(cluster) => blocking(move |_| cluster.forget_target(&target)).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = dropped {
-            tracing::warn!(%error, "cannot delete the snapshots of a target's former repository");
+        if let Err(error) = &dropped {
+            tracing::warn!(%error, "cannot delete the snapshots of a target's former repository yet");
         }
+        dropped.is_ok()
     }
 
     /// Changes these entries at once. `null` removes one.
@@ -184,13 +192,16 @@ impl Kept {
     }
 
     /// Removes a target's entry, and keeps its key.
-    async fn retire(&self, file: &str) -> Result<()> {
+    async fn retire(&self, file: &str, has_snapshots: bool) -> Result<()> {
         let Some(target) = self.known(file) else {
             return self.set(json!({file: null, recovery_entry(file): null})).await;
         };
         let bytes = ByteString(serde_json::to_vec(&target.retired())?);
-        self.set(json!({file: null, recovery_entry(file): null, target.retired_name(): bytes}))
-            .await
+        let mut entries: Value = json!({file: null, recovery_entry(file): null, target.retired_name(): bytes});
+        if has_snapshots {
+            entries[format!("{SNAPSHOTS_LEFT}{}", target.retired_name())] = json!("");
+        }
+        self.set(entries).await
     }
 
     pub(super) async fn keep_recovery_key(&self, wished: &BackupTarget, key: &[u8]) -> Result<()> {
@@ -282,10 +293,9 @@ impl Kept {
                     .await;
                 }
                 // The same repository at a new address keeps its snapshots, so that backups stay incremental.
-                if self.known(&file).is_some_and(|old| old.id() != added.target.id()) {
-                    self.drop_snapshots(pod, &file).await;
-                }
-                self.retire(&file).await?;
+                let is_another: bool = self.known(&file).is_some_and(|old| old.id() != added.target.id());
+                let has_snapshots: bool = is_another && !self.drop_snapshots(pod, &file).await;
+                self.retire(&file, has_snapshots).await?;
                 // It may have been written just now.
                 recovery = Given(self.0.clone(), self.0.get(secret).await?)
                     .recovery_key()

@@ -185,7 +185,18 @@ fn delete_target(cluster: &Cluster) -> Result<Vec<String>> {
 
 /// A target is deleted although nobody has its recovery key, and created again.
 fn outlive_the_recovery_key(cluster: &Cluster, url: &str) -> Result<()> {
-    delete_target(cluster)?;
+    // As if the engines had not answered when the target was deleted.
+    let left: String = format!("snapshots-of-{}", delete_target(cluster)?.remove(0));
+    let patch: Value = json!({"data": {&left: ""}});
+    typed(
+        cluster,
+        &format!("patch {TARGETS} -n {NAMESPACE} --type=merge --patch {patch}"),
+    )?;
+    patiently("the deletion of its snapshots is tried again", || {
+        let entries: String = typed(cluster, &format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
+        ensure!(!entries.contains(&left), "{left} is still there");
+        Ok(())
+    })?;
     apply_target(cluster, "again", url)?;
     await_fields(cluster, "backuptarget/again", READY, "RecoveryKeyLost")?;
     await_fields(cluster, "backuptarget/again", "{.status.backups}", "2")
