@@ -51,16 +51,22 @@ fn of_class(class: &Value) -> u32 {
 pub(super) fn judge(claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<Verdict, CliError> {
     let is_block: bool = plan::is_block(claim);
     let [Some(old), Some(new)] = sizes else {
-        if !is_block {
+        // NFS has no sectors, and the smallest ones suit any files.
+        if !is_block && (plan::has_mode(claim, "ReadWriteMany") || sizes[1] == Some(512)) {
             return Ok(Verdict::Fits);
         }
+        let remedy: &str = if is_block {
+            "run the command again, or pass --ignore-sector-size if you know that they are equal"
+        } else {
+            "run the command again. For ZFS or Btrfs, --abort and give --class a class with sectorSize: \"512\", or pass --ignore-sector-size if its pods use no direct I/O in units under 4096 bytes"
+        };
         return Err(CliError::new(
             Kind::Refused,
             format!(
                 "the sector sizes of PVC '{}' and its new volume cannot be read",
                 name(claim)
             ),
-            "run the command again, or pass --ignore-sector-size if you know that they are equal",
+            remedy,
         ));
     };
     if old == new || (!is_block && new < old) {
@@ -195,6 +201,9 @@ mod tests {
         assert!(judge(&raw, smaller, &variants).is_err());
         assert_eq!(judge(&files, smaller, &[]).unwrap(), Verdict::Fits);
         assert_eq!(judge(&files, larger, &[]).unwrap_err().what, refused.what);
-        assert!(judge(&raw, [None, Some(4096)], &[]).is_err());
+        for unknown in [[None, Some(4096)], [None, None]] {
+            assert!(judge(&raw, unknown, &[]).is_err() && judge(&files, unknown, &[]).is_err());
+        }
+        assert_eq!(judge(&files, [None, Some(512)], &[]).unwrap(), Verdict::Fits);
     }
 }
