@@ -212,7 +212,7 @@ impl Trial {
             Operation::Serve => self.world.serve(step)?,
             Operation::StalledRound => self.world.stall(step)?,
             Operation::RemoveTarget => self.world.replace_target(step)?,
-            Operation::DeleteKeep => self.world.delete_keeping_snapshots(step)?,
+            Operation::DeleteKeep => self.world.delete_keeping_snapshots(step, &words)?,
             _ if self.model()?.waits_for_round(step) => self.run_briefly(step.site, &words),
             Operation::DiskExport => self.export_disk(step)?,
             Operation::Revert if step.kill_after_ms.is_none() => self.revert(step, &words),

@@ -122,8 +122,8 @@ impl World {
     }
 
     /// Keeps only the user's snapshots, as the CSI driver does.
-    pub(crate) fn delete_keeping_snapshots(&mut self, step: &Step) -> Result<Outcome> {
-        let outcome: Outcome = self.run(step.site, &step.words());
+    pub(crate) fn delete_keeping_snapshots(&mut self, step: &Step, words: &str) -> Result<Outcome> {
+        let outcome: Outcome = self.run(step.site, words);
         if self.nodes_of(step.site, step.volume)?.is_empty() {
             let listed: Value = self.ask(step.site, "snapshot list")?;
             self.script.push(format!("delete_others {} {}", step.site, step.volume));
