@@ -53,6 +53,8 @@ const RACES_MAX: u32 = 16;
 pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
     let id: Option<RequestId> = requests::admit_volume(engine, &request).await?;
     let Resolved { named, all } = inheritance::resolve(engine, &mut request).await?;
+    // The next step adds the tenant's default limits to the request.
+    let explicit: ExplicitLimits = explicit_limits(engine, &request);
     let terms: Terms = terms::of_creation(engine, &mut request).await?;
     if request.strict_spread {
         feature_gates::catalogue_with_permits(engine).await?;
@@ -73,8 +75,11 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
         Creation::New(mut volume) => {
             volume.is_strict = all.spread.unwrap_or(volume.is_strict || request.strict_spread);
             let mut policy: Option<VolumePolicy> = policy(engine, &volume, terms, &all, request.restore_bytes).await?;
-            if let Some(policy) = policy.as_mut().filter(|_| !request.source_backup.is_empty()) {
-                policy.labels.extend(restore::first_deadline());
+            if let Some(policy) = policy.as_mut() {
+                policy.explicit = explicit;
+                if !request.source_backup.is_empty() {
+                    policy.labels.extend(restore::first_deadline());
+                }
             }
             let group: GroupId = Box::pin(record(engine, &volume, policy.as_ref(), id, request.actor())).await?;
             if policy.is_none() && feature_gates::are_known(engine, &engine.meta.view(), Feature::Placement) {
@@ -101,6 +106,15 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
         settings_applied: !named.is_empty() || !all.is_empty(),
         ..until_it_serves(engine, group).await?
     })
+}
+
+/// Which limits the request sets itself, if all engines can record that.
+fn explicit_limits(engine: &Engine, request: &api::CreateVolumeRequest) -> ExplicitLimits {
+    let is_recorded: bool = settings::records_explicit_limits(engine);
+    ExplicitLimits {
+        iops: is_recorded && request.limits.as_ref().is_some_and(|limits| limits.iops > 0),
+        bytes_per_s: is_recorded && request.limits.as_ref().is_some_and(|limits| limits.bytes_per_s > 0),
+    }
 }
 
 /// The plan for the kind of volume that is asked for, with the turn if that copies data.
@@ -229,12 +243,7 @@ async fn policy(
         }
         feature_gates::catalogue_with(engine, needed).await?;
     }
-    let is_recorded: bool = settings::records_explicit_limits(engine);
     Ok(Some(VolumePolicy {
-        explicit: ExplicitLimits {
-            iops: is_recorded && volume.limits.iops.is_some(),
-            bytes_per_s: is_recorded && volume.limits.bytes_per_s.is_some(),
-        },
         settled_pool: Some(volume.pool.clone()),
         replicas: u32::try_from(volume.replicas).ok(),
         restore_bytes,
