@@ -65,6 +65,7 @@ mod quota;
 mod revert;
 mod run;
 mod schedule;
+mod scrapes;
 mod snapshot_api;
 mod undo;
 mod volume;

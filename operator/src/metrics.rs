@@ -10,8 +10,15 @@ use anyhow::Context as _;
 use axum::Router;
 use axum::http::{HeaderMap, header};
 use axum::routing::get;
+use axum::serve::Listener;
+use cairn_tls::Credentials;
+use cairn_tls::scrape::Connection;
+use tokio::net::TcpListener;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Where engines serve their metrics.
+pub(crate) const METRICS_PORT: u16 = 7402;
 
 /// Where the chart mounts the token.
 const TOKEN_FILE: &str = "/etc/cairn-metrics/token";
@@ -52,12 +59,33 @@ impl Metrics {
     }
 }
 
+/// A listener for clients with or without TLS.
+struct Scrapers {
+    listener: TcpListener,
+    credentials: Arc<Credentials>,
+}
+
+impl Listener for Scrapers {
+    type Io = Connection;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Connection, SocketAddr) {
+        let (stream, address) = Listener::accept(&mut self.listener).await;
+        (Connection::new(stream, Some(Arc::clone(&self.credentials))), address)
+    }
+
+    fn local_addr(&self) -> std::io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+}
+
 /// Answers for ever.
 ///
 /// # Errors
 /// If the address cannot be had.
 pub(crate) async fn serve(
     address: SocketAddr,
+    credentials: Arc<Credentials>,
     text: impl Fn() -> String + Clone + Send + Sync + 'static,
 ) -> anyhow::Result<()> {
     let told = move |headers: HeaderMap| async move {
@@ -70,12 +98,12 @@ pub(crate) async fn serve(
     let router = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(told));
-    let mut listener = tokio::net::TcpListener::bind(address).await;
+    let mut listener = TcpListener::bind(address).await;
     if listener.is_err() && address.ip() == Ipv6Addr::UNSPECIFIED {
-        listener = tokio::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await;
+        listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await;
     }
     let listener = listener.with_context(|| format!("cannot listen on {address} (--metrics)"))?;
-    axum::serve(listener, router).await?;
+    axum::serve(Scrapers { listener, credentials }, router).await?;
     Ok(())
 }
 

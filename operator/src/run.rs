@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::leader::Holder;
 use crate::{
     affinity, branch, certificate_renewal, changed_blocks, cluster, decoding, defaults, drain, failover, leader,
-    lost_snapshots, metrics, node, pool, quota, revert, schedule, undo, volume,
+    lost_snapshots, metrics, node, pool, quota, revert, schedule, scrapes, undo, volume,
 };
 
 /// A connection can die silently, such as one that was opened before the node had its routes. The limit includes the TLS handshake.
@@ -87,7 +87,7 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
         () = refresh(&context) => {}
         () = changed_blocks::run(&context) => {}
         () = affinity::run(&context) => {}
-        served = metrics::serve(context.args.metrics, move || told.text()) => served?,
+        served = metrics::serve(context.args.metrics, context.certificates.credentials(), move || told.text()) => served?,
     }
     Ok(())
 }
@@ -115,6 +115,7 @@ async fn control(context: &Arc<Context>, mut leads: Receiver<bool>) {
             tokio::join!(
                 defaults::retry(context, refused),
                 certificate_renewal::run(context),
+                Box::pin(scrapes::run(context)),
                 cluster::run(context.clone()),
                 cluster::diagnosis::run(context),
                 node::run(context.clone()),

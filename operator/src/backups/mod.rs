@@ -18,9 +18,11 @@ mod subjects;
 mod targets;
 mod worker;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use cairn_tls::{Credentials, Paths};
 use kube::api::{Api, ListParams};
 use kube::{Client, Config, ResourceExt as _};
 
@@ -48,11 +50,12 @@ pub(crate) fn run(args: BackupArgs) -> Result<()> {
         .enable_all()
         .build()?;
     let (metrics, address) = (Metrics::default(), args.metrics);
+    let credentials = Arc::new(Credentials::load(Paths::in_folder(&args.identity))?);
     let told: Metrics = metrics.clone();
     let result: Result<()> = runtime.block_on(async {
         tokio::select! {
             ended = run::until_ended() => ended,
-            served = crate::metrics::serve(address, move || told.text()) => served,
+            served = crate::metrics::serve(address, credentials, move || told.text()) => served,
             failed = Box::pin(live(args, &metrics)) => failed,
         }
     });

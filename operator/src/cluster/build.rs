@@ -17,6 +17,7 @@ use crate::context::Error;
 use crate::directories;
 use crate::engines::{CONFIG_ANNOTATION, CONTROL_PORT, TEMPLATE_ANNOTATION};
 use crate::hash::hash;
+use crate::metrics::METRICS_PORT;
 use crate::pki::host::INSTALLED_DIR;
 use crate::pki::pods::{ACCOUNT, annotation};
 use crate::pki::scrape_token::DIGEST_FILE;
@@ -25,7 +26,6 @@ use crate::pki::scrape_token::DIGEST_FILE;
 const SERVICE: &str = "cairn-engines";
 /// The ports of the data links and of metrics.
 const DATA_PORT: u16 = 7401;
-const METRICS_PORT: u16 = 7402;
 
 /// What is to be written and done.
 pub(super) struct Built {

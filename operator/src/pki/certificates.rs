@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cairn_client::Engines;
-use cairn_tls::{Authority, Connector, Credentials, Identity, Issued, Paths, PublicKey, Role, Standing};
+use cairn_tls::{Authority, Connector, Credentials, Identity, Issued, Paths, PublicKey, Role, Standing, scrape};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -109,6 +109,16 @@ impl Certificates {
         Engines::new(addresses, timeout).reached_by(connector)
     }
 
+    /// The operator's own certificate.
+    pub(crate) fn credentials(&self) -> Arc<Credentials> {
+        Arc::clone(&self.credentials)
+    }
+
+    /// The CAs whose certificates are in use or about to be, as PEM.
+    pub(crate) fn trusted(&self) -> String {
+        self.own().trusted.clone()
+    }
+
     /// Notes whether there are engines of a release before certificates: they are asked plainly until they are replaced.
     pub(crate) fn note_plain(&self, has_plain: bool) {
         self.has_plain.store(has_plain, Ordering::Relaxed);
@@ -138,7 +148,7 @@ impl Certificates {
             let pair = if let Some((certificate, key)) = stays {
                 [certificate.clone(), key.clone()]
             } else {
-                let issued = own.authority.issue(&identity, DAYS)?;
+                let issued = issue(&own.authority, &identity, DAYS)?;
                 [bytes(&issued.certificate), bytes(&issued.key)]
             };
             wanted.extend(names.into_iter().zip(pair));
@@ -157,7 +167,7 @@ impl Own {
     /// `known` has the authorities that engines are told of.
     pub(super) fn new(authority: Authority, known: &str) -> Result<Self, Error> {
         Ok(Self {
-            issued: authority.issue(&operator(), OWN_DAYS)?,
+            issued: issue(&authority, &operator(), OWN_DAYS)?,
             issuer: authority.certificate().to_owned(),
             trusted: rotation::join([authority.certificate(), known]),
             authority: Arc::new(authority),
@@ -169,9 +179,10 @@ impl Own {
 
     /// Whether a certificate stays for now.
     fn keeps(&mut self, certificate: &[u8], identity: &Identity, step: Step) -> bool {
+        let lacks_name: bool = !scrape::has_name(certificate) && !scrape::hosts(&self.authority, identity).is_empty();
         match self.authority.standing(certificate, identity) {
-            Standing::Good => true,
-            Standing::Due => !self.takes_turn(Instant::now()),
+            Standing::Good => !lacks_name,
+            Standing::Due => !lacks_name && !self.takes_turn(Instant::now()),
             Standing::Foreign => step != Step::Issue,
             Standing::Useless => false,
         }
@@ -201,7 +212,11 @@ impl Own {
         };
         let certificate: ByteString = match stays {
             Some(certificate) => bytes(certificate),
-            None => bytes(&self.authority.issue_for(whom, DAYS, &key)?),
+            None => bytes(
+                &self
+                    .authority
+                    .issue_for(whom, DAYS, &scrape::hosts(&self.authority, whom), &key)?,
+            ),
         };
         wanted.insert(CERTIFICATE.to_owned(), certificate);
         Ok(wanted)
@@ -231,7 +246,7 @@ impl Own {
         let is_known = self.told.is_some_and(|told| now.duration_since(told) >= TAKEN_UP);
         let is_late = is_known && self.issuer != certificate;
         if is_late {
-            self.issued = self.authority.issue(&operator(), OWN_DAYS)?;
+            self.issued = issue(&self.authority, &operator(), OWN_DAYS)?;
             self.issuer = certificate;
         }
         if is_late || trusted != self.trusted {
@@ -251,6 +266,10 @@ impl Own {
         }
         is_free
     }
+}
+
+fn issue(authority: &Authority, whom: &Identity, days: u32) -> Result<Issued, Error> {
+    Ok(authority.issue_at(whom, days, &scrape::hosts(authority, whom))?)
 }
 
 fn bytes(text: &str) -> ByteString {

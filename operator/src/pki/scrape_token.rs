@@ -16,6 +16,8 @@ use crate::error::Error;
 
 const SECRET: &str = "cairn-metrics";
 const KEY: &str = "token";
+/// The key with the CAs that a scraper trusts.
+const AUTHORITIES: &str = "ca.crt";
 /// The file of an engine's pod that has the digest, and the annotation from which it comes.
 pub(crate) const DIGEST_FILE: &str = "metrics-token-digest";
 
@@ -28,30 +30,42 @@ pub(crate) async fn digest(client: &Client, namespace: &str, owners: &[OwnerRefe
         let token: String = bearer::new_token().map_err(|error| Error::Secret(error.to_string()))?;
         let data: Files = Files::from([(KEY.to_owned(), ByteString(token.into_bytes()))]);
         let new: Secret = secret(SECRET, data, namespace, owners);
-        let created: Secret = secrets.create(&PostParams::default(), &new).await?;
-        announce(client, namespace, &created).await;
-        created
+        secrets.create(&PostParams::default(), &new).await?
     };
     let token: Option<&ByteString> = there.data.as_ref().and_then(|data| data.get(KEY));
     let token: &ByteString = token.ok_or_else(|| Error::Secret(format!("secret '{SECRET}' has no '{KEY}'")))?;
     Ok(bearer::digest(&String::from_utf8_lossy(&token.0)))
 }
 
-/// The Prometheus Operator rejects a monitor whose Secret is missing, and does not watch Secrets outside Prometheus' namespace. A change of
+/// Keeps the `trusted` CAs beside the token, and has Prometheus read both when they change.
+pub(crate) async fn publish(client: &Client, namespace: &str, trusted: &str) -> Result<(), Error> {
+    let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
+    let Some(mut there) = secrets.get_opt(SECRET).await? else {
+        return Ok(());
+    };
+    let wanted = ByteString(trusted.as_bytes().to_vec());
+    if there.data.as_ref().and_then(|data| data.get(AUTHORITIES)) != Some(&wanted) {
+        let patch: Value = json!({"data": {AUTHORITIES: wanted}});
+        there = secrets
+            .patch(SECRET, &PatchParams::default(), &Patch::Merge(&patch))
+            .await?;
+    }
+    announce(client, namespace, &there).await
+}
+
+/// The Prometheus Operator rejects a monitor whose Secret or key is missing, and does not watch Secrets outside Prometheus' namespace. A change of
 /// one monitor makes it read all of them again. A monitor that does not exist yet will find the Secret.
-async fn announce(client: &Client, namespace: &str, created: &Secret) {
+async fn announce(client: &Client, namespace: &str, there: &Secret) -> Result<(), Error> {
     let kind: ApiResource =
         ApiResource::from_gvk(&GroupVersionKind::gvk("monitoring.coreos.com", "v1", "ServiceMonitor"));
     let monitors: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &kind);
-    let patch: Value = json!({"metadata": {"annotations": {"cairn.storage/metrics-secret": created.uid()}}});
+    let patch: Value = json!({"metadata": {"annotations": {"cairn.storage/metrics-secret": there.resource_version()}}});
     match monitors
         .patch("cairn-engines", &PatchParams::default(), &Patch::Merge(&patch))
         .await
     {
-        Ok(_) => {}
-        Err(kube::Error::Api(status)) if status.code == 404 => {}
-        Err(error) => {
-            tracing::warn!(%error, "cannot annotate the ServiceMonitor, so Prometheus may get the token late");
-        }
+        Ok(_) => Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }

@@ -167,7 +167,7 @@ async fn enter(
 }
 
 /// Looks at the first byte, which stays where it is.
-async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
+pub(crate) async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     // The last part of an answer must not wait for the client's acknowledgement of the first, which comes 40 ms later.
     stream.set_nodelay(true)?;
     let mut first = [0];

@@ -214,8 +214,14 @@ impl Authority {
     ///
     /// # Errors
     /// If the key is of an unknown kind, or the authority's key cannot sign.
-    pub fn issue_for(&self, identity: &Identity, days: u32, key: &PublicKey) -> Result<String, AuthorityError> {
-        self.certify(identity, days, &[], &rcgen::SubjectPublicKeyInfo::from_der(&key.0)?)
+    pub fn issue_for(
+        &self,
+        identity: &Identity,
+        days: u32,
+        hosts: &[String],
+        key: &PublicKey,
+    ) -> Result<String, AuthorityError> {
+        self.certify(identity, days, hosts, &rcgen::SubjectPublicKeyInfo::from_der(&key.0)?)
     }
 
     /// As [`Self::issue`], with the names and addresses of hosts at which its owner answers. Cairn's own programs ask for none; those of others that use

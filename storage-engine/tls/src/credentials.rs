@@ -15,7 +15,7 @@ use rustls::{
     CipherSuite, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
     SupportedCipherSuite,
 };
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use time::OffsetDateTime;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -104,6 +104,7 @@ pub struct Current {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) link_server: Arc<ServerConfig>,
+    pub(crate) scrape_server: Arc<ServerConfig>,
     link_client: ClientConfig,
     engines: Engines,
 }
@@ -226,6 +227,7 @@ impl Current {
         link_server.alpn_protocols = vec![LINK_PROTOCOL.to_vec()];
         // A disk's thread goes on with the keys, and without the library's copies.
         link_server.enable_secret_extraction = true;
+        let scrape_server = scrape_server(chain.clone(), key.clone_key()).map_err(mismatch)?;
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(mismatch)?
@@ -245,6 +247,7 @@ impl Current {
             server: Arc::new(server),
             client: Arc::new(client),
             link_server: Arc::new(link_server),
+            scrape_server: Arc::new(scrape_server),
             link_client,
             engines,
         })
@@ -284,6 +287,17 @@ impl Current {
         config.dangerous().set_certificate_verifier(Arc::new(engine));
         Arc::new(config)
     }
+}
+
+/// For scrapers, which show no certificate. It agrees on no protocol, so clients use HTTP/1.1, and [`Current::link`] can test it.
+fn scrape_server(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<ServerConfig, rustls::Error> {
+    ServerConfig::builder_with_provider(Arc::new(provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(chain, key)
 }
 
 /// Whom the first certificate names, and from when to when it holds. One that ends soon is warned of.

@@ -29,6 +29,8 @@ mod rejection;
 #[cfg(feature = "connections")]
 mod request;
 #[cfg(feature = "connections")]
+pub mod scrape;
+#[cfg(feature = "connections")]
 mod validity;
 #[cfg(feature = "connections")]
 mod watched;

@@ -104,6 +104,7 @@ const OPERATOR_ROWS: Rows = &[
         "defaults",
         "engines",
         "leader",
+        "scrapes",
         "snapshot_api",
     ],
     &["health"],

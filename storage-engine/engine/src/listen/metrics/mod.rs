@@ -1,4 +1,4 @@
-//! `/metrics`, `/healthz` and `/readyz` over HTTP.
+//! `/metrics`, `/healthz` and `/readyz` over HTTP, with or without TLS.
 //!
 //! Everybody gets an answer, but only a scraper with authority gets the names of volumes, tenants and PVCs: one that has the token of
 //! `metrics.token_file`, or that would be admitted without a certificate.
@@ -41,7 +41,7 @@ struct Shared {
 
 /// Answers until the listener fails.
 pub(crate) async fn serve(engine: &Arc<Engine>, listener: tokio::net::TcpListener) -> std::io::Result<()> {
-    let scrapers: Scrapers = Scrapers::new(listener, &engine.config);
+    let scrapers: Scrapers = Scrapers::new(listener, &engine.config, engine.credentials.clone());
     axum::serve(
         scrapers,
         router(engine).into_make_service_with_connect_info::<Scraper>(),

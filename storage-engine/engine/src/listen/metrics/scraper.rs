@@ -1,12 +1,14 @@
 //! Whether a scraper has the authority to see names.
 
 use std::io;
+use std::sync::Arc;
 
 use axum::extract::connect_info::Connected;
 use axum::http::{HeaderMap, header};
 use axum::serve::{self, IncomingStream};
-use cairn_tls::{PlainFrom, bearer};
-use tokio::net::{TcpListener, TcpStream};
+use cairn_tls::scrape::Connection;
+use cairn_tls::{Credentials, PlainFrom, bearer};
+use tokio::net::TcpListener;
 
 use crate::access::plain_from;
 use crate::config::{Config, Listener};
@@ -31,10 +33,11 @@ impl Scraper {
 pub(super) struct Scrapers {
     listener: TcpListener,
     without_token: PlainFrom,
+    credentials: Option<Arc<Credentials>>,
 }
 
 impl Scrapers {
-    pub(super) fn new(listener: TcpListener, config: &Config) -> Self {
+    pub(super) fn new(listener: TcpListener, config: &Config, credentials: Option<Arc<Credentials>>) -> Self {
         let without_token: PlainFrom = match config.plain(Listener::Metrics) {
             // A token that nobody needed would protect nothing.
             PlainFrom::Everybody if config.metrics_token_file.is_some() => PlainFrom::ThisMachine,
@@ -43,18 +46,22 @@ impl Scrapers {
         Self {
             listener,
             without_token,
+            credentials,
         }
     }
 }
 
 impl serve::Listener for Scrapers {
-    type Io = TcpStream;
+    type Io = Connection;
     type Addr = Scraper;
 
-    async fn accept(&mut self) -> (TcpStream, Scraper) {
+    async fn accept(&mut self) -> (Connection, Scraper) {
         let (stream, _) = serve::Listener::accept(&mut self.listener).await;
         let needs_token: bool = plain_from(self.without_token, &stream) == PlainFrom::Nobody;
-        (stream, Scraper { needs_token })
+        (
+            Connection::new(stream, self.credentials.clone()),
+            Scraper { needs_token },
+        )
     }
 
     fn local_addr(&self) -> io::Result<Scraper> {
