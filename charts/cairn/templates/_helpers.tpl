@@ -172,3 +172,17 @@ deletionPolicy: Delete
 {{- $number := regexFind "^[0-9]+" . }}
 {{- mulf $number (get $units (trimPrefix $number .)) }}
 {{- end }}
+
+{{- /*
+The endpoints of a monitor whose pods name tenants, from the fields that both have. The token goes only over TLS: a pod that the operator
+marks as unable to speak it is scraped without.
+*/}}
+{{- define "cairn.scrapeEndpoints" -}}
+{{- $mark := dict "sourceLabels" (list "__meta_kubernetes_pod_annotation_cairn_storage_metrics_scheme") "regex" "http" }}
+{{- $relabelings := .relabelings | default list }}
+{{- $secure := dict "scheme" "https" "relabelings" (prepend $relabelings (merge (dict "action" "drop") $mark)) }}
+{{- $_ := set $secure "authorization" (dict "credentials" (dict "name" "cairn-metrics" "key" "token")) }}
+{{- $_ := set $secure "tlsConfig" (dict "serverName" "cairn-metrics" "ca" (dict "secret" (dict "name" "cairn-metrics" "key" "ca.crt"))) }}
+{{- $plain := dict "relabelings" (prepend $relabelings (merge (dict "action" "keep") $mark)) }}
+{{- toYaml (list (merge $secure .) (merge $plain .)) }}
+{{- end }}

@@ -13,11 +13,9 @@ spec:
     matchLabels:
       {{- include "cairn.selector" $this | nindent 6 }}
   endpoints:
-    - port: metrics
-      authorization: {credentials: {name: cairn-metrics, key: token}}
-      # Alerts and dashboards name an engine by its node.
-      relabelings:
-        - {action: replace, sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: instance}
+    {{- /* Alerts and dashboards name an engine by its node. */}}
+    {{- $byNode := dict "action" "replace" "sourceLabels" (list "__meta_kubernetes_pod_node_name") "targetLabel" "instance" }}
+    {{- include "cairn.scrapeEndpoints" (dict "port" "metrics" "relabelings" (list $byNode)) | nindent 4 }}
 {{- end }}
 {{- if .Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PodMonitor" }}
 {{- range $component, $port := dict "operator" "metrics" "csi-controller" "health" "csi-node" "health" }}
@@ -34,11 +32,12 @@ spec:
       {{- include "cairn.selector" (list $ $component) | nindent 6 }}
   # The label `namespace` stays that of a schedule.
   podMetricsEndpoints:
+    {{- if eq $component "operator" }}
+    {{- include "cairn.scrapeEndpoints" (dict "port" $port "honorLabels" true) | nindent 4 }}
+    {{- else }}
     - port: {{ $port }}
       honorLabels: true
-      {{- if eq $component "operator" }}
-      authorization: {credentials: {name: cairn-metrics, key: token}}
-      {{- end }}
+    {{- end }}
 {{- end }}
 {{- end }}
 {{- if .Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PrometheusRule" }}

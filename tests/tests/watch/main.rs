@@ -11,5 +11,6 @@ mod grafana;
 mod label;
 mod roles;
 mod scene;
+mod scrape;
 mod vault;
 mod visitor;

@@ -13,9 +13,7 @@ spec:
       {{- include "cairn.selector" $this | nindent 6 }}
   # The label `namespace` stays that of the schedule.
   podMetricsEndpoints:
-    - port: metrics
-      honorLabels: true
-      authorization: {credentials: {name: cairn-metrics, key: token}}
+    {{- include "cairn.scrapeEndpoints" (dict "port" "metrics" "honorLabels" true) | nindent 4 }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -73,13 +73,25 @@ fn job(cluster: &Cluster, monitor: &Value) -> Result<Value> {
         .collect();
     ensure!(!targets.is_empty(), "the monitor {name} selects nothing");
     let mut job: Value = json!({"job_name": job, "honor_labels": endpoint["honorLabels"] == true, "static_configs": [{"targets": targets}]});
-    let secret: &Value = &endpoint["authorization"]["credentials"];
-    if let Some((name, key)) = secret["name"].as_str().zip(secret["key"].as_str()) {
-        let read: String =
-            format!("kubectl get secret -n {NAMESPACE} {name} -o 'jsonpath={{.data.{key}}}' | base64 -d");
-        job["authorization"] = json!({"credentials": shell(cluster, &read).ok()?.stdout});
+    if let Some(authorization) = endpoint.get("authorization") {
+        let tls: &Value = &endpoint["tlsConfig"];
+        let authorities = cluster.commands().join(format!("{name}-ca.crt"));
+        std::fs::write(&authorities, secret(cluster, &tls["ca"]["secret"])?)?;
+        job["scheme"] = endpoint["scheme"].clone();
+        job["tls_config"] = json!({"ca_file": authorities, "server_name": tls["serverName"]});
+        job["authorization"] = json!({"credentials": secret(cluster, &authorization["credentials"])?});
     }
     Ok(job)
+}
+
+/// The text of the Secret's key that a monitor names.
+fn secret(cluster: &Cluster, selector: &Value) -> Result<String> {
+    let name: &str = selector["name"].as_str().context("no Secret is named")?;
+    let key: String = selector["key"].as_str().context("no key is named")?.replace('.', r"\.");
+    let read: String = format!("kubectl get secret -n {NAMESPACE} {name} -o 'jsonpath={{.data.{key}}}' | base64 -d");
+    let text: String = shell(cluster, &read).ok()?.stdout;
+    ensure!(!text.is_empty(), "the Secret {name} lacks {key}");
+    Ok(text)
 }
 
 /// A Prometheus with the chart's monitors and rules.

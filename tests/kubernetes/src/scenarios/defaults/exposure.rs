@@ -46,7 +46,10 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     })?;
     apply(cluster, "tenant", &format!("{}---\n{SCHEDULES}", claim(PRIVATE, "")))?;
     await_fields(cluster, &format!("pod/{PRIVATE}"), "{.status.phase}", "Running")?;
-    progress::during("the chart's monitors get names", |_| monitors_get_names(cluster))?;
+    progress::during("the chart's monitors get names over TLS", |_| {
+        monitors_get_names(cluster)
+    })?;
+    progress::during("no pod is left to plain scrapes", |_| pods_are_marked_for_tls(cluster))?;
     progress::during("a pod gets metrics without names", |_| a_pod_gets_no_names(cluster))?;
     progress::during("a writer of pods' status gets no certificate", |_| {
         status_gives_no_certificate(cluster).and_then(|()| mirror_pod_is_refused(cluster))
@@ -70,6 +73,23 @@ fn monitors_get_names(cluster: &Cluster) -> Result<()> {
         }
         Ok(())
     })
+}
+
+fn pods_are_marked_for_tls(cluster: &Cluster) -> Result<()> {
+    for component in ["engine", "operator", "backup"] {
+        let line: String = format!(
+            r"get pods -n {NAMESPACE} -l app.kubernetes.io/component={component} -o jsonpath={{.items[*].metadata.annotations.cairn\.storage/metrics-scheme}}"
+        );
+        patiently("the operator marks the pods", || {
+            let marks: String = typed(cluster, &line)?;
+            ensure!(
+                marks.trim().split(' ').all(|mark| mark == "https"),
+                "{component} has '{marks}'"
+            );
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 fn a_pod_gets_no_names(cluster: &Cluster) -> Result<()> {
