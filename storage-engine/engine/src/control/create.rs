@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, NodeId, RequestId};
+use cairn_api::limits::VolumeLimits;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_catalogue::commands::encryption::WantedEncryption;
@@ -111,9 +112,10 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
 /// Which limits the request sets itself, if all engines can record that.
 fn explicit_limits(engine: &Engine, request: &api::CreateVolumeRequest) -> ExplicitLimits {
     let is_recorded: bool = settings::records_explicit_limits(engine);
+    let limits: VolumeLimits = convert::limits(request.limits.as_ref());
     ExplicitLimits {
-        iops: is_recorded && request.limits.as_ref().is_some_and(|limits| limits.iops > 0),
-        bytes_per_s: is_recorded && request.limits.as_ref().is_some_and(|limits| limits.bytes_per_s > 0),
+        iops: is_recorded && limits.iops.is_some(),
+        bytes_per_s: is_recorded && limits.bytes_per_s.is_some(),
     }
 }
 
