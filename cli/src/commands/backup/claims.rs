@@ -115,8 +115,8 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     let claims: Vec<Found> = one_for_each(found, &args.volumes)?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
     claims.iter().try_for_each(check_newest)?;
-    claims.iter().try_for_each(|found| check_manual(found, &claims))?;
-    claims.iter().try_for_each(|found| check_instant(found, &claims))?;
+    check_groups(&claims, is_manual_apart, manual_refusal)?;
+    check_groups(&claims, is_instant_apart, instant_refusal)?;
     if claims.is_empty() {
         return Err(CliError::new(
             Kind::NotFound,
@@ -359,18 +359,30 @@ fn check_newest(found: &Found) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Refuses a manual backup that was not made together with the rest of its PVC's group. Equal names do not prove that.
-fn check_manual(found: &Found, all: &[Found]) -> Result<(), CliError> {
-    let Some(with_it) = &found.manual else { return Ok(()) };
-    let is_apart = |other: &&Found| {
-        (found.together.contains(&other.id.volume) || other.together.contains(&found.id.volume))
-            && other.id != found.id
-            && !(with_it.contains(&other.id.volume) && other.id.name == found.id.name)
-    };
-    let Some(other) = all.iter().find(is_apart) else {
-        return Ok(());
-    };
-    Err(CliError::new(
+/// Refuses the first pair of backups that would restore a group from two instants.
+fn check_groups(
+    all: &[Found],
+    is_apart: fn(&Found, &Found) -> bool,
+    refusal: fn(&Found, &Found) -> CliError,
+) -> Result<(), CliError> {
+    for found in all {
+        if let Some(other) = all.iter().find(|other| is_apart(found, other)) {
+            return Err(refusal(found, other));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a manual backup was made without another of its PVC's group. Equal names do not prove that they were made together.
+fn is_manual_apart(found: &Found, other: &Found) -> bool {
+    let Some(with_it) = &found.manual else { return false };
+    (found.together.contains(&other.id.volume) || other.together.contains(&found.id.volume))
+        && other.id != found.id
+        && !(with_it.contains(&other.id.volume) && other.id.name == found.id.name)
+}
+
+fn manual_refusal(found: &Found, other: &Found) -> CliError {
+    CliError::new(
         Kind::Conflict,
         format!(
             "PVCs {} and {} are a group, but the manual backup {} and {} are of different instants, so nothing is restored",
@@ -383,16 +395,16 @@ fn check_manual(found: &Found, all: &[Found]) -> Result<(), CliError> {
             "pass --scheduled to skip manual backups, choose an instant with --name or --before, or leave a volume out with --without {}",
             other.id.volume
         ),
-    ))
+    )
 }
 
-/// Refuses a backup whose group would be restored from two instants.
-fn check_instant(found: &Found, all: &[Found]) -> Result<(), CliError> {
-    let is_apart = |other: &&Found| found.together.contains(&other.id.volume) && other.id.name != found.id.name;
-    let Some(other) = all.iter().find(is_apart) else {
-        return Ok(());
-    };
-    Err(CliError::new(
+/// Whether another volume of a backup's group would be restored from a different instant.
+fn is_instant_apart(found: &Found, other: &Found) -> bool {
+    found.together.contains(&other.id.volume) && other.id.name != found.id.name
+}
+
+fn instant_refusal(found: &Found, other: &Found) -> CliError {
+    CliError::new(
         Kind::Conflict,
         format!(
             "PVCs {} and {} were backed up as a group, but {} and {} are of different instants, so nothing is restored",
@@ -409,7 +421,7 @@ fn check_instant(found: &Found, all: &[Found]) -> Result<(), CliError> {
             found.id.name,
             time_text(found.id.created_unix_s)
         ),
-    ))
+    )
 }
 
 /// A volume whose backups are all missing may be any claim's, since only a manifest names the claim. So that is refused.
