@@ -79,8 +79,12 @@ fn with_pool(catalogue: &Catalogue, mut spec: VolumeSpec, inherited: &VolumeSpec
     if spec.pool.is_some() || pool == DEFAULT_POOL || pools.iter().all(|own| *own == DEFAULT_POOL) {
         return Ok(spec);
     }
-    let wish: PlacementRequest<'_> = PlacementRequest::of_volume(spec.replicas.unwrap_or(1) as usize, &pool);
-    if placement::place(catalogue, &all_up(catalogue), &wish).is_err() {
+    let trial: VolumeSpec = VolumeSpec {
+        replicas: spec.replicas,
+        pool: Some(pool.clone()),
+        ..VolumeSpec::default()
+    };
+    if !is_placeable(catalogue, &trial) {
         let lack: &str = if pools.contains(&pool.as_str()) {
             "has too few nodes in this cluster"
         } else {
@@ -120,18 +124,21 @@ fn all_up(catalogue: &Catalogue) -> Observation {
     }
 }
 
-fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
-    let (wanted, pool): (Terms, String) = (
-        convert::terms(Some(&spec.terms())),
-        pool_or_default(spec.pool.clone().unwrap_or_default()),
-    );
-    let wish: PlacementRequest<'_> = PlacementRequest {
+/// Whether the replicas could be placed in their pool and zones, with their spread, if all nodes were up.
+fn is_placeable(catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
+    let wanted: Terms = convert::terms(Some(&spec.terms()));
+    let pool: String = pool_or_default(spec.pool.clone().unwrap_or_default());
+    let request: PlacementRequest<'_> = PlacementRequest {
         zones: &wanted.zones,
         is_strict: spec.spread == Some(true),
         ..PlacementRequest::of_volume(spec.replicas.unwrap_or(1) as usize, &pool)
     };
-    placement::place(catalogue, &all_up(catalogue), &wish).is_ok()
-        && terms::check_new(config, catalogue, &Terms::default(), &wanted).is_ok()
+    placement::place(catalogue, &all_up(catalogue), &request).is_ok()
+}
+
+fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
+    let wanted: Terms = convert::terms(Some(&spec.terms()));
+    is_placeable(catalogue, spec) && terms::check_new(config, catalogue, &Terms::default(), &wanted).is_ok()
 }
 
 /// Refuses to give a standby zones or a strict spread that it would not have inherited at its creation. Its rebuilds would wait for ever.
