@@ -60,11 +60,16 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
     progress(engine, &regions, request.force).await
 }
 
+/// The reasons to keep a disk, from the last copies that `find` reports in each of its regions.
+pub(super) fn reasons_to_keep(
+    regions: &[DiskId],
+    find: impl Fn(DiskId) -> Vec<(GroupId, String)>,
+) -> impl Iterator<Item = String> {
+    regions.iter().copied().flat_map(find).map(|(_, why)| why)
+}
+
 fn last_copy(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> Option<String> {
-    let mut all = regions
-        .iter()
-        .flat_map(|region| donors::last_copies(catalogue, seen, *region));
-    all.next().map(|(_, why)| why)
+    reasons_to_keep(regions, |region| donors::last_copies(catalogue, seen, region)).next()
 }
 
 /// Refuses to part with a disk that may have the last copy of a block or write.

@@ -23,7 +23,7 @@ use cairn_client::regions;
 use tonic::{Code, Status};
 
 use super::admission::{Turn, turn};
-use super::disk_removal::refuse_last_copy;
+use super::disk_removal::{reasons_to_keep, refuse_last_copy};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, fates, feature_gates, node, observe, route};
@@ -200,11 +200,7 @@ async fn last_copies(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -
         return Vec::new();
     };
     let seen: Observation = observe::around(engine, catalogue, known.old_node).await;
-    regions
-        .iter()
-        .flat_map(|region| donors::last_copies_after(catalogue, &seen, *region))
-        .map(|(_, why)| why)
-        .collect()
+    reasons_to_keep(&regions, |region| donors::last_copies_after(catalogue, &seen, region)).collect()
 }
 
 fn item(
