@@ -117,7 +117,7 @@ pub(super) fn name_of(wished: &BackupTarget) -> &str {
     wished.spec.secret_name.as_deref().unwrap_or(DEFAULT)
 }
 
-/// The URL or directory of a target that was edited, unless a new repository is confirmed there. One that was created anew needs no confirmation.
+/// The URL or directory of a target that was edited, unless a new repository is confirmed there. One that was recreated needs no confirmation.
 fn unconfirmed_place(wished: &BackupTarget) -> Option<&String> {
     let place: &String = wished.spec.url.as_ref().or(wished.spec.directory.as_ref())?;
     let is_confirmed: bool = wished.annotations().get(NEW_REPOSITORY) == Some(place);

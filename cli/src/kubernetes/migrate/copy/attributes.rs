@@ -114,8 +114,8 @@ pub(super) fn check(source: &Path, target: &Path, may_drop: MayDrop) -> io::Resu
     Ok(())
 }
 
-/// All but the SELinux label, which each pod gets anew, and XFS's second names for ACLs. What cannot be read here has vanished, or fails
-/// the copy itself.
+/// All but the SELinux label, which is set again for each pod, and XFS's second names for ACLs. What cannot be read here has vanished,
+/// or fails the copy itself.
 fn read(path: &Path, buffer: &mut [u8]) -> Vec<Attribute> {
     let length: usize = llistxattr(path, &mut *buffer).unwrap_or(0);
     let names = buffer[..length].split(|byte| *byte == 0);

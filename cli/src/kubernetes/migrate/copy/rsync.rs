@@ -10,7 +10,7 @@ fn rsync(source: &Path, target: &Path) -> Command {
     let mut command = Command::new("rsync");
     // With one X, rsync drops the attributes in which another rsync has stored owners and modes (`--fake-super`).
     command.args(["-aHAXXS", "--numeric-ids", "--delete-before", "--modify-window=-1"]);
-    // The runtime labels a volume for each pod anew.
+    // The runtime relabels a volume for each pod.
     command.args(["--filter=-x security.selinux", "--filter=-x system.*"]);
     // XFS shows its ACLs a second time under these names. Deleting one from the target would delete the ACL.
     command.arg("--filter=-x trusted.SGI_ACL_*");
