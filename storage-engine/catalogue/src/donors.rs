@@ -4,9 +4,10 @@
 //! of its own. So it stays until the volume is rebuilt, or until its disk is needed and the leader has verified its replica with the
 //! donor's help. A replica that was merely replaced, and left a redundant volume behind, goes at once.
 //!
-//! While the leader lists lost blocks, every donor stays unless its disk is needed. One that cannot supply them now may only have read
-//! errors that pass, and its bytes may be the last that anybody can recover. Only the volume's own rebuild outweighs that. The removal
-//! of its disk and the retirement of its node wait ([`last_copies`]), also if the loss is found only while the disk is emptied.
+//! While the leader lists lost blocks, every donor stays unless the volume's rebuild needs its disk. Even then it stays if its drive has
+//! failed to read one of them: the error may pass, and its bytes may be the last that anybody can recover. A donor whose copies are
+//! absent or have the wrong checksum makes way. The removal of a donor's disk and the retirement of its node wait ([`last_copies`]),
+//! also if the loss is found only while the disk is emptied.
 //!
 //! A fenced replica may also have the only copy of writes that the salvage has lost, and its engine starts before anybody can export
 //! them. So it is *retained* for as long as the bin would keep its volume, counted from its return. Only a rebuild that needs its disk,
@@ -48,6 +49,8 @@ pub struct Donor {
     pub is_recent: bool,
     /// Whether the planner needs its disk for a rebuild ([`crate::planner::Findings::obstacles`]).
     pub is_obstacle: bool,
+    /// Whether its drive has lately failed to read a block for the leader.
+    pub has_read_errors: bool,
 }
 
 /// Whether a replica is from before its volume's last salvage.
@@ -73,7 +76,8 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
     let is_needed: bool = donor.is_obstacle || volume.members_and_coming().any(|member| member.disk == donor.disk);
     // A rebuild has read every block. A volume whose count was lowered to one has had none.
     let is_read: bool = volume.shape().data > 1 && (is_rebuilt || !donor.is_fenced);
-    if !is_needed && (leader.has_lost_blocks || is_retained || is_useful && !is_departing(view, donor.disk)) {
+    let may_have_last_copy: bool = leader.has_lost_blocks && (!is_needed || donor.has_read_errors);
+    if may_have_last_copy || !is_needed && (is_retained || is_useful && !is_departing(view, donor.disk)) {
         Verdict::Keep
     } else if is_read && !leader.has_lost_blocks {
         Verdict::Drop

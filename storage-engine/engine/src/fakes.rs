@@ -302,6 +302,7 @@ impl State {
                     mirrored: None,
                     witness_index_blocks: 0,
                     is_witness_full: false,
+                    has_read_errors: false,
                     silent: Vec::new(),
                     spec,
                 }

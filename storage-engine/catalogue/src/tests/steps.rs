@@ -39,6 +39,7 @@ fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
         silent: silent.iter().copied().map(ReplicaId).collect(),
         durable_revision: LAST,
         is_witness_full: false,
+        has_read_errors: false,
         mirrored: None,
         witness_index_blocks: 0,
         replica: ReplicaId(1),

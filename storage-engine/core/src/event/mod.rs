@@ -488,6 +488,8 @@ pub struct GroupStatus {
     pub damage: DamageCounts,
     /// Its blocks that no replica could supply.
     pub lost: LostBlocks,
+    /// Whether the drive has lately failed to read a block that a peer asked for. Unlike a wrong checksum, that may pass.
+    pub has_read_errors: bool,
     /// The first index in its log: what is before was truncated.
     pub first: LogIndex,
     /// The entry whose state is kept for replicas that are behind the log.

@@ -46,6 +46,7 @@ impl Group {
             history: self.history_status(context.now),
             damage: context.repairs.counts(self.spec.group),
             lost: context.lost.shown(self.spec.group),
+            has_read_errors: context.repairs.has_read_errors(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),
             mark: self.mark_state().map(|state| state.index),
             catch_up: self.transfer_status(),

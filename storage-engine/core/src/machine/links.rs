@@ -23,6 +23,10 @@ impl Running {
                 group.link_lost(&mut self.context, replica);
                 self.dirty.insert(*number);
             }
+            // A donor that restarts forgets its read errors, so it must be asked again before it is dropped.
+            if self.context.repairs.donors(*number).contains(&disk) {
+                self.verifier.forget(*number);
+            }
         }
         for gateway in self.gateways.values_mut() {
             gateway.link_lost(&mut self.context, disk);

@@ -66,6 +66,7 @@ impl Task for DonorDriver {
                 is_fenced: donors::is_fenced(volume, &status),
                 is_recent: is_early && !is_space_wanted(engine, disk).await,
                 is_obstacle: obstacles.contains(&status.replica),
+                has_read_errors: status.has_read_errors,
             };
             let leader: Option<(Member, &api::ReplicaStatus)> = survey::leader_of(volume, &seen);
             let report: Option<ReplicaReport> = leader.map(|(_, status)| convert::replica_report(status));
@@ -149,8 +150,14 @@ fn audit_early_drop(engine: &Engine, volume: &VolumeRecord, donor: Donor) {
     purge::audit(engine, "DropFencedReplica", what);
 }
 
-/// A verification may have found lost blocks after the leader's last report.
-async fn may_still_go(engine: &Arc<Engine>, view: &Catalogue, volume: &VolumeRecord, donor: Donor) -> bool {
+/// A verification may have met lost blocks and read errors after the last reports of the leader and of the donor.
+async fn may_still_go(engine: &Arc<Engine>, view: &Catalogue, volume: &VolumeRecord, mut donor: Donor) -> bool {
+    let local: BTreeMap<DiskId, Vec<GroupStatus>> =
+        survey::groups_by_disk(&engine.disks, Some(&[volume.group].into())).await;
+    let Some(own) = local.get(&donor.disk).and_then(|found| found.first()) else {
+        return false;
+    };
+    donor.has_read_errors = own.has_read_errors;
     let seen: Survey = survey::survey_volumes(engine, view, &[volume], |_, holds| holds).await;
     let report: Option<ReplicaReport> = survey::leader_of(volume, &seen).map(|(_, own)| convert::replica_report(own));
     donors::judge(view, volume, donor, report.as_ref()) != Verdict::Keep

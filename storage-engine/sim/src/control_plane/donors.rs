@@ -24,6 +24,7 @@ impl World {
             is_recent: false,
             is_obstacle: planner.is_some_and(|planner| planner.findings().obstacles.contains(&replica)),
             is_fenced: donors::is_fenced(volume, &self.engine(node).groups[&group]),
+            has_read_errors: self.engine(node).groups[&group].has_read_errors,
         };
         let leader: Option<(usize, ReplicaReport)> = volume
             .members_and_coming()

@@ -136,3 +136,61 @@ pub(super) fn salvage(world: &mut World) {
         .into_iter()
         .for_each(|node| copies::add_member(world, node, false));
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutant::Mutant;
+
+    /// Three replicas, of which the second cannot read a block and the others have it corrupt.
+    fn world_with_a_lost_block() -> World {
+        let mut worlds = (0..).map(|seed| World::new(seed, false, Mutant::default()));
+        let mut world = worlds.find(|world| world.members().len() == 3).unwrap();
+        world.write_range(0..4);
+        world.settle();
+        let version = *world.model.versions().first().unwrap();
+        for (place, node) in world.members().into_iter().enumerate() {
+            for offset in world.places(node, version) {
+                let disk = &mut world.cluster.nodes[node].disk;
+                if place == 1 {
+                    disk.spoil(offset)
+                } else {
+                    disk.flip(offset)
+                }
+            }
+        }
+        world.model.lost.insert(version);
+        world
+    }
+
+    fn is_verified(world: &mut World) -> bool {
+        repair(world, world.members()[0], RepairStep::Verify) == CommandReply::Verified(true)
+    }
+
+    #[test]
+    fn a_replica_tells_a_read_error_from_a_wrong_checksum() {
+        let mut world = world_with_a_lost_block();
+        world.until("the replica is verified", is_verified);
+        let group = world.spec.group;
+        let members = world.members();
+        let failed = Vec::from_iter(
+            members
+                .iter()
+                .map(|node| world.cluster.status(*node, group).has_read_errors),
+        );
+        assert_eq!(failed, [false, true, false]);
+    }
+
+    #[test]
+    fn a_verification_does_not_outlast_its_donor() {
+        let mut world = world_with_a_lost_block();
+        let (own, donor) = (world.members()[0], world.spare()[0]);
+        repair(&mut world, own, RepairStep::SetDonors(vec![disk_id(donor)]));
+        world.until("the replica is verified", is_verified);
+        world.cluster.crash(donor);
+        world.cluster.run(Duration::from_secs(30));
+        assert!(!is_verified(&mut world));
+        world.start(donor);
+        world.until("the replica is verified again", is_verified);
+    }
+}

@@ -98,6 +98,7 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
             is_fenced,
             is_recent: false,
             is_obstacle,
+            has_read_errors: false,
         };
         [Some(false), Some(true), None].map(|lost: Option<bool>| {
             let leader: Option<ReplicaReport> = lost.map(|has_lost_blocks| ReplicaReport {
@@ -129,6 +130,27 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
     assert_eq!(verdicts(&scene, true, false), [drop, keep, keep]);
     assert_eq!(verdicts(&scene, false, false), [drop, keep, keep]);
     assert_eq!(verdicts(&scene, false, true), [drop, verify, keep]);
+}
+
+#[test]
+fn a_donor_that_cannot_read_a_lost_block_makes_way_for_no_rebuild() {
+    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let donor: Donor = Donor {
+        disk: salvage(&mut scene)[1].disk,
+        is_fenced: true,
+        is_recent: false,
+        is_obstacle: true,
+        has_read_errors: true,
+    };
+    let verdicts = [true, false].map(|has_lost_blocks| {
+        let leader = ReplicaReport {
+            has_lost_blocks,
+            ..ReplicaReport::default()
+        };
+        let view = &scene.catalogue;
+        donors::judge(view, &view.volumes[&VOLUME], donor, Some(&leader))
+    });
+    assert_eq!(verdicts, [Verdict::Keep, Verdict::Verify]);
 }
 
 #[test]
@@ -170,6 +192,7 @@ fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_
             is_fenced: true,
             is_recent,
             is_obstacle,
+            has_read_errors: false,
         };
         donors::judge(
             &scene.catalogue,
@@ -206,6 +229,7 @@ fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() 
             is_fenced: true,
             is_recent,
             is_obstacle: false,
+            has_read_errors: false,
         };
         donors::judge(view, &view.volumes[&VOLUME], donor, Some(&ReplicaReport::default()))
     });

@@ -31,6 +31,8 @@ pub(super) struct KnownDamage {
     blocks: BTreeMap<u64, Block>,
     counts: BTreeMap<GroupId, DamageCounts>,
     unanswered: BTreeMap<GroupId, Timestamp>,
+    /// When the drive last failed to read a block of each group for a peer.
+    read_errors: BTreeMap<GroupId, Timestamp>,
 }
 
 impl KnownDamage {
@@ -76,6 +78,14 @@ impl KnownDamage {
         self.unanswered.contains_key(&group)
     }
 
+    pub(super) fn note_read_error(&mut self, group: GroupId, now: Timestamp) {
+        self.read_errors.insert(group, now);
+    }
+
+    pub(super) fn has_read_errors(&self, group: GroupId) -> bool {
+        self.read_errors.contains_key(&group)
+    }
+
     /// Whether the disk's block may still be damaged: what does not fit in here may always be.
     pub(super) fn may_be_damaged(&self, block: u64) -> bool {
         self.blocks.contains_key(&block) || self.blocks.len() >= KNOWN_MAX
@@ -116,12 +126,16 @@ impl KnownDamage {
         self.blocks.retain(|_, known| known.group != group);
         self.counts.remove(&group);
         self.unanswered.remove(&group);
+        self.read_errors.remove(&group);
     }
 
     pub(super) fn tick(&mut self, now: Timestamp) {
         self.blocks.retain(|_, known| now.since(known.last) <= KNOWN_TIME_MAX);
         if !self.unanswered.is_empty() {
             self.unanswered.retain(|_, at| now.since(*at) <= UNANSWERED_TIME);
+        }
+        if !self.read_errors.is_empty() {
+            self.read_errors.retain(|_, at| now.since(*at) <= KNOWN_TIME_MAX);
         }
     }
 }

@@ -225,6 +225,11 @@ impl Repairs {
         self.known.counts(group)
     }
 
+    /// See [`crate::event::GroupStatus::has_read_errors`].
+    pub(crate) fn has_read_errors(&self, group: GroupId) -> bool {
+        self.known.has_read_errors(group)
+    }
+
     /// The group is gone from this disk, with all that it asked for.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.asking.forget(group);

@@ -164,6 +164,9 @@ impl DiskContext {
         }
         answer.reads += again.len();
         for (wanted, block, read) in damaged {
+            if read.is_err() {
+                self.repairs.known.note_read_error(group, self.now);
+            }
             let was_known: bool = self.repairs.known.is_lost(block);
             self.note_damage(group, block, wanted.crc, read.as_deref().map_err(|fault| *fault));
             // A crash may have taken a placeholder off the list.

@@ -34,7 +34,7 @@ impl Verifier {
         is_verified
     }
 
-    /// The replica has other donors, or is gone.
+    /// The replica has other donors, has lost the link to one, or is gone.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.running.remove(&group);
         self.verified.remove(&group);
