@@ -150,10 +150,11 @@ pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(G
         return found;
     };
     for (group, member) in view.removed_from(disk).filter(|(_, own)| !own.is_witness()) {
-        // A survivor that has moved away has a number as low as the fenced replicas, but unlike them it is reported.
+        // A survivor that has moved away has a number as low as the fenced replicas, but it has the volume's generation.
+        let report: Option<&ReplicaReport> = seen.replicas.get(&member.replica);
         let is_retained = |volume: &&VolumeRecord| {
             was_fenced(volume, member.replica)
-                && !seen.replicas.contains_key(&member.replica)
+                && report.is_none_or(|own| own.generation < volume.member_changes.generation())
                 && volume.policy.protection.bin_s != Some(0)
         };
         if let Some(volume) = view.volumes.get(&group).filter(is_retained) {

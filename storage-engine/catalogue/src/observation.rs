@@ -66,6 +66,8 @@ pub struct ReplicaReport {
     pub state_left_bytes: Option<u64>,
     /// Whether it lists blocks that no replica could supply.
     pub has_lost_blocks: bool,
+    /// How many salvages its history has had. It is lower than its volume's on a fenced replica.
+    pub generation: u8,
 }
 
 impl ReplicaReport {
@@ -133,6 +135,7 @@ impl ReplicaReport {
             allocated_bytes: status.space.allocated * BLOCK_BYTES,
             snapshotted_bytes: (status.space.shared + status.space.snapshots + status.space.merging) * BLOCK_BYTES,
             lacks_room: status.lacking_blocks > 0,
+            generation: status.membership.generation(),
             is_candidate: status.role == Role::Candidate,
             progress: Self::progress(
                 status.last.get(),

@@ -182,6 +182,40 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
 }
 
 #[test]
+fn the_disk_of_a_retained_replica_is_not_removed_without_force() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        cluster.create_volume(VOLUME, 4 << 20)?;
+        scene::in_step(cluster, &[0, 1, 2])?;
+        let disk = cluster.disk_id(0)?;
+        (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
+        stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
+        stalls::ok(|| cluster.cairn().args(["volume", "salvage", VOLUME, "--yes"]))?;
+        for _ in 0..2 {
+            cluster.add_engine(&scene::options())?;
+        }
+        wait::until("the replicas are rebuilt", TIMEOUT, || {
+            let volume = cluster.volume(VOLUME)?;
+            ensure!(
+                volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"],
+                "{volume}"
+            );
+            Ok(())
+        })?;
+        cluster.start_engines()?;
+        wait::until("the old disk serves, with its replica", TIMEOUT, || {
+            let status = cluster.run(&["status"])?.stdout;
+            ensure!(status.matches("FencedReplicasKept").count() == 2, "{status}");
+            Ok(())
+        })?;
+        let refused = stalls::refused("has a fenced replica", || {
+            cluster.cairn().args(["disk", "remove", &disk])
+        })?;
+        ensure!(refused.code == Some(6), "{}", refused.text());
+        Ok(())
+    })
+}
+
+#[test]
 fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> Result<()> {
     let options = ClusterOptions {
         disk_bytes: 256 << 20,

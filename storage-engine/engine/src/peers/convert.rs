@@ -16,6 +16,7 @@ use cairn_catalogue::{
 };
 use cairn_core::event::{GroupStatus, Member, Role};
 use cairn_core::map::SnapshotSpace;
+use cairn_core::membership::generation_of;
 use tonic::Status;
 
 use crate::config::address;
@@ -473,6 +474,7 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         backlogs: status.backlogs.iter().map(backlog).collect(),
         is_slowing_writes: status.slowing_writes,
         has_lost_blocks: status.lost.is_some(),
+        generation: generation_of(status.members_revision),
         state_left_bytes: status
             .catch_up
             .map(|own| own.estimated_blocks.saturating_sub(own.staged_blocks) * cairn_api::units::BLOCK_BYTES),

@@ -235,7 +235,8 @@ fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() 
     });
     assert_eq!(verdicts, [Verdict::Keep, Verdict::Verify]);
 
-    let serving: Observation = Observation {
+    let mut serving: Observation = Observation {
+        replicas: [(former.replica, ReplicaReport::default())].into(),
         nodes: vec![NodeReport {
             node: former.node,
             disks: Ok(vec![(former.disk, 1 << 30)]),
@@ -249,4 +250,12 @@ fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() 
         "{reasons:?}"
     );
     assert_eq!(donors::last_copies(view, &Observation::default(), former.disk), []);
+
+    // A survivor that has moved away is not fenced.
+    serving.replicas.get_mut(&former.replica).unwrap().generation = 1;
+    let reasons = donors::last_copies(view, &serving, former.disk);
+    assert!(
+        !reasons.iter().any(|(_, why)| why.contains("fenced replica")),
+        "{reasons:?}"
+    );
 }
