@@ -148,7 +148,7 @@ impl Certificates {
             let pair = if let Some((certificate, key)) = stays {
                 [certificate.clone(), key.clone()]
             } else {
-                let issued = issue(&own.authority, &identity, DAYS)?;
+                let issued = own.authority.issue(&identity, DAYS)?;
                 [bytes(&issued.certificate), bytes(&issued.key)]
             };
             wanted.extend(names.into_iter().zip(pair));
@@ -167,7 +167,7 @@ impl Own {
     /// `known` has the authorities that engines are told of.
     pub(super) fn new(authority: Authority, known: &str) -> Result<Self, Error> {
         Ok(Self {
-            issued: issue(&authority, &operator(), OWN_DAYS)?,
+            issued: authority.issue(&operator(), OWN_DAYS)?,
             issuer: authority.certificate().to_owned(),
             trusted: rotation::join([authority.certificate(), known]),
             authority: Arc::new(authority),
@@ -179,7 +179,7 @@ impl Own {
 
     /// Whether a certificate stays for now.
     fn keeps(&mut self, certificate: &[u8], identity: &Identity, step: Step) -> bool {
-        let lacks_name: bool = !scrape::has_name(certificate) && !scrape::hosts(&self.authority, identity).is_empty();
+        let lacks_name: bool = scrape::lacks_name(&self.authority, certificate, identity);
         match self.authority.standing(certificate, identity) {
             Standing::Good => !lacks_name,
             Standing::Due => !lacks_name && !self.takes_turn(Instant::now()),
@@ -212,11 +212,7 @@ impl Own {
         };
         let certificate: ByteString = match stays {
             Some(certificate) => bytes(certificate),
-            None => bytes(
-                &self
-                    .authority
-                    .issue_for(whom, DAYS, &scrape::hosts(&self.authority, whom), &key)?,
-            ),
+            None => bytes(&self.authority.issue_for(whom, DAYS, &key)?),
         };
         wanted.insert(CERTIFICATE.to_owned(), certificate);
         Ok(wanted)
@@ -246,7 +242,7 @@ impl Own {
         let is_known = self.told.is_some_and(|told| now.duration_since(told) >= TAKEN_UP);
         let is_late = is_known && self.issuer != certificate;
         if is_late {
-            self.issued = issue(&self.authority, &operator(), OWN_DAYS)?;
+            self.issued = self.authority.issue(&operator(), OWN_DAYS)?;
             self.issuer = certificate;
         }
         if is_late || trusted != self.trusted {
@@ -266,10 +262,6 @@ impl Own {
         }
         is_free
     }
-}
-
-fn issue(authority: &Authority, whom: &Identity, days: u32) -> Result<Issued, Error> {
-    Ok(authority.issue_at(whom, days, &scrape::hosts(authority, whom))?)
 }
 
 fn bytes(text: &str) -> ByteString {

@@ -123,7 +123,7 @@ fn a_certificate_is_renewed_even_if_the_kubelet_has_lost_the_request() {
     let ((mut operator, authority), mut node): ((Own, Authority), Node) = (operator(""), Node::new());
     node.ask(&mut operator, Step::Tell);
     let (first, key): (String, PublicKey) = (node.certificate(), node.key());
-    let expired: String = authority.issue_for(&engine(), 0, &[], &key).unwrap();
+    let expired: String = authority.issue_for(&engine(), 0, &key).unwrap();
     node.granted.insert(CERTIFICATE.to_owned(), ByteString(expired.into()));
     node.show();
     assert!(node.host.install().is_err());
@@ -175,7 +175,7 @@ fn a_request_that_is_no_key_gets_no_certificate() {
 #[test]
 fn a_certificate_without_the_name_for_scrapers_is_replaced() {
     let authority: Authority = Authority::create("cairn").unwrap().0;
-    let old: String = authority.issue(&engine(), 90).unwrap().certificate;
+    let old: String = authority.issue_at(&engine(), 90, &[]).unwrap().certificate;
     let there: Files = Files::from([(CERTIFICATE.to_owned(), ByteString(old.into_bytes()))]);
     let mut own: Own = Own::new(authority, "").unwrap();
     let granted: Files = own.grant(&there, "", &engine(), Step::Tell).unwrap();

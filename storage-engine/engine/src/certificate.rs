@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use cairn_tls::{Authority, DAYS, Identity, JoinToken, Paths, Role, Standing, pem};
+use cairn_tls::{Authority, DAYS, Identity, JoinToken, Paths, Role, Standing, pem, scrape};
 
 use crate::config::{ClusterTls, Config};
 use crate::state::Engine;
@@ -72,16 +72,17 @@ fn renew(tls: &ClusterTls) -> Result<bool> {
         return Ok(false);
     };
     let current = pem::certificates(&tls.paths.certificate)?;
-    let identity = Identity::of(current.first().context("no certificate")?)?;
+    let current = current.first().context("no certificate")?;
+    let identity = Identity::of(current)?;
     let authority = Authority::load(&tls.paths.authority, key)?;
     let text: String = pem::text(&tls.paths.certificate)?;
     match authority.standing(text.as_bytes(), &identity) {
-        Standing::Good => return Ok(false),
+        Standing::Good if !scrape::lacks_name(&authority, text.as_bytes(), &identity) => return Ok(false),
         // The CA is being rotated, and a renewal would undo that.
         Standing::Foreign if authority.trusts(text.as_bytes()) => return Ok(false),
-        Standing::Foreign | Standing::Due | Standing::Useless => {}
+        Standing::Good | Standing::Foreign | Standing::Due | Standing::Useless => {}
     }
-    let issued = authority.issue(&identity, DAYS)?;
+    let issued = authority.renew(&identity, DAYS, current)?;
     tls.paths
         .write(&issued.certificate, &issued.key, authority.certificate())?;
     tracing::info!(%identity, "the engine has renewed its certificate");
@@ -143,6 +144,14 @@ mod tests {
         assert!(renew(&tls).unwrap());
         let renewed = pem::text(&tls.paths.certificate).unwrap();
         assert_eq!(authority.standing(renewed.as_bytes(), &identity), Standing::Good);
+        assert!(scrape::has_name(renewed.as_bytes()));
+
+        let unnamed = authority.issue_at(&identity, DAYS, &[]).unwrap();
+        tls.paths
+            .write(&unnamed.certificate, &unnamed.key, authority.certificate())
+            .unwrap();
+        assert!(renew(&tls).unwrap(), "scrapers would reject it");
+        assert!(!renew(&tls).unwrap());
     }
 
     #[test]

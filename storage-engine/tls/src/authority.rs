@@ -1,5 +1,6 @@
 //! The cluster's certificate authority (CA). Anyone with its key can issue a certificate for any identity.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use rcgen::{
@@ -12,11 +13,13 @@ use rustls::server::ParsedCertificate;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use time::{Duration, OffsetDateTime};
+use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::identity::{self, Identity, SCHEME};
 use crate::pem::{self, PemError};
 use crate::request::PublicKey;
+use crate::scrape;
 
 /// How long an authority holds.
 const AUTHORITY_DAYS: i64 = 3650;
@@ -202,35 +205,39 @@ impl Authority {
         &self.own
     }
 
-    /// A new key and a certificate that names `identity` for so many days.
+    /// A new key and a certificate that names `identity` for so many days. A server of metrics also gets [`scrape::NAME`].
     ///
     /// # Errors
     /// If the authority's key cannot sign.
     pub fn issue(&self, identity: &Identity, days: u32) -> Result<Issued, AuthorityError> {
-        self.issue_at(identity, days, &[])
+        self.issue_at(identity, days, &scrape::hosts(self, identity, &[]))
     }
 
     /// A certificate, as PEM, that names the owner of `key` as `identity` for so many days.
     ///
     /// # Errors
     /// If the key is of an unknown kind, or the authority's key cannot sign.
-    pub fn issue_for(
-        &self,
-        identity: &Identity,
-        days: u32,
-        hosts: &[String],
-        key: &PublicKey,
-    ) -> Result<String, AuthorityError> {
-        self.certify(identity, days, hosts, &rcgen::SubjectPublicKeyInfo::from_der(&key.0)?)
+    pub fn issue_for(&self, identity: &Identity, days: u32, key: &PublicKey) -> Result<String, AuthorityError> {
+        self.certify(identity, days, &rcgen::SubjectPublicKeyInfo::from_der(&key.0)?)
     }
 
-    /// As [`Self::issue`], with the names and addresses of hosts at which its owner answers. Cairn's own programs ask for none; those of others that use
-    /// volumes over NBD do.
+    /// As [`Self::issue`], with exactly these names and addresses of hosts. Cairn's own programs check none, but scrapers and NBD clients do.
     ///
     /// # Errors
     /// If one is neither, or the authority's key cannot sign.
     pub fn issue_at(&self, identity: &Identity, days: u32, hosts: &[String]) -> Result<Issued, AuthorityError> {
         self.issue_from(identity, days, hosts, OffsetDateTime::now_utc())
+    }
+
+    /// As [`Self::issue`], with the hosts of the certificate that it replaces.
+    ///
+    /// # Errors
+    /// If the authority's key cannot sign.
+    pub fn renew(&self, identity: &Identity, days: u32, old: &CertificateDer<'_>) -> Result<Issued, AuthorityError> {
+        let mut own: Vec<String> = hosts_of(old);
+        // This CA may be another one, which must not sign it.
+        own.retain(|host| host != scrape::NAME);
+        self.issue_at(identity, days, &scrape::hosts(self, identity, &own))
     }
 
     pub(crate) fn issue_from(
@@ -252,10 +259,10 @@ impl Authority {
         &self,
         identity: &Identity,
         days: u32,
-        hosts: &[String],
         key: &impl PublicKeyData,
     ) -> Result<String, AuthorityError> {
-        self.certify_from(identity, days, hosts, key, OffsetDateTime::now_utc())
+        let hosts: Vec<String> = scrape::hosts(self, identity, &[]);
+        self.certify_from(identity, days, &hosts, key, OffsetDateTime::now_utc())
     }
 
     fn certify_from(
@@ -297,6 +304,27 @@ fn bundle(pem: &str) -> impl Iterator<Item = CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()
 }
 
+/// The DNS names and IP addresses of a certificate.
+fn hosts_of(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+        return Vec::new();
+    };
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let address: Result<IpAddr, _> = <[u8; 4]>::try_from(bytes)
+                .map(IpAddr::from)
+                .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            Some(address.ok()?.to_string())
+        }
+        _ => None,
+    };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    names.map_or_else(Vec::new, |names| {
+        names.value.general_names.iter().filter_map(host).collect()
+    })
+}
+
 /// From when to when a certificate holds, in seconds since 1970.
 pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<(i64, i64)> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
@@ -315,6 +343,20 @@ fn named(name: String, days: i64, now: OffsetDateTime) -> CertificateParams {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_renewal_keeps_the_hosts() {
+        let (authority, _) = Authority::create("prod").unwrap();
+        let engine: Identity = "prod/engine/a".parse().unwrap();
+        let hosts = ["node-a", "10.0.0.1", "fd00::1"].map(str::to_owned);
+        let mut issued = authority.issue_at(&engine, 1, &hosts).unwrap();
+        for _ in 0..2 {
+            let old = bundle(&issued.certificate).next().unwrap();
+            issued = authority.renew(&engine, 1, &old).unwrap();
+            let found = hosts_of(&bundle(&issued.certificate).next().unwrap());
+            assert_eq!(found, ["node-a", "10.0.0.1", "fd00::1", scrape::NAME]);
+        }
+    }
 
     const DAY: i64 = 86_400;
 

@@ -249,7 +249,7 @@ impl Issuer {
         let authority = self.load().map_err(|error| error.to_string())?;
         let key = pem::text(&self.key).map_err(|error| error.to_string())?;
         let identity = self.take(question)?;
-        let certificate = authority.certify(&identity, DAYS, &[], &public_key);
+        let certificate = authority.certify(&identity, DAYS, &public_key);
         let certificate = certificate.map_err(|error| error.to_string())?;
         tracing::info!(%identity, "issued a certificate for a token");
         Ok(Enrolled {

@@ -7,6 +7,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
@@ -26,14 +27,29 @@ use crate::identity::{Identity, Role};
 /// The `serverName` of the chart's monitors.
 pub const NAME: &str = "cairn-metrics";
 
-/// The hosts for the certificate of `identity`: [`NAME`], if it serves metrics and the CA may sign that name.
-pub fn hosts(authority: &Authority, identity: &Identity) -> Vec<String> {
-    let hosts: Vec<String> = vec![NAME.to_owned()];
-    let is_wanted: bool = matches!(identity.role, Role::Engine | Role::Operator | Role::CsiController)
+/// How long a client may take to its first byte and through the handshake.
+const GREETING_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Whether `identity` serves metrics, and the CA may sign [`NAME`].
+fn is_named(authority: &Authority, identity: &Identity) -> bool {
+    matches!(identity.role, Role::Engine | Role::Operator | Role::CsiController)
         && authority
-            .issue_at(identity, 1, &hosts)
-            .is_ok_and(|trial| authority.has_issued(trial.certificate.as_bytes()));
-    if is_wanted { hosts } else { Vec::new() }
+            .issue_at(identity, 1, &[NAME.to_owned()])
+            .is_ok_and(|trial| authority.has_issued(trial.certificate.as_bytes()))
+}
+
+/// The hosts for the certificate of `identity`: its `own`, and [`NAME`] if it serves metrics and the CA may sign that name.
+pub fn hosts(authority: &Authority, identity: &Identity, own: &[String]) -> Vec<String> {
+    let mut hosts: Vec<String> = own.to_vec();
+    if own.iter().all(|host| host != NAME) && is_named(authority, identity) {
+        hosts.push(NAME.to_owned());
+    }
+    hosts
+}
+
+/// Whether a certificate, as PEM, is valid now, and a new one would add [`NAME`] to it. With a wrong clock none is valid.
+pub fn lacks_name(authority: &Authority, certificate: &[u8], identity: &Identity) -> bool {
+    !has_name(certificate) && authority.trusts(certificate) && is_named(authority, identity)
 }
 
 /// Whether a certificate, as PEM, has [`NAME`].
@@ -58,7 +74,8 @@ pub struct Connection(State);
 impl Connection {
     /// Without credentials, only plain HTTP is served.
     pub fn new(stream: TcpStream, credentials: Option<Arc<Credentials>>) -> Self {
-        Self(State::Greeting(Box::pin(greet(stream, credentials))))
+        let greeting = async { tokio::time::timeout(GREETING_TIME_MAX, greet(stream, credentials)).await? };
+        Self(State::Greeting(Box::pin(greeting)))
     }
 
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Open>>> {
@@ -106,14 +123,24 @@ impl AsyncWrite for Connection {
 #[cfg(test)]
 mod tests {
     use rcgen::{BasicConstraints, CertificateParams, GeneralSubtree, IsCa, KeyPair, NameConstraints};
+    use tokio::io::AsyncReadExt as _;
 
     use super::*;
 
     fn gets_name(authority: &Authority, who: &str) -> bool {
         let identity: Identity = who.parse().unwrap();
-        let issued = authority.issue_at(&identity, 1, &hosts(authority, &identity)).unwrap();
+        let issued = authority.issue(&identity, 1).unwrap();
         assert!(authority.has_issued(issued.certificate.as_bytes()));
         has_name(issued.certificate.as_bytes())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_client_is_disconnected() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut connection = Connection::new(listener.accept().await.unwrap().0, None);
+        let error = connection.read_u8().await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]

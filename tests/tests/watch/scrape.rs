@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use cairn_tests::prometheus::Prometheus;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool};
+use cairn_tests::{Binaries, Cluster, ClusterOptions};
 use serde_json::{Value, json};
 
 use crate::scene::named_file;
@@ -21,12 +21,6 @@ fn prometheus_scrapes_an_engine_with_and_without_tls() -> Result<()> {
     let binaries: Binaries = Binaries::for_tests()?;
     let mut cluster: Cluster = Cluster::prepare(&binaries, &options)?;
     let folder: PathBuf = cluster.dir().join("tls/a");
-    let issue: Tool = Tool::new(&binaries.cli).args(["authority", "issue", "engine/a", "--host", NAME, "--authority"]);
-    issue
-        .arg(cluster.dir().join("tls/authority"))
-        .arg("--to")
-        .arg(&folder)
-        .ok()?;
     cluster.found(options.disk_bytes)?;
 
     let config = &cluster.engines[0].config;
