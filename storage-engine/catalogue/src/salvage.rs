@@ -26,6 +26,7 @@ use crate::commands::deletion::clones_of;
 use crate::commands::salvage::found_snapshot;
 pub use crate::commands::salvage::{lost_snapshots, readers};
 use crate::commands::{cancellation, corrections};
+use crate::donors::was_fenced;
 use crate::generation;
 use crate::member_changes::MemberChanges;
 use crate::mutation::mutated;
@@ -504,4 +505,12 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
         request: None,
         policy,
     }
+}
+
+/// Whether the volume has a fenced replica that is retained for the writes that its salvage may have lost. `default_bin_s` is the
+/// retention of a volume without its own. Only the replica's engine knows when that ends, so the replica counts until it is dropped.
+pub fn retains_fenced(view: &Catalogue, volume: &VolumeRecord, default_bin_s: u64) -> bool {
+    let mut former = volume.member_changes.removed.iter();
+    volume.policy.protection.bin_s.unwrap_or(default_bin_s) > 0
+        && former.any(|own| !own.is_witness() && !view.is_given_up(own.disk) && was_fenced(volume, own.replica))
 }

@@ -12,7 +12,7 @@ use cairn_catalogue::SnapshotPhase;
 use cairn_catalogue::SnapshotRecord;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::{room_on_own_disks, without_room_for};
-use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, Update, VolumeRecord, tiering};
+use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, Update, VolumeRecord, salvage, tiering};
 use cairn_core::event::AttachmentChange;
 use tonic::{Request, Response, Status};
 
@@ -76,6 +76,14 @@ async fn order(
     }
     if let Some(why) = tiering::obstacle(catalogue, volume) {
         return Err(Status::failed_precondition(text(why)));
+    }
+    // Not one of the catalogue's obstacles: engines of different releases must decide a command alike.
+    if salvage::retains_fenced(catalogue, volume, engine.config.bin_retention_s) {
+        return Err(Status::failed_precondition(text(&format!(
+            "it has fenced replicas, which may have writes that its salvage has lost: export them (`cairn runbook \
+             FencedReplicasKept`), then wait for the end of their retention, or end it with `cairn volume protect {} --bin 0`",
+            volume.name
+        ))));
     }
     let (leader, status) = survey::leader_of(volume, &seen)
         .filter(|_| traffic.has_all_engines)

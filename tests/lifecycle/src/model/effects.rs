@@ -186,6 +186,7 @@ impl Volume {
                     self.holder = Holder::Nobody;
                 }
                 self.is_exported &= step.operation == Detach;
+                self.was_salvaged |= step.operation == Salvage;
             }
             Export => {
                 require(self.holder == Holder::Nobody)?;

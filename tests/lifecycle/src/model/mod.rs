@@ -67,6 +67,7 @@ pub(crate) struct Data {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about its past")]
 pub(crate) struct Volume {
     pub(crate) data: Data,
     pub(crate) replicas: usize,
@@ -81,6 +82,7 @@ pub(crate) struct Volume {
     origin: Origin,
     has_slept: bool,
     was_copied: bool,
+    was_salvaged: bool,
 }
 
 impl Volume {
@@ -98,6 +100,7 @@ impl Volume {
             origin,
             has_slept: false,
             was_copied: false,
+            was_salvaged: false,
         }
     }
 

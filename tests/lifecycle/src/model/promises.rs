@@ -55,8 +55,13 @@ impl Volume {
             Unexport => self.is_exported,
             Revert => !self.snapshots.contains_key(step.undo()),
             Delete => is_bare,
-            // Which recovery points it has depends on the clock.
-            Sleep => is_bare && self.binned_snapshots.is_empty() && !self.data.settings.contains_key(&Setting::Points),
+            // Which recovery points and fenced replicas it has depends on the clock.
+            Sleep => {
+                is_bare
+                    && !self.was_salvaged
+                    && self.binned_snapshots.is_empty()
+                    && !self.data.settings.contains_key(&Setting::Points)
+            }
             Wake => matches!(self.content, Content::Asleep | Content::Waking),
             _ => false,
         }

@@ -10,6 +10,7 @@ use super::Scene;
 use crate::donors::{self, Donor, Verdict};
 use crate::duties::{self, Duty};
 use crate::observation::{NodeReport, Observation, ReplicaReport};
+use crate::salvage::retains_fenced;
 use crate::samples::{disk, node};
 use crate::shape::WITNESS_POOL;
 use crate::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand};
@@ -258,4 +259,16 @@ fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() 
         !reasons.iter().any(|(_, why)| why.contains("fenced replica")),
         "{reasons:?}"
     );
+}
+
+#[test]
+fn fenced_replicas_are_retained_until_they_are_dropped_unless_the_bin_is_off() {
+    let retains =
+        |scene: &Scene, bin_s: u64| retains_fenced(&scene.catalogue, &scene.catalogue.volumes[&VOLUME], bin_s);
+    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    assert!(!retains(&scene, 60));
+    salvage(&mut scene);
+    assert!(retains(&scene, 60) && !retains(&scene, 0));
+    scene.settle();
+    assert!(!retains(&scene, 60));
 }
