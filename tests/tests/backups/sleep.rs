@@ -435,3 +435,24 @@ fn each_step_of_falling_asleep_survives_a_kill() -> Result<()> {
         }
     }
 }
+
+#[test]
+fn a_point_whose_blocks_a_backup_keeps_holds_a_volume_awake() -> Result<()> {
+    with_trial(&alone(), |trial| {
+        typed(trial.cluster, "volume protect v --points on")?;
+        wait::until("it has a point", TIMEOUT, || {
+            ensure!(typed(trial.cluster, "volume points v")?["points"][0].is_object());
+            Ok(())
+        })?;
+        json(trial.cluster, "create v --to s3")?;
+        trial.change(1)?;
+        let ran = cairn(trial.cluster, SLEEP).run()?;
+        ensure!(
+            ran.code != Some(0) && ran.stderr.contains("recovery points"),
+            "{}",
+            ran.text()
+        );
+        typed(trial.cluster, "volume protect v --points off")?;
+        trial.insist(SLEEP)
+    })
+}

@@ -101,6 +101,8 @@ pub struct SnapshotSpace {
     pub kept: u64,
     /// Those of them that no older snapshot shows either: what its deletion frees.
     pub exclusive: u64,
+    /// Whether data was written or trimmed since. `kept` does not tell: a newer snapshot, also a deleted one, may keep those blocks.
+    pub is_outdated: bool,
 }
 
 impl BlockMap {
@@ -142,6 +144,7 @@ impl BlockMap {
                 size_blocks: link.size_blocks,
                 kept: counts.map_or(0, Counts::total),
                 exclusive: counts.map_or(0, |counts| counts.born_after(older)),
+                is_outdated: !self.is_unchanged_since(LogIndex(at)),
             }
         })
     }

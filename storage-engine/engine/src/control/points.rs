@@ -49,6 +49,7 @@ async fn moments(leader: &Leader) -> Result<Vec<Moment>, Status> {
                 name,
                 unix_s,
                 kept_bytes: own.kept * BLOCK_BYTES,
+                outdated: own.is_outdated,
             },
         ))
     });
@@ -279,7 +280,7 @@ mod tests {
                 api::RecoveryPoint {
                     name: unix_s.to_string(),
                     unix_s,
-                    kept_bytes: 0,
+                    ..Default::default()
                 },
             )
         };

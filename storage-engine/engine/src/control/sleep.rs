@@ -31,8 +31,10 @@ const ORDERS_MAX: usize = 100;
 
 /// Whether these points, which a sleep would drop, may show more than the volume's present content. The newest point never expires, but
 /// it shows the present once the volume is idle. All others expire, so an idle volume can sleep in the end.
+///
+/// A leader of 0.1.0 reports only `kept_bytes`, which omits the blocks that a newer snapshot shows too.
 fn has_history(points: &[api::RecoveryPoint]) -> bool {
-    points.len() > 1 || points.iter().any(|point| point.kept_bytes > 0)
+    points.len() > 1 || points.iter().any(|point| point.outdated || point.kept_bytes > 0)
 }
 
 /// Only the volume's leader knows them. Those of a volume whose points were turned off are about to be dropped, and are left out.
@@ -434,12 +436,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_single_point_that_keeps_nothing_is_no_history() {
+    fn only_a_single_point_that_shows_the_present_is_no_history() {
         let point = |kept_bytes: u64| api::RecoveryPoint {
             kept_bytes,
             ..Default::default()
         };
         assert!(!has_history(&[]) && !has_history(&[point(0)]));
         assert!(has_history(&[point(4096)]) && has_history(&[point(0), point(0)]));
+        assert!(has_history(&[api::RecoveryPoint {
+            outdated: true,
+            ..point(0)
+        }]));
     }
 }

@@ -126,6 +126,7 @@ mod tests {
             size_blocks: 100,
             kept: 10,
             exclusive: 10,
+            is_outdated: true,
         };
         for (counted, needed) in [(80, 30), (10, 100), (4, 100)] {
             let mut held: Holdings = Holdings {
