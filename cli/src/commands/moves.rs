@@ -81,11 +81,17 @@ pub(crate) async fn explain(context: &Context, name: &str) -> Result<(), CliErro
         .engines
         .call(&doing, async |client| client.explain_volume(request.clone()).await)
         .await;
-    let control::Explanation { replicas, plan, writes } = reply.map_err(list_volumes_remedy)?.into_inner();
+    let control::Explanation {
+        replicas,
+        plan,
+        writes,
+        sleep,
+    } = reply.map_err(list_volumes_remedy)?.into_inner();
     context.output.show(&ExplanationView {
         volume: request.name,
         replicas,
         plan,
         writes,
+        sleep: (!sleep.is_empty()).then_some(sleep),
     })
 }

@@ -65,6 +65,9 @@ pub struct ExplanationView {
     pub plan: String,
     /// What writes wait for.
     pub writes: String,
+    /// What keeps it awake despite its sleep policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep: Option<String>,
 }
 
 impl View for ExplanationView {
@@ -74,6 +77,7 @@ impl View for ExplanationView {
             ("Plan", self.plan.clone()),
             ("Writes", self.writes.clone()),
         ];
+        pairs.extend(self.sleep.clone().map(|text| ("Sleep", text)));
         pairs.extend(self.replicas.iter().map(|text| ("Replica", text.clone())));
         properties(&pairs)
     }

@@ -10,6 +10,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
+use serde_json::Value;
 
 use crate::gate::Gate;
 use crate::sites::{TIMEOUT, Worker};
@@ -438,7 +439,11 @@ fn each_step_of_falling_asleep_survives_a_kill() -> Result<()> {
 
 #[test]
 fn a_point_whose_blocks_a_backup_keeps_holds_a_volume_awake() -> Result<()> {
-    with_trial(&alone(), |trial| {
+    let options: ClusterOptions = ClusterOptions {
+        settings: "usage_interval_s = 1\n",
+        ..alone()
+    };
+    with_trial(&options, |trial| {
         typed(trial.cluster, "volume protect v --points on")?;
         wait::until("it has a point", TIMEOUT, || {
             ensure!(typed(trial.cluster, "volume points v")?["points"][0].is_object());
@@ -451,6 +456,14 @@ fn a_point_whose_blocks_a_backup_keeps_holds_a_volume_awake() -> Result<()> {
             ran.code != Some(0) && ran.stderr.contains("recovery points"),
             "{}",
             ran.text()
+        );
+        typed(trial.cluster, "volume set v --sleep-target s3 --sleep-after 30d")?;
+        let told: Value = typed(trial.cluster, "volume explain v")?;
+        ensure!(
+            told["sleep"]
+                .as_str()
+                .is_some_and(|why| why.contains("recovery points")),
+            "{told}"
         );
         typed(trial.cluster, "volume protect v --points off")?;
         trial.insist(SLEEP)

@@ -12,6 +12,7 @@ use cairn_catalogue::{Catalogue, NodeRecord, donors};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
+use super::sleep::hindrance;
 use crate::peers::{convert, data_probe, feature_gates, lookup, observe};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -137,12 +138,18 @@ pub(super) async fn explain(
     no_leader: Option<String>,
 ) -> Result<api::Explanation, Status> {
     let group = lookup::group(&catalogue, &asked.name)?;
-    let seen = observe::everything(engine, &catalogue).await;
+    let sleep = async { Box::pin(hindrance(engine, &catalogue, group.volume?)).await };
+    let (seen, sleep) = tokio::join!(observe::everything(engine, &catalogue), sleep);
     let mut planner = engine.planning.lock_planner().await;
     planner.note_progress(&catalogue, &seen, engine.planning.now());
     let Explanation { replicas, plan, writes } = planner.explain(&catalogue, &seen, &group);
     let plan: String = no_leader.map_or(plan, |why| format!("nothing can be rebuilt or moved, since {why}"));
-    Ok(api::Explanation { replicas, plan, writes })
+    Ok(api::Explanation {
+        replicas,
+        plan,
+        writes,
+        sleep: sleep.unwrap_or_default(),
+    })
 }
 
 /// What would be without some nodes.

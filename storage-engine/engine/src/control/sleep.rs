@@ -121,6 +121,16 @@ async fn order(
     Ok((order, status.epoch))
 }
 
+/// Why the volume would not sleep now if its policy were due. It is `None` without a policy.
+pub(super) async fn hindrance(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Option<String> {
+    if volume.policy.terms.sleep_after_s == 0 || volume.policy.tier.is_asleep {
+        return None;
+    }
+    let traffic: ClusterTraffic = ClusterTraffic::gather(engine).await;
+    let refusal: Status = order(engine, catalogue, volume, &traffic).await.err()?;
+    Some(refusal.message().to_owned())
+}
+
 async fn due(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::SleepOrder> {
     let is_due = |volume: &&VolumeRecord| {
         let meter = catalogue
