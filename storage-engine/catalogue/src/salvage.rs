@@ -507,10 +507,10 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
     }
 }
 
-/// Whether the volume has a fenced replica that is retained for the writes that its salvage may have lost. `default_bin_s` is the
-/// retention of a volume without its own. Only the replica's engine knows when that ends, so the replica counts until it is dropped.
-pub fn retains_fenced(view: &Catalogue, volume: &VolumeRecord, default_bin_s: u64) -> bool {
+/// Whether the volume has a fenced replica that is retained for the writes that its salvage may have lost. `retention_s` is that of
+/// its bin. Only the replica's engine knows when that ends, so the replica counts until it is dropped.
+pub fn retains_fenced(view: &Catalogue, volume: &VolumeRecord, retention_s: u64) -> bool {
     let mut former = volume.member_changes.removed.iter();
-    volume.policy.protection.bin_s.unwrap_or(default_bin_s) > 0
+    retention_s > 0
         && former.any(|own| !own.is_witness() && !view.is_given_up(own.disk) && was_fenced(volume, own.replica))
 }

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::admission::{self, Turn};
 use super::encryption::DataKey;
-use super::{create, restore, settings};
+use super::{bin, create, restore, settings};
 use crate::peers::attachment::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
@@ -80,7 +80,7 @@ async fn order(
         return Err(Status::failed_precondition(text(why)));
     }
     // Not one of the catalogue's obstacles: engines of different releases must decide a command alike.
-    if salvage::retains_fenced(catalogue, volume, engine.config.bin_retention_s) {
+    if salvage::retains_fenced(catalogue, volume, bin::retention_s(engine, volume)) {
         return Err(Status::failed_precondition(text(&format!(
             "it has fenced replicas, which may have writes that its salvage has lost: export them (`cairn runbook \
              FencedReplicasKept`), then wait for the end of their retention, or end it with `cairn volume protect {} --bin 0`",

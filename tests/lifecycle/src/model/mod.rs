@@ -67,7 +67,6 @@ pub(crate) struct Data {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts about its past")]
 pub(crate) struct Volume {
     pub(crate) data: Data,
     pub(crate) replicas: usize,
