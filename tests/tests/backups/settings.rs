@@ -259,6 +259,22 @@ fn a_limit_that_was_asked_for_stays_though_it_equals_the_default() -> Result<()>
 }
 
 #[test]
+fn a_repeated_creation_makes_only_the_limit_that_it_names_explicit() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let create: &str = "volume create v --size 1Mi --replicas 1 --tenant shop --keep-existing";
+        typed(cluster, "tenant set shop --default-iops 500 --default-bandwidth 1MiB")?;
+        for flags in ["", " --iops 500", " --iops 500", ""] {
+            typed(cluster, &format!("{create}{flags}"))?;
+        }
+        typed(cluster, "tenant set shop --default-iops 800 --default-bandwidth 2MiB")?;
+        let volume = cluster.volume("v")?;
+        let limits = &volume["limits"];
+        ensure!(limits["iops"] == 500 && limits["bytes_per_s"] == 2 << 20, "{limits}");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_standbys_rounds_wait_for_no_limit_and_grow_past_its_quota() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         (0..40).try_for_each(|block| write(east.cluster, 0, "data", 2 * block, &[7; 4096]))?;

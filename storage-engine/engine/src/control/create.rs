@@ -53,6 +53,7 @@ const RACES_MAX: u32 = 16;
 /// On the meta leader: makes the volume that is asked for, unless it is there.
 pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
     let id: Option<RequestId> = requests::admit_volume(engine, &request).await?;
+    let sent: Option<api::VolumeLimits> = request.limits;
     let Resolved { named, all } = inheritance::resolve(engine, &mut request).await?;
     // The next step adds the tenant's default limits to the request.
     let explicit: ExplicitLimits = explicit_limits(engine, &request);
@@ -71,6 +72,7 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
                 .map_err(refuse)?;
             inheritance::check_same(&engine.meta.view(), group, &named)?;
             terms::check_same(&engine.meta.view(), group, &terms)?;
+            settings::grant_limits(engine, group, named.limits().or(sent)).await?;
             (group, false, None)
         }
         Creation::New(mut volume) => {

@@ -58,6 +58,33 @@ pub(super) fn records_explicit_limits(engine: &Engine) -> bool {
     feature_gates::are_known(engine, &engine.meta.view(), Feature::ExplicitLimits)
 }
 
+/// On the meta leader: marks the limits that a repeated creation names as explicit, where the volume has them without the mark.
+///
+/// A refusal would be wrong: the record does not tell a followed default from a limit that the same request set under an earlier release.
+pub(super) async fn grant_limits(
+    engine: &Engine,
+    group: GroupId,
+    named: Option<api::VolumeLimits>,
+) -> Result<(), Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.view();
+    let (Some(volume), Some(named)) = (catalogue.volumes.get(&group), named) else {
+        return Ok(());
+    };
+    let (limits, explicit) = (volume.limits, volume.policy.explicit);
+    let unmarked =
+        |limit: Option<u64>, named: u64, is_marked: bool| (limit == Some(named) && !is_marked).then_some(limit);
+    let change: LimitChange = LimitChange {
+        iops: unmarked(limits.iops, named.iops, explicit.iops),
+        bytes_per_s: unmarked(limits.bytes_per_s, named.bytes_per_s, explicit.bytes_per_s),
+        burst_ms: None,
+        is_explicit: records_explicit_limits(engine),
+    };
+    if change.is_explicit && (change.iops.is_some() || change.bytes_per_s.is_some()) {
+        engine.meta.execute(&Command::LimitVolume { group, change }).await?;
+    }
+    Ok(())
+}
+
 /// On the meta leader: changes what a volume may be asked for. Gateways hear of it from their engines.
 pub(super) async fn limit(engine: &Arc<Engine>, request: api::LimitVolumeRequest) -> Result<api::Volume, Status> {
     let catalogue = engine.meta.barrier().await?;
