@@ -185,30 +185,47 @@ pub struct LimitsView {
     pub bytes_per_s: Option<u64>,
     /// Milliseconds' worth of both that may be saved up.
     pub burst_ms: u32,
+    /// The IOPS limit is the tenant's default, and changes with it. Only present if so.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub iops_follows_default: bool,
+    /// The same for the bandwidth limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub bandwidth_follows_default: bool,
 }
 
 impl LimitsView {
-    fn new(message: Option<&control::VolumeLimits>) -> Self {
+    fn new(volume: &control::Volume) -> Self {
         let some = |value: u64| (value > 0).then_some(value);
-        let limits = message.copied().unwrap_or_default();
+        let limits = volume.limits.unwrap_or_default();
         Self {
             iops: some(limits.iops),
             bytes_per_s: some(limits.bytes_per_s),
             burst_ms: limits.burst_ms.unwrap_or(BURST_MS_DEFAULT),
+            iops_follows_default: volume.iops_explicit == Some(false),
+            bandwidth_follows_default: volume.bandwidth_explicit == Some(false),
         }
     }
 
     /// In a few words; nothing if there are none.
     pub(crate) fn words(&self) -> Option<String> {
-        let iops = self.iops.map(|iops| format!("{iops} IOPS"));
-        let bytes = self.bytes_per_s.map(|bytes| format!("{}/s", ByteSize(bytes)));
+        self.words_with("")
+    }
+
+    /// With `note` after each limit that follows the default.
+    fn words_with(&self, note: &str) -> Option<String> {
+        let [iops_note, bytes_note]: [&str; 2] =
+            [self.iops_follows_default, self.bandwidth_follows_default].map(|follows| if follows { note } else { "" });
+        let iops = self.iops.map(|iops| format!("{iops} IOPS{iops_note}"));
+        let bytes = self
+            .bytes_per_s
+            .map(|bytes| format!("{}/s{bytes_note}", ByteSize(bytes)));
         let words: Vec<String> = iops.into_iter().chain(bytes).collect();
         (!words.is_empty()).then(|| words.join(", "))
     }
 
-    /// With the burst.
+    /// With their origin and the burst.
     fn sentence(&self) -> String {
-        match self.words() {
+        match self.words_with(" (tenant's default)") {
             Some(words) => format!("{words}, bursts of {} ms", self.burst_ms),
             None => "none".to_owned(),
         }
@@ -294,7 +311,7 @@ impl VolumeView {
             volume_id: volume.volume_id,
             size_bytes: volume.size_bytes,
             served_bytes: (volume.served_bytes > 0).then_some(volume.served_bytes),
-            limits: LimitsView::new(volume.limits.as_ref()),
+            limits: LimitsView::new(volume),
             state: state.to_owned(),
             health: volume.health.clone(),
             lost: volume.lost.as_ref().map(LostView::new),
