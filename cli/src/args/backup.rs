@@ -245,7 +245,7 @@ pub struct TargetAddArgs {
     /// The bucket with an optional prefix, or the directory
     #[arg(value_name = "URL|PATH")]
     pub place: String,
-    /// The recovery key: written for a new repository, read for an existing one; keep it outside the cluster
+    /// The recovery key; keep it outside the cluster. A new repository takes the key in the file, or writes one if there is none
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
     /// The S3 bucket's region [default: the saved one, or us-east-1]

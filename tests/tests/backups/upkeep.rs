@@ -128,7 +128,11 @@ fn a_removed_target_keeps_its_key_and_an_empty_place_is_reported() -> Result<()>
         cluster.create_volume("data", MIB)?;
         ensure!(!add("nas dir nas")?.contains("warning"));
         json(cluster, "create data --to nas")?;
-        ensure!(add("typo dir nsa")?.contains("check the mount"));
+        let warned: String = add("typo dir nsa")?;
+        ensure!(
+            warned.contains("check the mount") && warned.contains("can read both"),
+            "{warned}"
+        );
         fs::remove_file(cluster.dir().join("key"))?;
         json(cluster, "target remove nas")?;
         ensure!(add("again dir nas")?.contains("add a recovery key"));

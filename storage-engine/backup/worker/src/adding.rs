@@ -119,6 +119,11 @@ impl Target {
                 "{location} was empty, although it or the recovery key was used before: if you expected backups there, check the mount or the prefix"
             ));
         }
+        if added.is_new && is_key_used {
+            added.warnings.push(format!(
+                "the recovery key in {keeper} was generated for another repository, and now opens this one too: whoever has it can read both"
+            ));
+        }
         Ok(added)
     }
 
