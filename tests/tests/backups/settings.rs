@@ -267,14 +267,14 @@ fn a_repeated_creation_makes_only_the_limit_that_it_names_explicit() -> Result<(
             typed(cluster, &format!("{create}{flags}"))?;
         }
         typed(cluster, "tenant set shop --default-iops 800 --default-bandwidth 2MiB")?;
-        let volume = cluster.volume("v")?;
-        let limits = &volume["limits"];
+        let volume: Value = cluster.volume("v")?;
+        let limits: &Value = &volume["limits"];
         ensure!(limits["iops"] == 500 && limits["bytes_per_s"] == 2 << 20, "{limits}");
         ensure!(
             limits["iops_follows_default"].is_null() && limits["bandwidth_follows_default"] == true,
             "{limits}"
         );
-        let shown: String = crate::user::cairn(cluster, "volume show v").ok()?.stdout;
+        let shown: String = cairn(cluster, "volume show v").ok()?.stdout;
         ensure!(
             shown.contains("500 IOPS, 2 MiB/s (tenant's default), bursts"),
             "{shown}"
