@@ -119,7 +119,7 @@ pub struct KeyServiceView {
 /// A version of a master key that is current, or that volumes are wrapped under.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub struct MasterKeyView {
-    /// `file` or `vault`.
+    /// `file` or `vault`; empty for the keys that a salvage has lost.
     pub service: String,
     /// Its name.
     pub key_name: String,
@@ -203,7 +203,7 @@ impl View for KeyStatusView {
         let row = |key: &MasterKeyView| {
             vec![
                 key.key_name.clone(),
-                key.service.clone(),
+                or_nothing(non_empty(&key.service).as_deref()),
                 or_nothing(key.version.map(|version| version.to_string()).as_deref()),
                 key.volumes.to_string(),
                 key.state(),

@@ -38,7 +38,7 @@ pub struct VolumeView {
     pub served_bytes: Option<u64>,
     /// What it may be asked for.
     pub limits: LimitsView,
-    /// `creating`, `ready`, `deleting` or `unknown`.
+    /// `creating`, `ready`, `locked`, `deleting` or `unknown`.
     pub state: String,
     /// `healthy`, `corrupt`, `degraded`, `unavailable`, `creating` or `deleting`.
     pub health: String,
@@ -302,6 +302,7 @@ impl VolumeView {
         let state = match volume.state() {
             control::VolumeState::Unspecified => "unknown",
             control::VolumeState::Creating => "creating",
+            control::VolumeState::Ready if volume.is_key_lost() => "locked",
             control::VolumeState::Ready => "ready",
             control::VolumeState::Deleting => "deleting",
         };
@@ -662,5 +663,23 @@ impl View for VolumeListView {
             }
         }
         layout(&columns, rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_with_a_lost_key_is_locked_and_not_ready() {
+        let volume: control::Volume = control::Volume {
+            state: control::VolumeState::Ready.into(),
+            encryption: Some(control::VolumeEncryption {
+                key_name: cairn_api::reserved::LOST_KEY.to_owned(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        assert_eq!(VolumeView::new(&volume, &NodeNames::new()).state, "locked");
     }
 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
-use cairn_api::units::BLOCK_BYTES;
+use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_core::event::{GroupStatus, Member, Salvage};
 
 use crate::catalogue::Catalogue;
@@ -439,11 +439,14 @@ fn adopt(catalogue: &mut Catalogue, remains: &Remains, is_doubtful: bool) -> Str
         ),
         None => format!(
             " It may be encrypted with a key that is lost, so it cannot be used. If you know that it is not, add `--unencrypted {group}` \
-             before you confirm."
+             before you confirm. Afterwards, its data has to be copied into a new volume: see `cairn runbook VolumesLocked`."
         ),
     };
     catalogue.volumes.insert(group, volume);
-    format!("Volume {group} is on the disks but not in the catalogue. It is named 'salvaged-{group}'.{warning}")
+    let size: ByteSize = ByteSize(remains.size_blocks * BLOCK_BYTES);
+    format!(
+        "Volume {group} ({size}) is on the disks but not in the catalogue. It is named 'salvaged-{group}'.{warning}"
+    )
 }
 
 /// Takes what a replica knows better than the catalogue.

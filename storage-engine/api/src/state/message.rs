@@ -12,6 +12,11 @@ impl Volume {
     pub fn reservation(&self) -> Option<&RevertRecord> {
         self.reverts.iter().find(|own| own.stage() == RevertStage::Reserved)
     }
+
+    /// Whether a salvage has lost the key with which it may be encrypted, so that no client can use it.
+    pub fn is_key_lost(&self) -> bool {
+        self.encryption.as_ref().is_some_and(|key| key.key_name == LOST_KEY)
+    }
 }
 
 /// A volume without a leader appears to be neither attached nor fenced. Only an engine can tell [`Life::Retained`], and how far
@@ -24,7 +29,7 @@ impl From<&Volume> for State {
             VolumeState::Deleting => Life::Deleting,
         };
         let content: Content = match volume.origin.as_ref().filter(|origin| !origin.whole) {
-            _ if volume.encryption.as_ref().is_some_and(|key| key.key_name == LOST_KEY) => Content::KeyLost,
+            _ if volume.is_key_lost() => Content::KeyLost,
             _ if volume.asleep => Content::Asleep,
             Some(origin) if origin.backup.is_empty() => Content::Flattening,
             Some(_) if volume.first_volume_id != 0 => Content::Waking,

@@ -242,6 +242,18 @@ fn a_volume_that_is_only_on_the_disks_has_a_lost_key_unless_it_is_known_to_be_pl
 }
 
 #[test]
+fn the_plan_gives_the_present_size_of_a_volume_that_is_only_on_the_disks() {
+    let old: Catalogue = sample(3);
+    let mut lost: Catalogue = old.clone();
+    let late: GroupId = add_volume(&mut lost, "late", 8192, &[1, 2, 3]);
+    let mut found: Remains = remains(&lost, late, 0, 9);
+    found.size_blocks = 512;
+    let founder: Member = found.member;
+    let told: Vec<String> = salvage::refound(&old, &[found], founder, &BTreeSet::new()).unwrap().1;
+    assert!(told[0].starts_with(&format!("Volume {late} (2 MiB) ")), "{told:?}");
+}
+
+#[test]
 fn an_old_catalogue_learns_from_the_disks_and_forgets_nothing_that_it_never_knew() {
     let mut old: Catalogue = sample(5);
     let moved: GroupId = add_volume(&mut old, "moved", 8192, &[1, 2, 3]);

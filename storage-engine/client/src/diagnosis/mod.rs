@@ -13,7 +13,7 @@ mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::control::{IscsiPortal, Replica, Tenant, Volume};
+use cairn_api::control::{IscsiPortal, Replica, Tenant, Volume, VolumeState};
 use cairn_api::quota::amount;
 use cairn_api::status::{MemberRole, VolumeHealth};
 pub use found::Problem;
@@ -201,6 +201,12 @@ fn portals(found: &mut Found, seen: &Observation) {
 }
 
 fn salvages(found: &mut Found, seen: &Observation) {
+    let is_locked = |volume: &&Volume| volume.is_key_lost() && volume.state() != VolumeState::Deleting;
+    let verb: [&str; 2] = [
+        "is locked, because a salvage may have lost its key",
+        "are locked, because a salvage may have lost their keys",
+    ];
+    found.add_volumes("VolumesLocked", verb, seen.cluster.volumes.iter().filter(is_locked));
     for name in &seen.health.salvaging {
         let volume: Option<&Volume> = seen.cluster.volumes.iter().find(|volume| volume.name == *name);
         let word: &str = volume.map_or(name, argument);

@@ -67,6 +67,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("EngineSilent", |it| it.cluster.nodes[0].reachable = false),
     ("RebuildsPaused", |it| it.health.rebuilds.get_or_insert_default().paused = true),
     ("FencedReplicasKept", |it| it.health.fenced.push(api::FencedReplicas { disk_id: "d1".to_owned(), volumes: vec!["v".to_owned()] })),
+    ("VolumesLocked", |it| cairn_api::reserved::LOST_KEY.clone_into(&mut volume(it).encryption.get_or_insert_default().key_name)),
     ("SalvageUnfinished", |it| it.health.salvaging.push("v".to_owned())),
     ("IscsiPortalDead", |it| portal(it, Some(""))),
     ("IscsiPortalDead", |it| { info(it).iscsi_address = Some(String::new()); volume(it).iscsi_target = "iqn".to_owned(); }),

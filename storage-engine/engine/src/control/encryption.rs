@@ -8,6 +8,7 @@ use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::reason::Reason;
+use cairn_api::reserved::LOST_KEY;
 use cairn_api::state::Operation;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::{Catalogue, Command, NodeRecord, ServiceKind, VolumeRecord, WrappedKey};
@@ -182,6 +183,20 @@ fn in_use(catalogue: &Catalogue) -> MasterKeys {
     keys
 }
 
+/// The entry for the volumes whose keys a salvage has lost, if there are any.
+fn lost_keys(catalogue: &Catalogue) -> Option<api::MasterKeyUse> {
+    let locked = catalogue
+        .visible_volumes()
+        .filter(|volume| !volume.deleting && volume.encryption.as_ref().is_some_and(WrappedKey::is_lost));
+    let volumes: u32 = u32::try_from(locked.count()).unwrap_or(u32::MAX);
+    (volumes > 0).then(|| api::MasterKeyUse {
+        key_name: LOST_KEY.to_owned(),
+        volumes,
+        problem: "lost in a salvage: `cairn runbook VolumesLocked`".to_owned(),
+        ..Default::default()
+    })
+}
+
 /// Serves `GetKeyStatus`.
 pub(super) async fn status(engine: &Arc<Engine>, request: api::GetKeyStatusRequest) -> Result<api::KeyStatus, Status> {
     if !request.before_restart {
@@ -265,6 +280,7 @@ async fn survey(engine: &Arc<Engine>, request: api::GetKeyStatusRequest) -> Resu
             problem: problem.clone(),
         }));
     }
+    uses.extend(lost_keys(&catalogue));
     Ok(api::KeyStatus {
         engine: engine.config.name.clone(),
         default_key: engine.keys.default_key().to_owned(),
@@ -304,4 +320,22 @@ async fn ask_others(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::Eng
         }
     }
     told
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_catalogue::samples::{add_volume, sample};
+
+    use super::*;
+
+    #[test]
+    fn the_status_counts_the_volumes_with_lost_keys() {
+        let mut catalogue: Catalogue = sample(3);
+        let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+        assert_eq!(lost_keys(&catalogue), None);
+        let mut volume: VolumeRecord = catalogue.volumes[&group].clone();
+        volume.encryption = Some(WrappedKey::lost());
+        catalogue.volumes.insert(group, volume);
+        assert_eq!(lost_keys(&catalogue).map(|key| key.volumes), Some(1));
+    }
 }
