@@ -181,13 +181,33 @@ fn a_claim_with_only_manual_backups_is_not_passed_over() -> Result<()> {
             json(cluster, &format!("create {volume} --to nas --name tuesday"))?;
         }
         let claims = |flags: &str| backup(cluster, &format!("restore --claims --from nas --namespace shop{flags}"));
+        cluster.create_volume("log", MIB)?;
+        claim(cluster, "log", "wal")?;
+        json(cluster, "create log --to nas --name tuesday")?;
         let both: [&str; 2] = ["files@tuesday of PVC uploads", "--without files --without successor"];
         refused(claims(""), 4, &both)?;
         refused(claims(" --name tuesday"), 4, &both)?;
         refused(claims(" --without files"), 4, &["successor@tuesday of PVC db"])?;
+        let advice: [&str; 2] = [
+            "--without data --without files --without successor to restore every PVC but db, uploads",
+            "--volume data to restore PVC db from data@monday",
+        ];
+        refused(claims(""), 4, &advice)?;
+        for flags in [" --without files --without successor", " --scheduled"] {
+            refused(
+                claims(flags),
+                4,
+                &["successor@tuesday", "--without data", "--volume data"],
+            )?;
+        }
         for (flags, words) in [
-            (" --without files --without successor", "db: data@monday"),
-            (" --scheduled", "db: data@monday"),
+            (
+                " --without data --without files --without successor",
+                "PVC db is not restored",
+            ),
+            (" --without files --volume data", "db: data@monday"),
+            (" --without files --volume data", "although successor@tuesday"),
+            (" --scheduled --volume data", "PVC uploads is not restored"),
             (" --name monday", "PVC uploads is not restored"),
         ] {
             let said: String = claims(flags).ok()?.stderr;
@@ -199,6 +219,28 @@ fn a_claim_with_only_manual_backups_is_not_passed_over() -> Result<()> {
         label::set(cluster, "data", "cairn.storage/claim", "shop/renamed")?;
         json(cluster, "create data --to nas --name wednesday")?;
         refused(claims(""), 4, &["data@wednesday of PVC renamed"])
+    })
+}
+
+#[test]
+fn earlier_claims_of_a_volume_are_named() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        json(cluster, "target add nas dir nas --recovery-key-file key")?;
+        cluster.create_volume("data", MIB)?;
+        for (day, name) in ["first", "first", "second", "third", "third"].into_iter().enumerate() {
+            claim(cluster, "data", name)?;
+            json(cluster, &format!("create data --to nas --name day{day}"))?;
+        }
+        let claims = |flags: &str| backup(cluster, &format!("restore --claims --from nas --namespace shop{flags}"));
+        let said: String = claims("").ok()?.stderr;
+        for words in [
+            "PVC first is not restored: its newest backup is data@day1",
+            "PVC second is not restored: its newest backup is data@day2",
+            "PVC third: data@day4",
+        ] {
+            ensure!(said.contains(words), "{said}");
+        }
+        refused(claims(" --before 2020-01-01"), 3, &["PVC third is not restored"])
     })
 }
 

@@ -3,6 +3,10 @@
 //! Each PVC gets its volume's newest backup. Only a schedule's or a sleep's backup describes the PVC and names its group, so a manual
 //! one takes both from such a backup of the same volume. Without one, its label still names the PVC, but not its access modes or
 //! volume mode, so the restore is refused until that volume is left out. A group is restored from one instant, or not at all.
+//!
+//! The result is compared with all that the repository has of the namespace, whichever flag or event narrowed it. Each PVC that is not
+//! restored is named. Leaving out a PVC's later volume never selects its earlier one: that takes `--volume`, or a filter by name, time
+//! or cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,6 +18,7 @@ use cairn_backup::restore::{is_whole, origin_of};
 use cairn_backup::{BackupId, Candidate, Cluster, Error, Filter, Manifest, Matches, Origin, Repository, time_text};
 use serde_json::{Value, json};
 
+use super::bindings::{self, Binding};
 use super::job::{Job, after_changes, to_cli_error};
 use super::lost;
 use super::restore::{check_resumed, create, fill, settings, taken, unmet};
@@ -77,6 +82,15 @@ impl Found {
         claim_of(&self.objects)
     }
 
+    /// The PVC's newest backup of another volume, unless this one is newer.
+    fn successor<'a>(&self, known: &'a [Binding]) -> Option<&'a BackupId> {
+        known
+            .iter()
+            .rfind(|other| other.claim == self.claim() && other.origin.volume() != self.origin.volume())
+            .map(|other| &other.id)
+            .filter(|id| id.created_unix_s >= self.id.created_unix_s)
+    }
+
     fn describe(&self) -> String {
         format!(
             "PVC {}: {} of cluster {}, {} of data at {}",
@@ -97,12 +111,6 @@ fn namespace_of(objects: &[Value; 2]) -> &str {
     objects[0]["metadata"]["namespace"].as_str().unwrap_or_default()
 }
 
-/// The PVC that had the volume at the time of a backup, if it was in `namespace`.
-fn labelled_claim<'a>(manifest: &'a Manifest, namespace: &str) -> Option<&'a str> {
-    let (own, claim): (&str, &str) = manifest.subject.labels.get(CLAIM)?.split_once('/')?;
-    (own == namespace).then_some(claim)
-}
-
 pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError> {
     let [target, namespace] = [&args.from, &args.namespace].map(|name| name.as_deref().unwrap_or_default());
     let (repository, cluster): (Repository, Cluster) = (job.open(target)?, job.cluster()?);
@@ -115,8 +123,16 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     let claims: Vec<Found> = one_for_each(found, &args.volumes)?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
     claims.iter().try_for_each(check_newest)?;
+    let admitted: Vec<Binding> = bindings::list(&repository, namespace, &filter).map_err(to_cli_error)?;
+    check_superseded(&claims, &admitted, &args.volumes)?;
     check_groups(&claims, is_manual_apart, manual_refusal)?;
     check_groups(&claims, is_instant_apart, instant_refusal)?;
+    let known: Vec<Binding> = if filter.name.is_some() || filter.cluster.is_some() || filter.before_unix_s.is_some() {
+        bindings::list(&repository, namespace, &Filter::default()).map_err(to_cli_error)?
+    } else {
+        admitted
+    };
+    warn_of_omissions(&claims, &known);
     if claims.is_empty() {
         return Err(CliError::new(
             Kind::NotFound,
@@ -126,9 +142,6 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     }
     if !args.keep_existing {
         claims.iter().try_for_each(|found| check_unused(&cluster, &found.id))?;
-    }
-    if args.name.is_some() {
-        warn_of_other_claims(&repository, args, &claims).map_err(to_cli_error)?;
     }
     for volume in &args.without {
         remark(&format!("volume {volume} is left out, as --without asks"));
@@ -247,40 +260,45 @@ fn check_without(repository: &Repository, without: &[String], found: &[Found]) -
     }
 }
 
-/// Names the namespace's PVCs that have backups, but none with the chosen name. They may belong to another schedule.
-fn warn_of_other_claims(repository: &Repository, args: &RestoreArgs, chosen: &[Found]) -> Result<(), Error> {
-    let mut seen: BTreeSet<&str> = chosen
-        .iter()
-        .map(|found| &found.id.volume)
-        .chain(&args.without)
-        .map(String::as_str)
-        .collect();
-    let namespace: &str = args.namespace.as_deref().unwrap_or_default();
-    let all: Matches = repository.matches(None, &args.choice.filter())?;
-    for Candidate { id, .. } in all.candidates.iter().rev() {
-        if seen.contains(id.volume.as_str()) {
-            continue;
-        }
-        let manifest: Manifest = match repository.manifest(id) {
-            Err(Error::Damaged { .. }) => continue,
-            read => read?,
-        };
-        let objects: Option<[Value; 2]> = cairn_backup::claims::stored(&manifest);
-        let claim: Option<&str> = match (&objects, labelled_claim(&manifest, namespace)) {
-            (Some(objects), _) => (namespace_of(objects) == namespace).then_some(claim_of(objects)),
-            (None, Some(claim)) if !args.scheduled => Some(claim),
-            (None, _) => continue,
-        };
-        seen.insert(&id.volume);
-        if let Some(claim) = claim
-            && chosen.iter().all(|found| found.claim() != claim)
-        {
-            remark(&format!(
-                "warning: PVC {claim} is not restored: it has no backup of that name, and its newest is {id}"
+/// Refuses to restore a PVC from a volume that it had before another, unless that volume is `preferred`.
+fn check_superseded(chosen: &[Found], admitted: &[Binding], preferred: &[String]) -> Result<(), CliError> {
+    for found in chosen.iter().filter(|found| !preferred.contains(&found.id.volume)) {
+        if let Some(later) = found.successor(admitted) {
+            let (id, volume): (&BackupId, &String) = (&found.id, &found.id.volume);
+            return Err(CliError::new(
+                Kind::Conflict,
+                format!(
+                    "PVC {} would get {id}, although {later} of another volume is its newest backup, so nothing is restored",
+                    found.claim()
+                ),
+                format!("add --without {volume} to leave the PVC out, or --volume {volume} to restore it from {id}"),
             ));
         }
     }
     Ok(())
+}
+
+/// Names each PVC that has backups and is not restored, or not from its latest volume.
+fn warn_of_omissions(chosen: &[Found], known: &[Binding]) {
+    let mut seen: BTreeSet<&str> = chosen.iter().map(Found::claim).collect();
+    for Binding { claim, id, origin } in known.iter().rev() {
+        if seen.insert(claim.as_str()) {
+            remark(&format!(
+                "warning: PVC {claim} is not restored: its newest backup is {id} of cluster {}, at {}",
+                origin.cluster,
+                time_text(id.created_unix_s)
+            ));
+        }
+    }
+    for found in chosen {
+        if let Some(later) = found.successor(known) {
+            remark(&format!(
+                "warning: PVC {} gets {}, although {later} of another volume is its newest backup",
+                found.claim(),
+                found.id
+            ));
+        }
+    }
 }
 
 /// Refuses to choose between volumes of one claim, or between clusters. `preferred` are the volumes that somebody has chosen.
@@ -414,7 +432,7 @@ fn instant_refusal(found: &Found, other: &Found) -> CliError {
             other.id
         ),
         format!(
-            "if PVC {} has left the group, pass --without {} to restore the others as of {}; --name {} takes the whole group back to {}",
+            "if PVC {} has left the group, pass --without {} to restore the others as of {}; --name {} takes the whole group back to {}, and restores other PVCs only from backups of that name",
             found.claim(),
             found.id.volume,
             time_text(other.id.created_unix_s),
@@ -478,22 +496,64 @@ fn check_partial(partial: &[(String, &BackupId, String)], found: &[Found]) -> Re
     Ok(())
 }
 
-/// Refuses to leave out PVCs that only manual backups name. `undescribed` has each PVC with the newest of them.
-fn check_undescribed(undescribed: &[(String, &BackupId)]) -> Result<(), Error> {
+/// Refuses to leave out PVCs that only manual backups name, unless a `preferred` volume is restored for them. `undescribed` has each
+/// PVC with the newest of those backups.
+fn check_undescribed(
+    mut undescribed: Vec<(String, &BackupId)>,
+    found: &[Found],
+    preferred: &[String],
+) -> Result<(), Error> {
+    undescribed.retain(|(claim, _)| {
+        !found
+            .iter()
+            .any(|found| found.claim() == claim && preferred.contains(&found.id.volume))
+    });
     if undescribed.is_empty() {
         return Ok(());
     }
-    let (backups, flags): (Vec<String>, Vec<String>) = undescribed
+    let backups: Vec<String> = undescribed
         .iter()
-        .map(|(claim, id)| (format!("{id} of PVC {claim}"), format!("--without {}", id.volume)))
-        .unzip();
+        .map(|(claim, id)| format!("{id} of PVC {claim}"))
+        .collect();
     Err(Error::Conflict(format!(
-        "a manual backup cannot recreate its PVC, and no scheduled backup of the same volume does so for {}, so nothing is restored: \
-         pass {} to restore the rest, then import each as a VolumeSnapshot (\"Restore one PVC from a backup\" in the manual); \
-         --scheduled skips all manual backups",
+        "a manual backup cannot recreate its PVC, and no scheduled backup of the same volume does so for {}, so nothing is restored: {}",
         backups.join(", "),
-        flags.join(" ")
+        undescribed_remedies(&undescribed, found).join("; ")
     )))
+}
+
+/// To leave a PVC out takes all of its volumes, and with them any other PVC that one of them would be restored for.
+fn undescribed_remedies(undescribed: &[(String, &BackupId)], found: &[Found]) -> Vec<String> {
+    let mut claims: BTreeSet<&str> = undescribed.iter().map(|(claim, _)| claim.as_str()).collect();
+    let rivals: Vec<&Found> = found.iter().filter(|found| claims.contains(found.claim())).collect();
+    let ids = undescribed
+        .iter()
+        .map(|(_, id)| *id)
+        .chain(rivals.iter().map(|rival| &rival.id));
+    let volumes: BTreeSet<&str> = ids.map(|id| id.volume.as_str()).collect();
+    let (omitted, rest): (Vec<&Found>, Vec<&Found>) = found
+        .iter()
+        .partition(|found| volumes.contains(found.id.volume.as_str()));
+    claims.extend(omitted.into_iter().map(Found::claim));
+    let mut remedies: Vec<String> =
+        vec!["import each as a VolumeSnapshot (\"Restore one PVC from a backup\" in the manual)".to_owned()];
+    if !rest.is_empty() {
+        remedies.push(format!(
+            "add --without {} to restore every PVC but {}",
+            Vec::from_iter(volumes).join(" --without "),
+            Vec::from_iter(claims).join(", ")
+        ));
+    }
+    remedies.extend(rivals.into_iter().map(|rival| {
+        format!(
+            "or add --volume {} to restore PVC {} from {} of {} instead",
+            rival.id.volume,
+            rival.claim(),
+            rival.id,
+            time_text(rival.id.created_unix_s)
+        )
+    }));
+    remedies
 }
 
 /// The newest of a volume's `manual` backups that is of a PVC in `namespace` and newer than the `chosen` one, with that PVC.
@@ -505,7 +565,10 @@ fn passed_over<'a>(
     manual
         .iter()
         .take_while(|(id, _)| chosen.is_none_or(|chosen| chosen.id != **id))
-        .find_map(|(id, manifest)| Some((labelled_claim(manifest, namespace)?.to_owned(), *id)))
+        .find_map(|(id, manifest)| {
+            let (own, claim): (String, String) = bindings::owner(manifest)?;
+            (own == namespace).then_some((claim, *id))
+        })
 }
 
 /// The newest backup that describes a volume's PVC, whatever its name and time. `own` selects the volume.
@@ -617,5 +680,5 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &Rest
     }
     check_corrupt(&corrupt, &readable)?;
     check_partial(&partial, &found)?;
-    check_undescribed(&undescribed).map(|()| found)
+    check_undescribed(undescribed, &found, &args.volumes).map(|()| found)
 }

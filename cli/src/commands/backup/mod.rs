@@ -1,5 +1,6 @@
 //! `cairn backup …`: this process is the worker.
 
+mod bindings;
 mod claims;
 mod copy;
 mod create;
