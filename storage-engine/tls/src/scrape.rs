@@ -74,7 +74,11 @@ pub struct Connection(State);
 impl Connection {
     /// Without credentials, only plain HTTP is served.
     pub fn new(stream: TcpStream, credentials: Option<Arc<Credentials>>) -> Self {
-        let greeting = async { tokio::time::timeout(GREETING_TIME_MAX, greet(stream, credentials)).await? };
+        Self::within(GREETING_TIME_MAX, stream, credentials)
+    }
+
+    fn within(limit: Duration, stream: TcpStream, credentials: Option<Arc<Credentials>>) -> Self {
+        let greeting = async move { tokio::time::timeout(limit, greet(stream, credentials)).await? };
         Self(State::Greeting(Box::pin(greeting)))
     }
 
@@ -134,11 +138,11 @@ mod tests {
         has_name(issued.certificate.as_bytes())
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_silent_client_is_disconnected() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let mut connection = Connection::new(listener.accept().await.unwrap().0, None);
+        let mut connection = Connection::within(Duration::from_millis(1), listener.accept().await.unwrap().0, None);
         let error = connection.read_u8().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
