@@ -2548,6 +2548,9 @@ pub struct Explanation {
     /// What a write to the volume waits for.
     #[prost(string, tag = "3")]
     pub writes: ::prost::alloc::string::String,
+    /// What keeps a volume with a sleep policy awake, however long it is unused. Empty if nothing does.
+    #[prost(string, tag = "4")]
+    pub sleep: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3036,6 +3039,9 @@ pub struct RecoveryPoint {
     /// Data overwritten between this point and the next point or snapshot.
     #[prost(uint64, tag = "3")]
     pub kept_bytes: u64,
+    /// Whether data was written or trimmed since this point. Engines of 0.1.0 never set it.
+    #[prost(bool, tag = "4")]
+    pub outdated: bool,
 }
 /// Recovery points in creation order, including those kept as snapshots.
 #[derive(serde::Serialize)]
