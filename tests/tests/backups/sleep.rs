@@ -367,7 +367,7 @@ fn only_a_person_starts_a_timer_on_the_backup_of_a_sleep() -> Result<()> {
             fs::File::open(path)?.set_modified(SystemTime::now() - Duration::from_secs(years * 365 * 86_400))?;
         }
         for (words, left) in [("backup collect vault", 1), (weekly, 0)] {
-            let said: serde_json::Value = typed(cluster, words)?;
+            let said: Value = typed(cluster, words)?;
             let kept: Vec<String> = listed(cluster, "vault")?;
             ensure!(
                 kept.len() == left && said["woken_backups"] == left,

@@ -153,9 +153,9 @@ mod tests {
             for offset in world.places(node, version) {
                 let disk = &mut world.cluster.nodes[node].disk;
                 if place == 1 {
-                    disk.spoil(offset)
+                    disk.spoil(offset);
                 } else {
-                    disk.flip(offset)
+                    disk.flip(offset);
                 }
             }
         }
