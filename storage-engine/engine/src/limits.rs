@@ -38,18 +38,19 @@ pub(crate) fn raise_descriptors(config: &mut Config) {
     }
 }
 
-/// Keeps keys and plaintext out of swap, or warns if the machine has swap. It may lower a limit of the whole process for a moment, so it
-/// must be called before any disk is started.
-pub fn keep_out_of_swap() {
-    let Err(error) = lock_without_limit() else { return };
+/// Keeps keys and plaintext out of swap. It may lower a limit of the whole process for a moment, so it must be called before any disk is
+/// started. Returns a warning if that fails and the machine has swap.
+#[must_use]
+pub fn keep_out_of_swap() -> Option<String> {
+    let error: nix::Error = lock_without_limit().err()?;
     // The first line is a heading. A kernel without swap has no such file.
-    if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
-        tracing::warn!(
-            %error,
-            "this process cannot lock its memory, so keys and plaintext of encrypted volumes may be written to swap: set \
+    let has_swap: bool = std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1);
+    has_swap.then(|| {
+        format!(
+            "this process cannot lock its memory ({error}), so keys and plaintext of encrypted volumes may be written to swap: set \
              LimitMEMLOCK=infinity for the service, grant CAP_IPC_LOCK, or encrypt or disable swap"
-        );
-    }
+        )
+    })
 }
 
 /// Locks every page from its first use on, but only if no limit applies: under one, later allocations would fail.

@@ -110,8 +110,10 @@ fn run(config: Config, is_relay: bool) -> anyhow::Result<()> {
     if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
         tracing::debug!(%error, "cannot become an I/O flusher");
     }
-    if config.encryption.is_some() {
-        limits::keep_out_of_swap();
+    if config.encryption.is_some()
+        && let Some(warning) = limits::keep_out_of_swap()
+    {
+        tracing::warn!("{warning}");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

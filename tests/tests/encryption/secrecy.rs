@@ -2,6 +2,7 @@
 //! The same text with another word in it goes to a volume that is not encrypted, where the same search finds it.
 
 use std::fs;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -210,7 +211,33 @@ fn an_engine_with_a_key_service_locks_its_memory_unless_a_limit_applies() -> Res
         "{locked} kB are locked, with a limit of {limit} and capabilities {capabilities:x}"
     );
 
+    let create = [
+        "volume",
+        "create",
+        "v",
+        "--size",
+        "32MiB",
+        "--replicas",
+        "1",
+        "--encrypted",
+    ];
+    cairn_tests::stalls::ok(|| cluster.cairn().args(create))?;
     cluster.engines[0].terminate(TIMEOUT)?;
+    let engine = &cluster.engines[0];
+    let export = cluster.cairn().args(["disk", "export", "--config"]);
+    let export = export.args([engine.config_path(), &engine.config.disks[0]]);
+    // It waits for its reader once the pipe is full.
+    let mut export = export.args(["v", "-"]).start()?;
+    let begun = export.stdout.as_mut().context("no pipe")?.read_exact(&mut [0]);
+    let exporting = process_field(export.id(), "status", "VmLck:");
+    export.kill()?;
+    let said = export.wait_with_output()?.stderr;
+    begun.with_context(|| String::from_utf8_lossy(&said).into_owned())?;
+    ensure!(
+        (exporting? != "0") == (locked != "0"),
+        "the export differs from the engine"
+    );
+
     cluster.engines[0].config.master_keys = None;
     cluster.engines[0].start()?;
     cluster.engines[0].wait_ready(TIMEOUT)?;

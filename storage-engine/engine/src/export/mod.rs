@@ -114,6 +114,11 @@ fn write(
         Some(bytes) if !doubts.is_empty() => bytes.max(image.size_blocks() * BLOCK_BYTES),
         _ => image.size_blocks() * BLOCK_BYTES,
     };
+    if catalogues.is_encrypted(choice.group) == Some(true)
+        && let Some(warning) = crate::limits::keep_out_of_swap()
+    {
+        report.warn(&warning);
+    }
     let cipher: Option<Arc<VolumeCipher>> =
         cipher::open(request, surroundings, catalogues, catalogues.cluster, choice.group)?;
     if catalogues.is_encrypted(choice.group).is_none() {
