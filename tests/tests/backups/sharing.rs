@@ -227,7 +227,7 @@ fn earlier_claims_of_a_volume_are_named() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         json(cluster, "target add nas dir nas --recovery-key-file key")?;
         cluster.create_volume("data", MIB)?;
-        for (day, name) in ["first", "first", "second", "third", "third"].into_iter().enumerate() {
+        for (day, name) in ["third", "first", "second", "third", "third"].into_iter().enumerate() {
             claim(cluster, "data", name)?;
             json(cluster, &format!("create data --to nas --name day{day}"))?;
         }

@@ -123,15 +123,12 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     let claims: Vec<Found> = one_for_each(found, &args.volumes)?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
     claims.iter().try_for_each(check_newest)?;
-    let admitted: Vec<Binding> = bindings::list(&repository, namespace, &filter).map_err(to_cli_error)?;
+    let known: Vec<Binding> = bindings::list(&repository, namespace).map_err(to_cli_error)?;
+    let mut admitted: Vec<Binding> = known.clone();
+    admitted.retain(|binding| filter.admits(&binding.id, Some(&binding.origin)));
     check_superseded(&claims, &admitted, &args.volumes)?;
     check_groups(&claims, is_manual_apart, manual_refusal)?;
     check_groups(&claims, is_instant_apart, instant_refusal)?;
-    let known: Vec<Binding> = if filter.name.is_some() || filter.cluster.is_some() || filter.before_unix_s.is_some() {
-        bindings::list(&repository, namespace, &Filter::default()).map_err(to_cli_error)?
-    } else {
-        admitted
-    };
     warn_of_omissions(&claims, &known);
     if claims.is_empty() {
         return Err(CliError::new(

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result, if_intact, twice};
 use crate::format::{BackupId, Footer, Generation, Id, Manifest, ObjectId, RepositoryKey, TOMBSTONE};
-use crate::store::{AHEAD, OBJECT_BYTES_MAX, Object, Pending, Span, Store, pipelined};
+use crate::store::{AHEAD, MANIFESTS_AHEAD, OBJECT_BYTES_MAX, Object, Pending, Span, Store, pipelined};
 
 /// See the module.
 #[derive(Clone)]
@@ -101,6 +101,13 @@ impl Repository {
                 let _ = self.store.create(&note(&key), Bytes::new(), None).wait();
             }
         })
+    }
+
+    /// [`Self::manifest`] for each of several backups, with the reads overlapping.
+    pub fn manifests<'a>(&'a self, ids: impl Iterator<Item = &'a BackupId>) -> impl Iterator<Item = Result<Manifest>> {
+        let reads = ids.map(|id| (id, self.record::<Manifest>(&id.manifest())));
+        pipelined(reads, MANIFESTS_AHEAD)
+            .map(|(id, read)| if_intact(read)?.flatten().map_or_else(|| self.manifest(id), Ok))
     }
 
     pub(crate) fn read_manifest(&self, key: &str) -> Result<Manifest> {
