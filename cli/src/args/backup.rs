@@ -248,6 +248,9 @@ pub struct TargetAddArgs {
     /// The recovery key; keep it outside the cluster. A new repository takes the key in the file, or writes one if there is none
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
+    /// Let a new repository take a recovery key that was generated for another one; whoever has the key can then read both
+    #[arg(long, requires = "recovery_key_file")]
+    pub reuse_key: bool,
     /// The S3 bucket's region [default: the saved one, or us-east-1]
     #[arg(long, env = "AWS_REGION", hide_env_values = true)]
     pub region: Option<String>,

@@ -20,7 +20,10 @@ fn a_locked_backup_outlives_whoever_has_the_credentials() -> Result<()> {
                 server.create_bucket(bucket, with_locks)?;
                 json(
                     cluster,
-                    &format!("target add {bucket} s3 {} --recovery-key-file key", server.url(bucket)),
+                    &format!(
+                        "target add {bucket} s3 {} --recovery-key-file key --reuse-key",
+                        server.url(bucket)
+                    ),
                 )?;
             }
             let data: Vec<u8> = noisy(cluster, "data", 2 * MIB)?;

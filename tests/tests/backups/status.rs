@@ -59,7 +59,7 @@ fn a_failed_backup_a_full_quota_and_an_unserved_restore_last_until_their_remedy(
         json(cluster, "create data --to vault --name good")?;
         shows(cluster, &[])?;
 
-        json(cluster, "target add usb dir usb --recovery-key-file key")?;
+        json(cluster, "target add usb dir usb --recovery-key-file usb.key")?;
         for remedy in ["create data --to usb", "target remove usb"] {
             fs::rename(cluster.dir().join("usb"), cluster.dir().join("away"))?;
             ensure!(backup(cluster, "create data --to usb").run()?.code != Some(0));

@@ -128,11 +128,10 @@ fn a_removed_target_keeps_its_key_and_an_empty_place_is_reported() -> Result<()>
         cluster.create_volume("data", MIB)?;
         ensure!(!add("nas dir nas")?.contains("warning"));
         json(cluster, "create data --to nas")?;
-        let warned: String = add("typo dir nsa")?;
-        ensure!(
-            warned.contains("check the mount") && warned.contains("can read both"),
-            "{warned}"
-        );
+        let typo = backup(cluster, "target add typo dir nsa --recovery-key-file key");
+        refused(typo, 6, &["check the mount", "--reuse-key"])?;
+        ensure!(!cluster.dir().join("nsa/cairn.json").exists());
+        add("second dir nsa --reuse-key")?;
         fs::remove_file(cluster.dir().join("key"))?;
         json(cluster, "target remove nas")?;
         ensure!(add("again dir nas")?.contains("add a recovery key"));

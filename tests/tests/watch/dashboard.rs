@@ -30,7 +30,7 @@ impl Visitor {
         let (browser, packs): (&Browser, PathBuf) = (&self.browser, cluster.dir().join("broken/packs"));
         for words in [
             "target add nas dir nas --recovery-key-file key",
-            "target add broken dir broken --recovery-key-file key",
+            "target add broken dir broken --recovery-key-file broken.key",
             "create pvc-5d8ab7e4 --to nas --name monday --rate 1GiB",
             "create pvc-5d8ab7e4 --to nas --name tuesday --rate 1GiB",
             "delete nas/pvc-5d8ab7e4@monday",

@@ -1,5 +1,6 @@
 //! What the commands about backups have in common.
 
+use cairn_api::reason::Reason;
 use cairn_backup::restore::TargetSource;
 use cairn_backup::{Cluster, Error, Repository, Target};
 use tokio::runtime::Handle;
@@ -85,7 +86,7 @@ pub(super) fn to_cli_error(error: Error) -> CliError {
         Error::NotFound(what) => (Kind::NotFound, what),
         Error::Invalid(what) => (Kind::Usage, what),
         Error::Conflict(what) => (Kind::Conflict, what),
-        Error::Locked(what) => (Kind::Refused, what),
+        Error::Locked(what) | Error::Refused(Reason::NeedsForce, what) => (Kind::Refused, what),
         Error::Unavailable(what) => (Kind::Unavailable, what),
         Error::Refused(_, what) | Error::Failed(what) => (Kind::Failed, what),
     };

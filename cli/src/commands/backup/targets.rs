@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf, absolute};
 
+use cairn_api::reason::Reason;
 use cairn_backup::{
     Added, Bucket, Credentials, Error, Filesystem, Identity, KeyKeeper, Location, Provider, Target, Targets, check_name,
 };
@@ -24,18 +25,21 @@ const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 
 const REGION_DEFAULT: &str = "us-east-1";
 
-struct KeyFile<'a>(&'a Path);
+struct KeyFile<'a> {
+    path: &'a Path,
+    may_reuse: bool,
+}
 
 impl fmt::Display for KeyFile<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "the file {}", self.0.display())
+        write!(formatter, "the file {}", self.path.display())
     }
 }
 
 impl KeyKeeper for KeyFile<'_> {
     fn read(&self) -> Result<Option<Vec<u8>>, Error> {
         let mut bytes: Vec<u8> = Vec::new();
-        match File::open(self.0).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)) {
+        match File::open(self.path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::Invalid(format!(
                 "cannot read the recovery key from {self}: {error}"
             ))),
@@ -45,7 +49,7 @@ impl KeyKeeper for KeyFile<'_> {
 
     fn write(&self, text: &str) -> Result<(), Error> {
         let write = || {
-            let mut file: File = pem::private_options().append(true).create(true).open(self.0)?;
+            let mut file: File = pem::private_options().append(true).create(true).open(self.path)?;
             if !file.metadata().is_ok_and(|known| known.is_file() && known.len() == 0) {
                 return Err(io::Error::other("it is not an empty file"));
             }
@@ -53,13 +57,24 @@ impl KeyKeeper for KeyFile<'_> {
             file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            absolute(self.0)?.parent().map_or(Ok(()), pem::flush_folder)
+            absolute(self.path)?.parent().map_or(Ok(()), pem::flush_folder)
         };
         write().map_err(|error| {
             Error::Failed(format!(
                 "nothing was changed: cannot write the recovery key to {self}: {error}"
             ))
         })
+    }
+
+    fn admit_reuse(&self) -> Result<(), Error> {
+        if self.may_reuse {
+            return Ok(());
+        }
+        let why: String = format!(
+            "the location is empty, and the key in {self} was generated for another repository: if you expected backups, check the \
+             mount or the prefix. For a new repository, name a new file, or give --reuse-key to let one key open both"
+        );
+        Err(Error::Refused(Reason::NeedsForce, why))
     }
 }
 
@@ -82,6 +97,10 @@ impl KeyKeeper for StandardOutput {
             .write_all(text.as_bytes())
             .and_then(|()| io::stdout().flush());
         written.map_err(|error| Error::Failed(format!("cannot write the recovery key to {self}: {error}")))
+    }
+
+    fn admit_reuse(&self) -> Result<(), Error> {
+        Ok(())
     }
 }
 
@@ -237,7 +256,10 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         warnings,
     } = Target::add(
         &location,
-        &KeyFile(key_file),
+        &KeyFile {
+            path: key_file,
+            may_reuse: args.reuse_key,
+        },
         known.as_ref(),
         job.targets.common.retired(),
         job.runtime,
@@ -269,7 +291,10 @@ pub(super) fn add_key(job: &Job<'_>, name: &str, file: &Path) -> Result<(), CliE
     if let Location::Dir(path) = &target.location {
         keep_apart(file, path)?;
     }
-    add(&KeyFile(file))?;
+    add(&KeyFile {
+        path: file,
+        may_reuse: false,
+    })?;
     remark(&format!(
         "Keep {} away from this cluster and this machine.",
         file.display()

@@ -17,11 +17,8 @@ pub trait KeyKeeper: fmt::Display {
     fn read(&self) -> Result<Option<Vec<u8>>>;
     /// Keeps a new one durably, never in the place of another.
     fn write(&self, text: &str) -> Result<()>;
-    /// Whether a new repository may take the key that is there, although it was generated for another one. By default it may, since the
-    /// user has named this place for it.
-    fn admit_reuse(&self) -> Result<()> {
-        Ok(())
-    }
+    /// Whether a new repository may take the key that is there, although it was generated for another one.
+    fn admit_reuse(&self) -> Result<()>;
 }
 
 /// A target that was added.
@@ -93,7 +90,6 @@ impl Target {
         runtime: &Handle,
         patience: Duration,
     ) -> Result<Added> {
-        let is_key_used: bool = matches!(read(keeper), Ok(Some((_, Some(_)))));
         let mut added: Added = match Self::open_or_create(location.clone(), keeper, known, runtime, patience) {
             Ok(added) => added,
             Err(error @ Error::Unavailable(_)) => return Err(error),
@@ -114,14 +110,9 @@ impl Target {
             }
         };
         let is_here = |target: &Self| target.location.to_string() == location.to_string();
-        if added.is_new && (is_key_used || former.iter().any(is_here)) {
+        if added.is_new && former.iter().any(is_here) {
             added.warnings.push(format!(
-                "{location} was empty, although it or the recovery key was used before: if you expected backups there, check the mount or the prefix"
-            ));
-        }
-        if added.is_new && is_key_used {
-            added.warnings.push(format!(
-                "the recovery key in {keeper} was generated for another repository, and now opens this one too: whoever has it can read both"
+                "{location} was empty, although it was used before: if you expected backups there, check the mount or the prefix"
             ));
         }
         Ok(added)

@@ -41,7 +41,7 @@ impl Bench {
     }
 
     fn add_target_at(&self, name: &str, url: &str) -> Result<()> {
-        self.command(&format!("target add {name} s3 {url} --recovery-key-file key"))
+        self.command(&format!("target add {name} s3 {url} --recovery-key-file key --reuse-key"))
             .ok()
             .map(drop)
     }
