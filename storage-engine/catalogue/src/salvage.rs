@@ -222,10 +222,10 @@ pub fn consequences(
             "Writes that the replica on {node} did not receive are lost, even if they were acknowledged. How many there are cannot be known."
         ),
         format!(
-            "The other replicas ({}) are fenced. If their nodes return, they supply blocks that are corrupt on {node}, and are deleted after the bin's retention.",
+            "The other replicas ({}) are fenced. If their nodes return, they supply blocks that are corrupt on {node}.",
             nodes_of(catalogue, &others)
         ),
-        "They may have the only copy of the lost writes, and are deleted at once if the rebuild needs their disks. To export them first, run `cairn cluster rebuilds --pause` before their nodes return.".to_owned(),
+        "They may have the only copy of the lost writes. They are deleted at once if the rebuild needs their disks, as in a cluster of three, and otherwise after the bin's retention. To export them first, run `cairn cluster rebuilds --pause` before their nodes return.".to_owned(),
         "The volume's present clients are fenced. Restart them.".to_owned(),
     ];
     if !volume.member_changes.set_aside.is_empty() {
