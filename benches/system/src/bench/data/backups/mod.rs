@@ -41,9 +41,11 @@ impl Bench {
     }
 
     fn add_target_at(&self, name: &str, url: &str) -> Result<()> {
-        self.command(&format!("target add {name} s3 {url} --recovery-key-file key --reuse-key"))
-            .ok()
-            .map(drop)
+        self.command(&format!(
+            "target add {name} s3 {url} --recovery-key-file key --reuse-key"
+        ))
+        .ok()
+        .map(drop)
     }
 
     /// Adds the rows of a store that is behind a link.
