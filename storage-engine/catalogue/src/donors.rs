@@ -135,10 +135,10 @@ fn is_departing(view: &Catalogue, disk: DiskId) -> bool {
         || view.node_of(disk).is_some_and(|node| node.drain.retires())
 }
 
-/// The disk's node, unless the disk has nothing to give because it does not serve, or was removed all the same.
+/// The disk's node, unless the disk has nothing to give because it is dead, or was removed all the same.
 fn giving_node<'a>(view: &'a Catalogue, seen: &Observation, disk: DiskId) -> Option<&'a NodeRecord> {
     view.node_of(disk)
-        .filter(|_| seen.serves(disk) && !view.is_taken_out(disk))
+        .filter(|_| seen.is_alive(disk) && !view.is_taken_out(disk))
 }
 
 /// The volumes that may have the last copy of a block or of a write in a donor on this disk, each with the reason and the remedy.

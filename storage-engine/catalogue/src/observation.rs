@@ -179,6 +179,8 @@ pub struct Observation {
     pub capacities: BTreeMap<DiskId, u64>,
     /// The bytes that the bin has on each of them. They count as free.
     pub binned: BTreeMap<DiskId, u64>,
+    /// Disks that their engines are opening, which may take minutes.
+    pub recovering: BTreeSet<DiskId>,
     /// Disks that their engines have given up.
     pub failed: BTreeSet<DiskId>,
     /// Disks that serve, and that their engines expect to fail. They take no replicas, and are evacuated.
@@ -207,6 +209,11 @@ impl Observation {
     /// Whether the disk serves.
     pub fn serves(&self, disk: DiskId) -> bool {
         self.capacities.contains_key(&disk)
+    }
+
+    /// Whether the disk serves, or is about to.
+    pub(crate) fn is_alive(&self, disk: DiskId) -> bool {
+        self.serves(disk) || self.recovering.contains(&disk)
     }
 
     /// Whether a majority of the group's members answers and has its replica, even if they are electing a leader just now.

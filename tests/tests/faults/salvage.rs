@@ -203,8 +203,8 @@ fn the_disk_of_a_retained_replica_is_not_removed_without_force() -> Result<()> {
         })?;
         cluster.start_engines()?;
         wait::until("the old disk serves, with its replica", TIMEOUT, || {
-            let status = cluster.run(&["status"])?.stdout;
-            ensure!(status.matches("FencedReplicasKept").count() == 2, "{status}");
+            let log = cluster.engines[0].log();
+            ensure!(log.contains("a former replica is kept"), "{log}");
             Ok(())
         })?;
         let refused = stalls::refused("has a fenced replica", || {

@@ -131,10 +131,10 @@ impl Planner {
     }
 }
 
-/// Takes out the leaving disks that are empty. One that serves drops its old replicas first.
+/// Takes out the leaving disks that are empty. One that is alive drops its old replicas first.
 fn emptied(catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
     let is_empty = |disk: &&DiskId| {
-        let drops: bool = seen.serves(**disk) && catalogue.removed().any(|(_, member)| member.disk == **disk);
+        let drops: bool = seen.is_alive(**disk) && catalogue.removed().any(|(_, member)| member.disk == **disk);
         !drops && catalogue.groups_on(**disk).next().is_none() || mutated!(DiskRemovedEarly)
     };
     let leaving = catalogue.cluster.iter().flat_map(|cluster| &cluster.leaving_disks);

@@ -135,6 +135,10 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
             .flat_map(healthy_disks)
             .map(|(id, disk)| (id, disk.bin_bytes))
             .collect(),
+        recovering: infos()
+            .flat_map(|info| disks_that(info, |disk| disk.condition() == api::DiskCondition::Recovering))
+            .map(|(id, _)| id)
+            .collect(),
         failed: infos()
             .flat_map(|info| disks_that(info, api::Disk::has_failed))
             .map(|(id, _)| id)

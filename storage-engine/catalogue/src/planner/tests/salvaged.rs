@@ -251,6 +251,11 @@ fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() 
         "{reasons:?}"
     );
     assert_eq!(donors::last_copies(view, &Observation::default(), former.disk), []);
+    let recovering = Observation {
+        recovering: [former.disk].into(),
+        ..Observation::default()
+    };
+    assert!(!donors::last_copies(view, &recovering, former.disk).is_empty());
 
     // A survivor that has moved away is not fenced.
     serving.replicas.get_mut(&former.replica).unwrap().generation = 1;
