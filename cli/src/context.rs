@@ -97,17 +97,6 @@ impl Context {
         Ok(cluster.engine_without(feature).map(str::to_owned))
     }
 
-    /// Fails unless every engine has a feature. One of an earlier release would ignore the fields that ask for it.
-    pub(crate) async fn require(&self, feature: Feature, doing: &str) -> Result<(), CliError> {
-        match self.engine_without(feature, doing).await? {
-            None => Ok(()),
-            Some(engine) => Err(CliError::failed(
-                format!("{doing}: engine '{engine}' is of an earlier release"),
-                "upgrade all engines first",
-            )),
-        }
-    }
-
     /// The nodes' names. They only make output readable, so a failure leaves ids instead of ending the command.
     pub(crate) async fn node_names(&self) -> NodeNames {
         let catalogue = self

@@ -19,9 +19,6 @@ pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
         check_volumes: !args.force,
     };
     let doing = format!("node '{node}' cannot be removed");
-    if !args.force {
-        crate::compat::check_removal(context, &node, &doing).await?;
-    }
     let removed = context
         .engines
         .call(&doing, async |client| {

@@ -1,7 +1,6 @@
 //! `cairn disk devices`, `cairn disk add` and `cairn disk pools`: lists the nodes' devices, claims them, and shows the pools.
 
 use cairn_api::control;
-use cairn_api::features::Feature;
 use tonic::Response;
 
 use crate::args::{AddDiskArgs, DevicesArgs, MoveDiskArgs, PoolsArgs};
@@ -94,7 +93,6 @@ pub(crate) async fn change_pool(context: &Context, args: &MoveDiskArgs) -> Resul
         ..control::AddDiskRequest::default()
     };
     let engine: Engine = find(context, &node).await?;
-    crate::compat::check_pool_change(context, &engine.address, &doing).await?;
     send(context, &engine, &doing, request).await
 }
 
@@ -143,8 +141,6 @@ async fn engines(context: &Context) -> Result<Vec<Engine>, CliError> {
                 [only] if only.starts_with("unix:") => Some(only),
                 _ => None,
             };
-            let socket: Option<&String> =
-                socket.filter(|_| cluster.engine_without(Feature::DeviceForwarding).is_none());
             let nodes = cluster.nodes.into_iter().filter_map(|node| node.spec);
             let mut engines: Vec<Engine> = nodes
                 .map(|spec| Engine {

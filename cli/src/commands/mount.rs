@@ -2,7 +2,6 @@
 
 use cairn_api::client::FILE_SERVER_PREFIX;
 use cairn_api::control;
-use cairn_api::features::Feature;
 
 use crate::args::DetachArgs;
 use crate::context::Context;
@@ -13,7 +12,6 @@ use crate::views::FencedMountView;
 pub(crate) async fn fence(context: &Context, args: &DetachArgs, node: &str) -> Result<(), CliError> {
     let name: &str = &args.name;
     let doing: String = format!("cannot fence the mount of volume '{name}' on {node}");
-    context.require(Feature::MountFences, &doing).await?;
     let holder: String = context.volume(name).await?.attached_to;
     if !holder.is_empty() && !holder.starts_with(FILE_SERVER_PREFIX) {
         return Err(CliError::failed(

@@ -4,7 +4,6 @@ use cairn_api::control::{self, RevertPlan, RevertProgress};
 use cairn_api::features::Feature;
 use cairn_api::history::{Point, REVERT_HOLDER, Rollout, UNDO_PREFIX};
 use cairn_api::labels::ROLLOUT;
-use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_backup::{parse_instant, time_text};
@@ -31,10 +30,6 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
         moments::relative(to).or_else(|| parse_instant(to).ok()),
     )
     .await?;
-    if args.keep && Owner::of(&plan.to).is_worker() {
-        let doing: String = format!("cannot keep {name}@{}, which its backup or copy will delete", plan.to);
-        context.require(Feature::History, &doing).await?;
-    }
     match args.preview.as_deref() {
         Some("") => return preview(context, args, &plan, &format!("{name}-preview")).await,
         Some(new) => return preview(context, args, &plan, new).await,
@@ -149,7 +144,7 @@ async fn preview(context: &Context, args: &RevertArgs, plan: &RevertPlan, new: &
         request_id: creation::volume_request(context, new, args.keep_existing).await?,
         ..VolumeSpec::default().creation(new, &VolumeSpec::default())
     };
-    // An engine of an earlier release ignores `keep_source`.
+    // An engine of 0.1.0 ignores `keep_source`.
     if plan.is_point
         && context
             .engine_without(Feature::Requests, "cannot preview")

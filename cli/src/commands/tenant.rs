@@ -77,14 +77,6 @@ async fn set(context: &Context, name: &str, args: Option<&QuotaArgs>) -> Result<
         }
         _ => {}
     }
-    if args.is_some_and(|args| !args.allowed_pools.is_empty()) {
-        context
-            .require(
-                cairn_api::features::Feature::AllowedPools,
-                "cannot allow only some pools",
-            )
-            .await?;
-    }
     let request: api::SetQuotaRequest = api::SetQuotaRequest {
         tenant: name.to_owned(),
         quota: args.map(|args| changed(known.unwrap_or_default(), args)),

@@ -1,7 +1,6 @@
 //! `cairn volume …`: requests a change, then waits until it has taken effect.
 
 use cairn_api::control::{self, VolumeState};
-use cairn_api::features::Feature;
 use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
 use cairn_client::{Client, Pauses};
@@ -82,9 +81,6 @@ pub(crate) async fn request_volume(
     request: &control::CreateVolumeRequest,
 ) -> Result<control::Volume, CliError> {
     let doing: String = format!("cannot create volume '{}'", request.name);
-    if request.terms.is_some() || request.strict_spread {
-        context.require(Feature::Tenancy, &doing).await?;
-    }
     let volume: control::Volume = context
         .engines
         .call(&doing, async |client| {
@@ -100,15 +96,7 @@ pub(crate) async fn request_volume(
             volume.name
         ));
     }
-    match request.settings.as_ref().filter(|_| !volume.settings_applied) {
-        None => Ok(volume),
-        Some(settings) => {
-            let named: VolumeSpec = VolumeSpec::read_known(&settings.named);
-            let doing: String = format!("volume '{}' is created, but lacks some settings", volume.name);
-            let complete = async |client: &mut Client| cairn_client::compat::complete(client, &volume, &named).await;
-            Ok(context.engines.call(&doing, complete).await?.into_inner())
-        }
-    }
+    Ok(volume)
 }
 
 /// Waits until every replica of `volume` is made and one of them leads.

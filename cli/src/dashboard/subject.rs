@@ -74,7 +74,7 @@ impl Subject {
                 "It goes to the bin for {}, and can be undeleted there.",
                 time_left(plan.bin_s)
             ),
-            Err(error) if error.code.is_some_and(cairn_api::compat::is_unsupported) => {
+            Err(error) if error.code.is_some_and(cairn_api::features::is_unsupported) => {
                 "Until all engines are upgraded, they cannot tell whether it goes to the bin. Assume that this cannot be undone."
                     .to_owned()
             }

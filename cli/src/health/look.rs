@@ -10,7 +10,7 @@ use cairn_client::{Engines, joining};
 use crate::error::CliError;
 use crate::views::{ClusterView, NodeView, ProblemView};
 
-/// See the module. What engines of earlier releases or without a majority cannot tell is empty.
+/// See the module. What engines cannot tell without a quorum is empty.
 pub(crate) struct ClusterState {
     pub(crate) cluster: ClusterView,
     pub(crate) health: api::Health,

@@ -124,7 +124,7 @@ impl ChangeView {
             _ => assignments(key, value),
         };
         let mut words: Vec<String> = fields.into_iter().flat_map(field).collect();
-        // A request names a setting twice, once for engines of earlier releases.
+        // A creation may name a setting twice: among its `settings`, and in a field of its own.
         let mut seen: BTreeSet<String> = BTreeSet::new();
         words.retain(|word| seen.insert(word.trim_end_matches("=true").to_owned()) || !word.contains('='));
         if let Some((first, claim)) = words.first_mut().zip(self.claim.as_ref()) {

@@ -166,7 +166,7 @@ impl ClusterView {
         layout(&columns, self.nodes.iter().map(NodeView::row).collect())
     }
 
-    /// Who may use the control API over the network, and where that differs. Engines of earlier releases do not say.
+    /// Who may use the control API over the network, and where that differs. It is unknown for an engine that does not answer.
     fn access(&self) -> Option<String> {
         let mut by_access: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for node in &self.nodes {

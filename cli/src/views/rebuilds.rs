@@ -69,7 +69,7 @@ pub struct RebuildsView {
 }
 
 impl RebuildsView {
-    /// Engines of earlier releases have no `settings`.
+    /// `settings` is `None` if no engine has reported the cluster's health.
     pub fn new(settings: Option<control::RebuildSettings>, cluster: &ClusterView) -> Self {
         let settings: control::RebuildSettings = settings.unwrap_or_default();
         let mut running: Vec<RebuildView> = cluster

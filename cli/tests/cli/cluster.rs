@@ -1,6 +1,6 @@
 //! `cairn cluster …`.
 
-use crate::engines::{fresh, member, volume};
+use crate::engines::{fresh, member};
 use crate::fake::Fake;
 use crate::run::{cairn, run};
 
@@ -170,31 +170,6 @@ fn a_node_is_removed_by_name_and_what_it_had_is_counted() {
     let ran = remove("nobody");
     assert_eq!(ran.code, 3, "{}", ran.stderr);
     assert!(ran.stderr.contains("no node 'nobody'"), "{}", ran.stderr);
-}
-
-#[test]
-fn engines_of_an_earlier_release_are_not_left_to_check_a_removal_or_a_change_of_pool() {
-    let fake = member();
-    let cairn = |words: &str| run(&format!("{words} --engine {}", fake.address));
-    let mut only = volume("ledger", 1 << 30, 3);
-    only.replicas.drain(..2);
-    for own in [volume("safe", 1 << 30, 3), only] {
-        fake.state().volumes.insert(own.name.clone(), own);
-    }
-    let ran = cairn("cluster remove 3");
-    assert!(
-        ran.code != 0 && ran.stderr.contains("without it: 'ledger'\n"),
-        "{}",
-        ran.stderr
-    );
-    cairn("cluster remove 3 --force").ok();
-    fake.state().cluster.nodes[0].spec.as_mut().unwrap().control_address = fake.address.to_string();
-    let ran = cairn("disk move 1:/dev/sdz --pool fast");
-    assert!(
-        ran.code != 0 && ran.stderr.contains("is of an earlier release"),
-        "{}",
-        ran.stderr
-    );
 }
 
 #[test]

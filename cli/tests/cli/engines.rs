@@ -1,13 +1,14 @@
 //! Nodes, volumes and clusters to put into fakes.
 
 use cairn_api::control::*;
+use cairn_api::features::OLDEST_RULES;
 
 use crate::fake::{Fake, State};
 
 /// A node as it tells of itself before it has a cluster.
 pub(crate) fn node(name: &str) -> NodeInfo {
     let disk = Disk {
-        reported_condition: 0,
+        reported_condition: DiskCondition::Ok.into(),
         bin_bytes: 0,
         regions_in_state: 0,
         crowded_volumes: Vec::new(),
@@ -33,6 +34,7 @@ pub(crate) fn node(name: &str) -> NodeInfo {
         name: name.to_owned(),
         state: NodeState::Uninitialised.into(),
         version: "0.1.0".to_owned(),
+        rules: OLDEST_RULES,
         control_address: format!("10.0.0.{name}:7400"),
         data_address: format!("10.0.0.{name}:7401"),
         nbd_address: format!("10.0.0.{name}:10809"),

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use cairn_api::control::control_server::{Control, ControlServer};
 use cairn_api::control::*;
+use cairn_api::reason::Reason;
+use cairn_api::spec::VolumeSpec;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -166,11 +168,11 @@ impl Control for Service {
     }
 
     async fn get_activity(&self, _: Request<GetActivityRequest>) -> Answer<Activity> {
-        Err(Status::unimplemented("as an engine of an earlier release"))
+        Err(Status::unimplemented(""))
     }
 
     async fn list_changes(&self, _: Request<ListChangesRequest>) -> Answer<ListChangesReply> {
-        Err(Status::unimplemented("as an engine of an earlier release"))
+        Err(Status::unimplemented(""))
     }
 
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Answer<Health> {
@@ -197,9 +199,22 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
-    /// As the previous release, which ignores `settings`.
+    /// Applies only the limits among the settings.
     async fn update_volume(&self, request: Request<UpdateVolumeRequest>) -> Answer<Volume> {
-        Ok(Response::new(self.enter()?.volume(&request.get_ref().name)?.clone()))
+        let mut state = self.enter()?;
+        let request = request.into_inner();
+        let volume = state.volume(&request.name)?;
+        let change = VolumeSpec::read_known(&request.settings);
+        if let Some(asked) = change.limits() {
+            let limits = volume.limits.get_or_insert_default();
+            limits.iops = change.iops.map_or(limits.iops, |_| asked.iops);
+            limits.bytes_per_s = change.bandwidth.map_or(limits.bytes_per_s, |_| asked.bytes_per_s);
+            limits.burst_ms = asked.burst_ms.or(limits.burst_ms);
+        }
+        Ok(Response::new(Volume {
+            settings_applied: true,
+            ..volume.clone()
+        }))
     }
 
     async fn explain_volume(&self, _: Request<ExplainVolumeRequest>) -> Answer<Explanation> {
@@ -482,15 +497,8 @@ impl Control for Service {
         Ok(Response::new(volume.clone()))
     }
 
-    async fn limit_volume(&self, request: Request<LimitVolumeRequest>) -> Answer<Volume> {
-        let mut state = self.enter()?;
-        let request = request.into_inner();
-        let volume = state.volume(&request.name)?;
-        let limits = volume.limits.get_or_insert_default();
-        limits.iops = request.iops.unwrap_or(limits.iops);
-        limits.bytes_per_s = request.bytes_per_s.unwrap_or(limits.bytes_per_s);
-        limits.burst_ms = request.burst_ms.or(limits.burst_ms);
-        Ok(Response::new(volume.clone()))
+    async fn limit_volume(&self, _: Request<LimitVolumeRequest>) -> Answer<Volume> {
+        Err(Status::unimplemented("the command never asks this"))
     }
 
     async fn set_replicas(&self, request: Request<SetReplicasRequest>) -> Answer<Volume> {
@@ -511,9 +519,7 @@ impl Control for Service {
         let has_snapshots = snapshots.count() > 0;
         let volume = state.volume(&request.name)?;
         if has_snapshots && !request.snapshots {
-            return Err(Status::failed_precondition(
-                "it has snapshots: delete the volume with --snapshots",
-            ));
+            return Err(Reason::HasSnapshots.refusal("it has snapshots: delete the volume with --snapshots"));
         }
         if !volume.attached_to.is_empty() && !request.force {
             return Err(Status::failed_precondition(format!(

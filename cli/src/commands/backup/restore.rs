@@ -153,7 +153,6 @@ pub(super) fn create(
             Error::Refused(Reason::KeyRefused, _) => to_cli_error(error).with_remedy(OTHER_KEY),
             error => to_cli_error(error).with_remedy(OTHER_KIND),
         })?;
-    let made: Volume = cluster.complete(made, &named).map_err(to_cli_error)?;
     let lacking: VolumeSpec = inherited.changes_from(&VolumeSpec::from(&made));
     if !lacking.is_empty() {
         remark(&format!(

@@ -119,7 +119,7 @@ pub(super) fn preview(
     Ok(())
 }
 
-/// Asks `cairn copy` in a pod. That of an earlier release may not know the question.
+/// Asks `cairn copy` in a pod. That of 0.1.0 knows only the question about sector sizes.
 pub(super) fn ask<T: DeserializeOwned>(session: &Session, pod: &[&str], question: &str, paths: [&str; 2]) -> Option<T> {
     let args: Vec<&str> = [&["exec"], pod, &["--", "cairn", "copy", question], &paths].concat();
     serde_json::from_str(&session.kubectl.run(&args).ok()?).ok()

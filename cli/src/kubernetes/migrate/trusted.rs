@@ -45,7 +45,7 @@ pub(super) fn check(
     }
 }
 
-/// Judges by the answer to [`QUESTION`]. The image of an earlier release gives none, and copies what it sees.
+/// Judges by the answer to [`QUESTION`]. The image of 0.1.0 gives none, and copies what it sees.
 pub(super) fn check_answer(sees_them: Option<bool>) -> Result<(), CliError> {
     if sees_them == Some(false) {
         return Err(refusal("it has no effect on that node, as in a user namespace"));

@@ -39,7 +39,7 @@ impl Pod {
             Vec::new(),
         );
         let ((answer, answers), mut refusal) = (mpsc::channel(), String::new());
-        let mut found: Option<(usize, String)> = None;
+        let mut found: Option<usize> = None;
         let mut waiting: usize = 0;
         while found.is_none() && (probes.len() < pods.len() || waiting > 0) {
             if let Some(pod) = pods.get(probes.len()) {
@@ -48,7 +48,7 @@ impl Pod {
             }
             let is_last: bool = probes.len() == pods.len();
             match answers.recv_timeout(if is_last { TIMEOUT } else { STAGGER }) {
-                Ok((index, Ok(help))) => found = Some((index, help)),
+                Ok((index, Ok(()))) => found = Some(index),
                 Ok((_, Err(why))) => (waiting, refusal) = (waiting - 1, format!(": {why}")),
                 Err(_) if is_last => break,
                 Err(_) => {}
@@ -59,20 +59,18 @@ impl Pod {
             let _ = probe.kill().and_then(|()| probe.wait());
         }
         let what: String = format!("no {component} pod of Cairn runs a command{refusal}");
-        let (index, help) = found.ok_or_else(|| CliError::new(Kind::Unavailable, what, "kubectl get cairn -o wide"))?;
+        let index: usize = found.ok_or_else(|| CliError::new(Kind::Unavailable, what, "kubectl get cairn -o wide"))?;
         let user: Option<&str> = user
             .as_ref()
             .and_then(|user| user["status"]["userInfo"]["username"].as_str());
         Ok(Self {
-            user: user
-                .filter(|_| crate::compat::knows_flag(&help, ON_BEHALF_OF))
-                .map(str::to_owned),
+            user: user.map(str::to_owned),
             ..pods.swap_remove(index)
         })
     }
 
-    /// Answers with the help of its command, or with what kubectl says.
-    fn probe(&self, index: usize, answer: Sender<(usize, Result<String, String>)>) -> Result<Child, CliError> {
+    /// Answers whether its command prints its help, and otherwise with what kubectl says.
+    fn probe(&self, index: usize, answer: Sender<(usize, Result<(), String>)>) -> Result<Child, CliError> {
         let started = self
             .cairn(false)
             .arg("--help")
@@ -88,7 +86,7 @@ impl Pod {
             let _ = pipes
                 .map(|(mut out, mut error)| out.read_to_string(&mut help).and(error.read_to_string(&mut complaint)));
             let why = || complaint.lines().last().unwrap_or("it produced no output").to_owned();
-            let _ = answer.send((index, Some(help).filter(|help| !help.is_empty()).ok_or_else(why)));
+            let _ = answer.send((index, (!help.is_empty()).then_some(()).ok_or_else(why)));
         });
         Ok(child)
     }
