@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_api::client::FILE_SERVER_PREFIX;
-use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
+use cairn_api::features::is_unsupported;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::{Code, Status};

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
-use cairn_api::control::{GetClusterRequest, GetVolumeRequest, UpdateVolumeRequest, Volume};
-use cairn_api::features::Feature;
+use cairn_api::control::{GetVolumeRequest, UpdateVolumeRequest, Volume};
 use cairn_tls::{Connector, Credentials};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
@@ -112,20 +111,6 @@ impl Engines {
         F: Future<Output = Result<Response<T>, Status>> + Send,
     {
         self.ask(|client| call(client, request.clone())).await
-    }
-
-    /// The name of an engine that lacks a feature, if any does.
-    pub(crate) async fn engine_without(&self, feature: Feature) -> Result<Option<String>, Status> {
-        let request: GetClusterRequest = GetClusterRequest {
-            nodes_only: true,
-            ..GetClusterRequest::default()
-        };
-        let get = |mut client: Client, request| async move { client.get_cluster(request).await };
-        Ok(self
-            .call(request, get)
-            .await?
-            .engine_without(feature)
-            .map(str::to_owned))
     }
 
     /// The volume of this name.

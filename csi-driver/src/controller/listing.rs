@@ -128,7 +128,7 @@ impl Listing {
         };
         let list = |mut client: Client, request| async move { client.list_volumes(request).await };
         let reply: api::ListVolumesReply = self.engines.call(request, list).await?;
-        // An engine of the release before knows no pages, and answers with all.
+        // This refuses a negative length, and sorts a full listing, which the engines do not order by name.
         let (volumes, next): Page = pages::page(reply.volumes, |volume| &volume.name, token, entries_max)?;
         let next: String = match volumes.last() {
             Some(last) if reply.more && next.is_empty() => pages::token(&last.name),

@@ -148,7 +148,6 @@ impl ControllerService {
         }
         let is_raw: bool = uses.iter().any(|wanted| matches!(wanted.access, Access::Block));
         parameters.spec.sector_size = Some(parameters.sector_size().for_copy_of(of.sector_size, is_raw).bytes());
-        parameters.check_features(&self.engines).await?;
         let spec: VolumeSpec = parameters.spec_for(size_bytes);
         let wanted = api::CreateVolumeRequest {
             source_volume: of.volume,
@@ -162,7 +161,6 @@ impl ControllerService {
             Some(backup) => self.backups.restore(backup, wanted, make).await?,
             None => make(wanted).await?,
         };
-        crate::compat::complete(&self.engines, &volume, &spec).await?;
         let volume_context: HashMap<String, String> = context(&parameters, is_shared);
         let note: Option<String> = claim_note::of(&request.parameters, &uses, &volume_context);
         claim_note::store(&self.engines, &volume, note).await;

@@ -4,14 +4,12 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::limits::{BYTES_PER_S_RANGE, IOPS_RANGE};
 use cairn_api::spec::syntax::PerGib;
 use cairn_api::spec::{Parameter, SETTINGS, Setting, VolumeSpec};
 use cairn_api::units::ByteSize;
 use tonic::Status;
 
-use crate::engine::Engines;
 use crate::sector::SectorSize;
 
 /// Keys of the sidecars' own, which they pass on: names of the claim and the volume, and what they have handled themselves.
@@ -208,18 +206,6 @@ impl Parameters {
             size_bytes: Some(size_bytes),
             ..scaled_limits(&self.spec, size_bytes).or(&self.spec)
         }
-    }
-
-    /// Has policies wait for the end of an upgrade, since an older engine would ignore them.
-    pub(crate) async fn check_features(&self, engines: &Engines) -> Result<(), Status> {
-        if self.has_policies()
-            && let Some(engine) = engines.engine_without(Feature::Tenancy).await?
-        {
-            return Err(Status::unavailable(format!(
-                "zones, locality \"follow\" and cold data wait until engine '{engine}' is upgraded"
-            )));
-        }
-        Ok(())
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Plan {
     /// Where the engine takes NBD connections.
     pub(crate) nbd_socket: PathBuf,
     pub(crate) kind: Kind,
-    /// Plans of earlier releases have none.
+    /// Plans that builds before 0.1.0 stored on a node have none.
     #[serde(default)]
     pub(crate) sector_size: SectorSize,
     /// Tells this use of the volume from every other, in the names of what the kernel may keep.

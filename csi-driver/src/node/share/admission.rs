@@ -9,7 +9,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use cairn_api::control::AdmitMountRequest;
 use tonic::Status;
 
-use crate::compat;
 use crate::engine::{Client, Engines};
 
 /// Must be created after the volume was attached.
@@ -28,10 +27,7 @@ impl Admissions {
             return Ok(true);
         }
         let ask = |mut client: Client, request| async move { client.admit_mount(request).await };
-        let is_admitted: bool = match engines.call(mount, ask).await {
-            Err(status) if compat::lacks_mount_fences(&status) => true,
-            reply => reply?.admitted,
-        };
+        let is_admitted: bool = engines.call(mount, ask).await?.admitted;
         self.known().extend(is_admitted.then_some(key));
         Ok(is_admitted)
     }

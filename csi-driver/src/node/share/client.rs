@@ -43,29 +43,20 @@ pub(super) struct Plan {
     pub(super) generation: u64,
 }
 
-/// Who runs the forwarders.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Host {
-    Plugin,
-    StandIn,
-}
-
 #[derive(Debug)]
 pub(super) struct Clients {
     dir: PathBuf,
     peers: Arc<Peers>,
-    host: Host,
     forwarders: Mutex<BTreeMap<String, Arc<Forwarder>>>,
 }
 
 impl Clients {
     /// Resumes the mounts that an earlier plugin has left, and removes what a reboot or an interrupted request has.
-    pub(super) async fn resume(dir: PathBuf, peers: Arc<Peers>, host: Host) -> io::Result<Self> {
+    pub(super) async fn resume(dir: PathBuf, peers: Arc<Peers>) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
         let clients: Self = Self {
             dir,
             peers,
-            host,
             forwarders: Mutex::default(),
         };
         for entry in fs::read_dir(&clients.dir)? {
@@ -157,12 +148,7 @@ impl Clients {
             plan.generation,
             dir.join(SERVERS),
         );
-        let connections_max: Option<usize> = match self.host {
-            Host::Plugin => None,
-            Host::StandIn => mounts::at(&plan.staging)?.as_ref().map(connections),
-        };
-        let forwarder: Arc<Forwarder> =
-            Forwarder::start(network, route, plan, dir.join(ABORT), connections_max).await?;
+        let forwarder: Arc<Forwarder> = Forwarder::start(network, route, plan, dir.join(ABORT)).await?;
         self.forwarders()
             .insert(plan.spec.volume.clone(), Arc::clone(&forwarder));
         Ok(forwarder)
@@ -295,14 +281,6 @@ pub(crate) fn flush(mount: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => Ok(()),
         root => Ok(nix::unistd::syncfs(root?)?),
     }
-}
-
-/// How many connections the kernel has for a mount.
-fn connections(mount: &mounts::Mount) -> usize {
-    let mut options = mount.filesystem_options.iter();
-    options
-        .find_map(|option| option.strip_prefix("nconnect=")?.parse().ok())
-        .unwrap_or(1)
 }
 
 /// The kernel names itself to the server by the hostname of the thread that mounts.

@@ -37,8 +37,6 @@ pub(super) struct Forwarder {
     pub(super) hostname: String,
     /// Whether the engines are known to have a record that pods can write to this mount.
     pub(super) is_recorded: AtomicBool,
-    /// With so many connections it does not listen, and leaves the port to a plugin of release abdf5d7, which would not ask for it.
-    connections_max: Option<usize>,
     is_aborted: watch::Sender<bool>,
     probed: Notify,
 }
@@ -64,7 +62,6 @@ impl Forwarder {
         route: Route,
         plan: &Plan,
         abort_file: PathBuf,
-        connections_max: Option<usize>,
     ) -> io::Result<Arc<Self>> {
         let listener: TcpListener = bind(&network).await?;
         let forwarder: Arc<Self> = Arc::new(Self {
@@ -72,7 +69,6 @@ impl Forwarder {
             network,
             hostname: plan.hostname.clone(),
             is_recorded: AtomicBool::new(false),
-            connections_max,
             is_aborted: watch::Sender::new(abort_file.exists()),
             probed: Notify::new(),
         });
@@ -108,26 +104,16 @@ impl Forwarder {
     }
 
     async fn listen(self: Arc<Self>, listener: TcpListener) {
-        let (mut listener, mut connections): (Option<TcpListener>, JoinSet<TcpStream>) =
-            (Some(listener), JoinSet::new());
+        let mut connections: JoinSet<()> = JoinSet::new();
         loop {
             tokio::select! {
-                Some(accepted) = async { Some(listener.as_ref()?.accept().await) } => match accepted {
+                accepted = listener.accept() => match accepted {
                     Ok((kernel, _)) => {
                         connections.spawn(Arc::clone(&self).carry(kernel));
-                        listener.take_if(|_| self.connections_max.is_some_and(|most| connections.len() >= most));
                     }
                     Err(_) => sleep(ACCEPT_PAUSE).await,
                 },
-                Some(kernel) = connections.join_next() => {
-                    // A kernel that is refused waits 3 s, so its connection is closed only now.
-                    while listener.is_none() {
-                        listener = bind(&self.network).await.ok();
-                        sleep(ACCEPT_PAUSE).await;
-                    }
-                    drop(kernel);
-                    self.probe();
-                }
+                Some(_) = connections.join_next() => self.probe(),
                 () = async { self.aborted().await; sleep(SILENCE_MAX).await }, if connections.is_empty() => {
                     // Until it is unstaged, the list of mounts refers to it.
                     if Arc::strong_count(&self) == 1 {
@@ -138,8 +124,7 @@ impl Forwarder {
         }
     }
 
-    /// Returns the kernel's connection when it is to be closed.
-    async fn carry(self: Arc<Self>, mut kernel: TcpStream) -> TcpStream {
+    async fn carry(self: Arc<Self>, mut kernel: TcpStream) {
         let _ = kernel.set_nodelay(true);
         let connected = tokio::select! {
             biased;
@@ -156,15 +141,12 @@ impl Forwarder {
             },
             None => fail_all(&mut kernel).await,
         };
-        kernel
     }
 
-    /// The kernel uses its connections in turn, and opens each only when it needs it.
     async fn renew(self: Arc<Self>, staging: PathBuf) {
         while !self.is_aborted() {
-            let paths = std::iter::repeat_n(staging.clone(), self.connections_max.unwrap_or(1));
-            let calls = paths.map(|path| on_thread(move || Ok(nix::sys::statvfs::statvfs(&path)?)));
-            JoinSet::from_iter(calls).join_all().await;
+            let path: PathBuf = staging.clone();
+            let _ = on_thread(move || Ok(nix::sys::statvfs::statvfs(&path)?)).await;
             let _ = timeout(RENEWAL, self.probed.notified()).await;
         }
     }

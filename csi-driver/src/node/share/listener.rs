@@ -61,15 +61,11 @@ async fn answer(shares: &Shares, socket: TcpStream, permit: OwnedSemaphorePermit
             let mount: AdmitMountRequest = AdmitMountRequest {
                 name: spec.volume.clone(),
                 node,
-                generation: generation.unwrap_or(0),
+                generation,
             };
             let mut state: watch::Receiver<State> = shares.servers.join(spec, refusing);
             match admitted(shares, mount, &mut state).await {
                 Ok(service) => return serve(stream, &service, state).await,
-                Err(Answer::GaveUp(reason)) if generation.is_none() => Answer::Refused(reason),
-                Err(Answer::Fenced) if generation.is_none() => {
-                    Answer::Refused("this node's mount was fenced: upgrade its CSI node plugin".to_owned())
-                }
                 Err(refusal) => refusal,
             }
         }

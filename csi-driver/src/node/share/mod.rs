@@ -39,7 +39,7 @@ use super::NodeService;
 use crate::capability::Use;
 use crate::settings::Sharing;
 pub(crate) use client::flush;
-use client::{Clients, Host, TIMEOUT};
+use client::{Clients, TIMEOUT};
 use forwarder::Forwarder;
 use peers::Peers;
 use record::Recorder;
@@ -99,7 +99,7 @@ impl Shares {
                     node: backing.name.clone(),
                     engines: backing.engines.clone(),
                 },
-                clients: Clients::resume(dir.join(CLIENTS), Arc::clone(&peers), Host::Plugin).await?,
+                clients: Clients::resume(dir.join(CLIENTS), Arc::clone(&peers)).await?,
                 servers: Servers::new(dir, settings.ganesha, backing, Arc::clone(&peers)),
                 peers,
             });

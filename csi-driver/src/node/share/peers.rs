@@ -33,8 +33,8 @@ pub(super) enum Request {
         spec: Spec,
         /// Plugins that have just refused connections, or given the volume up.
         refusing: Vec<Peer>,
-        /// Of the mount. Release abdf5d7 sends none, and knows no other refusal than [`Answer::Refused`].
-        generation: Option<u64>,
+        /// The generation of the sending node's last fence before its mount.
+        generation: u64,
     },
     /// Has your file server given the volume up?
     HasGivenUp { volume: String },

@@ -7,8 +7,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_api::compat::is_unsupported;
 use cairn_api::control::RecordMountRequest;
+use cairn_api::features::is_unsupported;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -47,7 +47,7 @@ impl Recorder {
             .map(drop)
     }
 
-    /// Engines of an earlier release keep no record, and hold no pod up for it.
+    /// Engines of 0.1.0 keep no record, and hold no pod up for it.
     pub(super) async fn record_writer(&self, volume: &str, forwarder: &Forwarder) -> Result<(), Status> {
         if forwarder.is_recorded.load(Ordering::Relaxed) {
             return Ok(());
@@ -66,7 +66,7 @@ impl Recorder {
         }
     }
 
-    /// Records the mounts that pods got under an earlier release of the plugin or the engines, for ever.
+    /// Records the mounts that pods got under a plugin or engines of 0.1.0, for ever.
     pub(super) async fn record_earlier_writers(&self, clients: &Clients) {
         loop {
             for (volume, forwarder) in clients.unrecorded_writers() {

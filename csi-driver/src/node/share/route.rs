@@ -145,7 +145,7 @@ impl Route {
                 let request: Request = Request::Serve {
                     spec: self.spec.clone(),
                     refusing: refusing.clone(),
-                    generation: Some(self.generation),
+                    generation: self.generation,
                 };
                 match self.peers.ask(&peer, &request).await {
                     Ok((Answer::Fenced, _)) => return Err(Fenced),

@@ -19,7 +19,7 @@ use nix::mount::{MsFlags, mount};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-use super::client::{Clients, Host};
+use super::client::Clients;
 use super::peers::Peers;
 use super::{CLIENTS, DIR};
 use crate::engine::Engines;
@@ -97,14 +97,10 @@ pub(crate) fn run(settings: &settings::Node) -> anyhow::Result<()> {
         .build()?
         .block_on(async {
             let engines: Engines = Engines::new(&settings.engines, crate::TIMEOUT);
-            let clients: Clients = Clients::resume(
-                clients,
-                Peers::new(&settings.name, engines, &settings.sharing),
-                Host::StandIn,
-            )
-            .await?;
+            let clients: Clients =
+                Clients::resume(clients, Peers::new(&settings.name, engines, &settings.sharing)).await?;
             tracing::info!("the node plugin has ended; forwarding until the next one runs");
-            // A plugin of release abdf5d7 does not connect.
+            // A plugin that runs without shared filesystems does not connect.
             while !clients.is_empty() && UnixStream::connect(plugin_dir.join("csi.sock")).is_err() {
                 sleep(PAUSE).await;
             }
