@@ -65,12 +65,10 @@ impl Cluster {
 
     pub(crate) fn report_without_snapshot(&self, key: &RepositoryKey, volumes: &[String]) {
         let label: String = format!("{LABELS}target-{:.8}", key.id().to_string());
-        if self.takes_reports() {
-            // A sleeping volume cannot have changed since its backup.
-            let is_awake = |name: &&String| self.volume_once(name).is_ok_and(|volume| !volume.asleep);
-            for volume in volumes.iter().filter(is_awake) {
-                self.write_report(volume, &label, &(prefix(key) + UNOPENED));
-            }
+        // A sleeping volume cannot have changed since its backup.
+        let is_awake = |name: &&String| self.volume_once(name).is_ok_and(|volume| !volume.asleep);
+        for volume in volumes.iter().filter(is_awake) {
+            self.report(volume, &label, &(prefix(key) + UNOPENED));
         }
     }
 

@@ -40,9 +40,6 @@ impl Cluster {
         snapshots: &[api::Snapshot],
         work: impl FnOnce() -> T,
     ) -> T {
-        if !self.takes_reports() {
-            return work();
-        }
         let has_room = |snapshot: &&api::Snapshot| {
             self.try_end_leases(repository, snapshot)
                 .is_some_and(|others| others < LEASES_MAX)
@@ -52,7 +49,7 @@ impl Cluster {
         let renew = || {
             for snapshot in &leased {
                 let now_s: u64 = now_unix_s().max(snapshot.created_unix_s + begun.elapsed().as_secs());
-                self.write_report(
+                self.report(
                     &snapshot.volume,
                     &label(repository, snapshot),
                     &(now_s + DEAD_AFTER_S).to_string(),
@@ -61,7 +58,7 @@ impl Cluster {
         };
         let result: T = renewing(renew, work);
         for snapshot in &leased {
-            self.write_report(&snapshot.volume, &label(repository, snapshot), "");
+            self.report(&snapshot.volume, &label(repository, snapshot), "");
         }
         result
     }

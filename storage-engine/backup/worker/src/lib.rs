@@ -8,7 +8,6 @@
 mod adding;
 pub mod claims;
 mod cluster;
-mod compat;
 mod create;
 mod export;
 mod failures;
@@ -27,6 +26,7 @@ mod sleep;
 mod snapshots;
 mod source;
 mod space;
+mod stored;
 mod target;
 mod times;
 

@@ -10,7 +10,6 @@ use cairn_backup_core::format::{BLOCK_BYTES, Lost};
 use cairn_backup_core::{Error, Result};
 
 use crate::cluster::Cluster;
-use crate::compat::after_upgrade;
 
 /// Of one request, which is one entry of the volume's log.
 const REQUEST_BLOCKS: u8 = 255;
@@ -65,10 +64,8 @@ impl Cluster {
                 blocks: (part.end - part.start).min(REQUEST_BLOCKS.into()),
                 standby_token,
             };
-            self.call(&doing, async |client| {
-                client.mark_lost(request.clone()).await.map_err(after_upgrade)
-            })
-            .map(drop)
+            self.call(&doing, async |client| client.mark_lost(request.clone()).await)
+                .map(drop)
         };
         thread::scope(|scope| {
             let shares = parts.chunks(parts.len().div_ceil(REQUESTS_MAX).max(1));

@@ -5,7 +5,6 @@ use std::thread;
 use std::time::Duration;
 
 use cairn_api::control::Volume;
-use cairn_api::features::Feature;
 use cairn_backup_core::format::{BackupId, RepositoryKey};
 use cairn_backup_core::{Repository, Result};
 use cairn_backup_store::now_unix_s;
@@ -38,18 +37,6 @@ pub(crate) fn renewing<T>(renew: impl Fn() + Send, work: impl FnOnce() -> T) -> 
 }
 
 impl Cluster {
-    /// Whether Cairn's labels have their own limit. Until then a report could take the slot that a failover or a user needs.
-    pub(crate) fn takes_reports(&self) -> bool {
-        self.engine_without(Feature::Spec) == Ok(None)
-    }
-
-    /// Writes a report if the cluster takes them.
-    pub(crate) fn report(&self, volume: &str, key: &str, value: &str) {
-        if self.takes_reports() {
-            self.write_report(volume, key, value);
-        }
-    }
-
     /// Keeps a backup's deadline ahead while `work` runs, so that a killed worker is noticed. The backup's commit removes it.
     pub(crate) fn with_deadline<T>(
         &self,
@@ -57,14 +44,11 @@ impl Cluster {
         volume: &str,
         work: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        if !self.takes_reports() {
-            return work();
-        }
         let label: &str = &due_label(repository.key());
-        let renew = || self.write_report(volume, label, &(now_unix_s() + DEAD_AFTER_S).to_string());
+        let renew = || self.report(volume, label, &(now_unix_s() + DEAD_AFTER_S).to_string());
         let result: Result<T> = renewing(renew, work);
         // Only the caller knows whether it has failed or was cancelled.
-        result.inspect_err(|_| self.write_report(volume, label, ""))
+        result.inspect_err(|_| self.report(volume, label, ""))
     }
 
     /// Records the result of a verification, if the backup is a volume's only data or its last backup.
@@ -101,7 +85,7 @@ impl Cluster {
     }
 
     /// A failure is only logged: it must not stop the work that is reported.
-    pub(crate) fn write_report(&self, volume: &str, key: &str, value: &str) {
+    pub(crate) fn report(&self, volume: &str, key: &str, value: &str) {
         let written: Result<_> = self.call_once("cannot write a report", async |client| {
             client.update_volume(labelling(volume, [(key, value)])).await
         });

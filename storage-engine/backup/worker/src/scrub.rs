@@ -85,7 +85,7 @@ impl Cluster {
     pub(crate) fn stop_expecting_scrubs(&self, repository: &Repository, volume: &Volume) {
         let key: String = label(repository.key());
         if volume.labels.contains_key(&key) && repository.backups(Some(&volume.name)).is_ok_and(|all| all.is_empty()) {
-            self.write_report(&volume.name, &key, "");
+            self.report(&volume.name, &key, "");
         }
     }
 
@@ -98,7 +98,7 @@ impl Cluster {
         for id in repository.backups(None)? {
             expected.remove(&id.volume);
         }
-        expected.iter().for_each(|name| self.write_report(name, &key, ""));
+        expected.iter().for_each(|name| self.report(name, &key, ""));
         Ok(())
     }
 
@@ -113,7 +113,7 @@ impl Cluster {
             && let Ok(all) = repository.matches(Some(&id.volume), &own)
             && all.candidates.iter().map(|one| &one.id).max() == Some(id)
         {
-            self.write_report(&volume.name, &key, &now_unix_s().to_string());
+            self.report(&volume.name, &key, &now_unix_s().to_string());
         }
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
         let key: String = label(repository.key());
         self.each_volume(|volume| {
             if volume.labels.contains_key(&key) {
-                self.write_report(&volume.name, &key, &now_unix_s().to_string());
+                self.report(&volume.name, &key, &now_unix_s().to_string());
             }
         })
     }

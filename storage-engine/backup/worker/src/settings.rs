@@ -1,6 +1,6 @@
 //! A volume's settings as its backups and the rounds of its copy store them.
 //!
-//! They are one JSON value among the backup's labels or the round's notes, which earlier releases keep and ignore.
+//! They are one JSON value among the backup's labels or the round's notes.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use cairn_backup_core::format::Subject;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::compat;
+use crate::stored::settings_from_labels;
 
 const KEY: &str = "cairn.storage/settings";
 const DEFAULT_POOL: &str = "default";
@@ -59,7 +59,7 @@ pub fn of_backup(subject: &Subject) -> VolumeSpec {
     VolumeSpec {
         size_bytes: None,
         encrypted: Some(subject.encrypted),
-        ..stored.unwrap_or_else(|| compat::settings_from_labels(subject.replicas, &subject.labels))
+        ..stored.unwrap_or_else(|| settings_from_labels(subject.replicas, &subject.labels))
     }
 }
 
@@ -108,16 +108,5 @@ impl Cluster {
             client.list_pools(api::ListPoolsRequest::default()).await
         });
         listed.is_ok_and(|reply| lacks_pool(&reply.pools, named, inherited))
-    }
-
-    /// A new volume, once it has all the settings that its creation has named.
-    pub fn complete(&self, volume: api::Volume, named: &VolumeSpec) -> Result<api::Volume> {
-        if volume.settings_applied {
-            return Ok(volume);
-        }
-        self.call(
-            &format!("volume '{}' lacks some settings", volume.name),
-            async |client| cairn_client::compat::complete(client, &volume, named).await,
-        )
     }
 }

@@ -12,7 +12,6 @@ use cairn_backup_core::{Error, Pin, Repository, Result};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Progress};
-use crate::compat::if_known;
 use crate::create::{KUBERNETES_LABEL, Order};
 use crate::latest::{Labels, LastBackup};
 use crate::scrub;
@@ -63,8 +62,7 @@ impl Cluster {
             backups: Vec::new(),
         };
         self.call("cannot put a volume to sleep", async |client| {
-            let answer = client.plan_sleep(request.clone()).await;
-            if volume.is_some() { answer } else { if_known(answer) }
+            client.plan_sleep(request.clone()).await
         })
     }
 
@@ -216,7 +214,7 @@ impl Cluster {
                 backups: some.iter().map(|id| id.name.clone()).collect(),
             };
             let plan: api::SleepPlan = self.call("cannot ask which volumes sleep", async |client| {
-                if_known(client.plan_sleep(request.clone()).await)
+                client.plan_sleep(request.clone()).await
             })?;
             names.extend(plan.foreign.into_iter().filter(|_| with_foreign).chain(plan.obsolete));
         }

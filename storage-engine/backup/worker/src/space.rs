@@ -11,7 +11,6 @@ use cairn_backup_core::format::{BackupId, Manifest, Origin};
 use cairn_backup_core::{Error, Repository, Result};
 
 use crate::cluster::Cluster;
-use crate::compat::if_known;
 
 /// With all their labels, they fit in one command of the catalogue.
 const PAGE_VOLUMES: usize = 100;
@@ -84,7 +83,7 @@ impl Cluster {
             request.first = std::mem::replace(&mut request.last, next.or(only).unwrap_or_default().to_owned());
             request.volumes = all.iter().take(PAGE_VOLUMES + 1).flatten().cloned().collect();
             self.call("cannot report the space of backups", async |client| {
-                if_known(client.report_backups(request.clone()).await)
+                client.report_backups(request.clone()).await
             })?;
             if next.is_none() {
                 return Ok(());
@@ -107,7 +106,7 @@ impl Cluster {
             skip: u32::MAX,
         };
         let report: api::UsageReport = self.call("cannot ask whether usage is metered", async |client| {
-            if_known(client.get_usage(without_rows).await)
+            client.get_usage(without_rows).await
         })?;
         Ok(report.is_metering)
     }

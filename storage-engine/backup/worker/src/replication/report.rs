@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use cairn_api::control::{ReportProblemsRequest, Volume};
-use cairn_api::features::Feature;
 use cairn_backup_core::Result;
 use cairn_backup_store::now_unix_s;
 use cairn_client::reports::{COPY_REPORT, CopyReport, CopyRole};
@@ -51,10 +50,8 @@ impl CopyWorker {
         }
         let report: CopyReport = next(&status, CopyReport::newest(&members), now_unix_s());
         members.retain(|volume| CopyReport::of(volume) != Some(report));
-        if !members.is_empty() && self.cluster.takes_reports() {
-            for volume in members {
-                self.cluster.write_report(&volume.name, COPY_REPORT, &report.to_label());
-            }
+        for volume in members {
+            self.cluster.report(&volume.name, COPY_REPORT, &report.to_label());
         }
         Ok(status)
     }
@@ -84,11 +81,9 @@ impl CopyWorker {
             problems: problem.into_iter().map(|(id, text)| (id.to_owned(), text)).collect(),
             valid_s: valid_s.try_into().unwrap_or(u32::MAX),
         };
-        if self.cluster.engine_without(Feature::WorkerCalls) == Ok(None)
-            && let Err(error) = self.cluster.call_once("cannot write a report", async |client| {
-                client.report_problems(request.clone()).await
-            })
-        {
+        if let Err(error) = self.cluster.call_once("cannot write a report", async |client| {
+            client.report_problems(request.clone()).await
+        }) {
             tracing::warn!(%error, "`cairn status` may show an earlier state");
         }
     }

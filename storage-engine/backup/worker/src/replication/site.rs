@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged};
 use cairn_api::spec::VolumeSpec;
 use cairn_api::state::{Access, Operation, State, Verdict};
@@ -87,13 +86,7 @@ impl ClusterSite {
         Ok((labels, copy))
     }
 
-    /// Engines of an earlier release would not keep the fence.
     fn label_as_member(&self, volume: &str, mut update: Labels) -> Result<()> {
-        if let Some(engine) = self.cluster.engine_without(Feature::Copies)? {
-            return Err(Error::Failed(format!(
-                "cannot copy volume '{volume}': engine '{engine}' is of an earlier release: upgrade it first"
-            )));
-        }
         update.extend(self.copy.clone().map(|copy| (COPY.to_owned(), copy)));
         self.cluster.label(volume, update)?;
         self.changes.note(Change::Enrolled, volume);
@@ -282,9 +275,6 @@ impl Site for ClusterSite {
     }
 
     fn dismiss_deleted(&self, volume: &str) -> Result<()> {
-        if self.cluster.engine_without(Feature::WorkerCalls)?.is_some() {
-            return Ok(());
-        }
         let request: api::LeaveCopyRequest = api::LeaveCopyRequest {
             name: volume.to_owned(),
             copy: self.copy.clone().unwrap_or_default(),

@@ -7,7 +7,7 @@
 //! Placement never holds up a round. What the cluster refuses is noted in a label before the round counts, and tried again with every
 //! round, until it succeeds, the primary takes it back, or somebody gives the standby another value.
 //!
-//! A primary that was promoted under an earlier release never got its predecessor's settings. Its defaults must not strip that
+//! A primary that was promoted by a build before 0.1.0 never got its predecessor's settings. Its defaults must not strip that
 //! volume's protection. So until either volume has had all of the other's settings, a default counts only if the primary has changed to it.
 //! A volume without a round has nothing to protect.
 
@@ -21,7 +21,7 @@ use cairn_backup_core::{Error, Result};
 
 use super::marks;
 use crate::cluster::Cluster;
-use crate::{compat, settings};
+use crate::{settings, stored};
 
 /// Where new standby volumes go.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -60,7 +60,7 @@ pub(super) fn sector_size(label: Option<&String>) -> &str {
 /// [`configure`], so that no quota refuses the creation.
 pub(super) fn first_settings(shape: &Shape, own: &Placement) -> (VolumeSpec, VolumeSpec) {
     let primary: VolumeSpec = settings::read(&shape.notes).map_or_else(
-        || compat::settings_from_labels(shape.replicas, &shape.notes),
+        || stored::settings_from_labels(shape.replicas, &shape.notes),
         |(_, spec)| spec,
     );
     let (_, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();
@@ -105,8 +105,8 @@ pub(super) fn configure(
     own: &Placement,
 ) -> Result<()> {
     let volume: api::Volume = cluster.volume(name)?;
-    // A note of this cluster's own is older than the volume's settings, unless the volume was just created again. A primary of an
-    // earlier release hands such a note on.
+    // A note of this cluster's own is older than the volume's settings, unless the volume was just created again. Rounds that
+    // builds before 0.1.0 stored may hand such a note on.
     let is_news = |(sender, _): &(String, VolumeSpec)| sender != cluster.id() || marks::is_empty(&volume);
     let Some((sender, primary)) = settings::read(&shape.notes).filter(is_news) else {
         return Ok(());
@@ -135,8 +135,7 @@ pub(super) fn configure(
     };
     let becomes_configured: bool = !was_configured && change == all;
     let is_placed: bool = owed.is_empty() && !volume.labels.contains_key(COPY_UNMET);
-    // On engines of an earlier release, a tenant's quota or a user's labels could block the rounds.
-    if (change.is_empty() && is_placed && !becomes_configured) || cluster.engine_without(Feature::Spec)?.is_some() {
+    if change.is_empty() && is_placed && !becomes_configured {
         return Ok(());
     }
     let mut updated: Result<()> = update(cluster, name, token, &change);

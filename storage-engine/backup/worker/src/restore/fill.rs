@@ -44,7 +44,7 @@ static COPYING: Mutex<()> = Mutex::new(());
 static FETCHING: Semaphore = Semaphore::const_new(3);
 static INDEX: LazyLock<Index> = LazyLock::new(Index::default);
 
-/// The label's value: the pin, the volume's id, the checkpoint, and the volume's generation. Earlier releases read it only without the last.
+/// The label's value: the pin, the volume's id, the checkpoint, and the volume's generation. A stored label without the last is of generation 0.
 #[derive(Serialize, Deserialize)]
 struct Noted(
     Id,

@@ -11,8 +11,8 @@ mod test_restore;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use cairn_api::compat::is_unsupported;
 use cairn_api::control as api;
+use cairn_api::features::is_unsupported;
 use cairn_api::reason::Reason;
 use cairn_backup_core::format::{BackupId, Id};
 use cairn_backup_core::{Error, Pin, Repository, Result};

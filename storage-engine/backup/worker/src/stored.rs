@@ -1,32 +1,14 @@
-//! Fallbacks for earlier releases. Each item names the last release that needs it.
+//! For stored data: the backups, rounds and volumes that builds before 0.1.0 left, whose settings are only in labels.
 
 use std::collections::BTreeMap;
 
-use cairn_api::compat::is_unsupported;
 use cairn_api::control::Volume;
 use cairn_api::labels::{KEY_NAME, POOL, SECTOR_SIZE, TENANT, ZONES};
 use cairn_api::spec::VolumeSpec;
-use tonic::{Response, Status};
 
 use crate::cluster::Cluster;
 
-/// An empty answer from engines that have no tenants and no sleeping volumes. Until 551ba86.
-pub(crate) fn if_known<T: Default>(answer: Result<Response<T>, Status>) -> Result<Response<T>, Status> {
-    match answer {
-        Err(status) if is_unsupported(status.code()) => Ok(Response::new(T::default())),
-        answer => answer,
-    }
-}
-
-/// Names the remedy where an engine cannot mark lost blocks. Until abdf5d7.
-pub(crate) fn after_upgrade(status: Status) -> Status {
-    match is_unsupported(status.code()) {
-        true => Status::failed_precondition("an engine of an earlier release cannot: upgrade all engines"),
-        false => status,
-    }
-}
-
-/// The settings in a backup or round that has no note of all of them. Those of abdf5d7 and earlier always need this.
+/// The settings in a backup or round that has no note of all of them.
 ///
 /// Its other labels are left out, since they may be the backup's own.
 pub(crate) fn settings_from_labels(replicas: u32, labels: &BTreeMap<String, String>) -> VolumeSpec {
@@ -47,7 +29,10 @@ pub(crate) fn settings_from_labels(replicas: u32, labels: &BTreeMap<String, Stri
 }
 
 impl Cluster {
-    /// Gives a volume the sector size among these labels, which its creator may have been killed before setting. Until abdf5d7.
+    /// Gives a volume that has no label for its sector size the one among these labels.
+    ///
+    /// Builds before 0.1.0 set that label after the creation, and may have been killed in between. An unused volume that a copy adopts
+    /// as its standby may lack it too.
     pub fn keep_sector_size(
         &self,
         volume: &Volume,
