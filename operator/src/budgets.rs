@@ -1,7 +1,7 @@
 //! Reads the PodDisruptionBudgets (PDBs) that block or allow the drain of each node ([`crate::drain`]).
 //!
-//! Engines of an earlier release give no drain approvals, so with them the PDBs are also the record of which nodes were allowed to go
-//! offline. Code that stops an engine counts those nodes as offline, even while they still respond.
+//! A drain approval expires while no operator renews it, but its PDB stays open. Code that stops an engine therefore waits until each node
+//! with an open PDB has its approval again.
 //!
 //! Two concurrent checks could each conclude that the cluster can spare one node. Code that allows a drain or stops an engine therefore
 //! holds the lock [`Context::stopping`] from the check until it has acted.

@@ -1,8 +1,5 @@
 //! Queries the engines' shared view of the nodes: which are unreachable, and which have drain approval. The meta group's leader answers
 //! through any engine.
-//!
-//! While a relevant engine runs a release without failure votes and drain approvals, there is no [`Health`]. Callers then decide as that
-//! release's operator did, with [`crate::compat`].
 
 use std::pin::pin;
 use std::sync::PoisonError;
@@ -30,8 +27,7 @@ const PAGE_VOLUMES_MAX: u32 = 2000;
 
 /// What one call has found out.
 pub(crate) struct HealthReport {
-    /// `None` from engines of an earlier release.
-    pub(crate) health: Option<Health>,
+    pub(crate) health: Health,
     /// Where to ask on: the engine that answered first, and none that is silent.
     pub(crate) engines: Vec<String>,
 }
@@ -57,12 +53,7 @@ pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<HealthR
         .await
         .inspect_err(|_| first().clone_from(&there[behind].0))?;
     first().clone_from(&answering);
-    let is_silent = |name: &str| {
-        health
-            .iter()
-            .filter_map(|health| node(health, name))
-            .any(|node| node.silent_ms > 0)
-    };
+    let is_silent = |name: &str| node(&health, name).is_some_and(|node| node.silent_ms > 0);
     // One that is cut off from the replication network answers, but can reach no volume.
     let is_usable: bool = there
         .iter()
@@ -76,21 +67,17 @@ pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<HealthR
     })
 }
 
-async fn ask_one(context: &Context, address: String, after: Duration) -> Result<(String, Option<Health>), Failure> {
+async fn ask_one(context: &Context, address: String, after: Duration) -> Result<(String, Health), Failure> {
     tokio::time::sleep(after).await;
     let engines: Engines = context.certificates.engines(Vec::new(), QUESTION_TIME_MAX);
-    let answer = engines
+    let health: Response<Health> = engines
         .ask(
             &address,
             "the engines do not report which nodes are unreachable",
             async |client| client.get_health(api::GetHealthRequest::default()).await,
         )
-        .await;
-    match answer {
-        Ok(health) => Ok((address, Some(health.into_inner()))),
-        Err(failure) if crate::compat::lacks_health(&failure) => Ok((address, None)),
-        Err(failure) => Err(failure),
-    }
+        .await?;
+    Ok((address, health.into_inner()))
 }
 
 /// The node that has this name now: one that is gone may have had it before.
@@ -207,16 +194,14 @@ impl HealthReport {
         }
     }
 
-    /// The cluster's status, with its volumes from the watch. An earlier release sends them anyway.
+    /// The cluster's status, with its volumes from the watch.
     pub(crate) async fn cluster(&self, context: &Context, engines: &Engines) -> Result<api::ClusterStatus, Failure> {
         let request = api::GetClusterRequest {
             nodes_only: false,
-            without_volumes: self.health.is_some(),
+            without_volumes: true,
         };
         let mut cluster: api::ClusterStatus = joining::status(engines, request).await?;
-        if request.without_volumes && cluster.volumes.is_empty() {
-            cluster.volumes = self.watched_volumes(context).await?;
-        }
+        cluster.volumes = self.watched_volumes(context).await?;
         Ok(cluster)
     }
 

@@ -17,7 +17,6 @@
 //! | [`drain`] | blocks a drain while volumes need the node, and has replicas rebuilt once it is gone |
 //! | [`volume`] | reports and expands volumes, and marks orphans |
 //! | [`health`] | asks the engines which nodes are unreachable, and which have drain approval |
-//! | [`compat`] | decides for engines of an earlier release, which neither vote nor give approvals |
 #![forbid(unsafe_code)]
 
 mod affinity;
@@ -33,7 +32,6 @@ mod certificate_renewal;
 mod changed_blocks;
 mod claims;
 mod cluster;
-mod compat;
 mod conditions;
 mod context;
 mod crds;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_client::Engines;
 use cairn_client::diagnosis::{OPERATOR_SOURCE, Observation, Problem, activity, diagnose};
 
@@ -99,7 +98,7 @@ async fn observe(context: &Context, own: &OwnProblems) -> Option<Observation> {
     let had_report: bool = listed.is_some();
     let report: api::ReportProblemsRequest = own.report(listed);
     seen.health.reported.push(report.clone());
-    if (had_report || !report.problems.is_empty()) && seen.cluster.engine_without(Feature::WorkerCalls).is_none() {
+    if had_report || !report.problems.is_empty() {
         let renewed: Engines = engines.renewed();
         renewed
             .glance(async move |client| client.report_problems(report.clone()).await)

@@ -75,8 +75,8 @@ impl ObservedCluster {
         pod.problem.clone().or_else(down)
     }
 
-    /// What the engines have decided, unless they are silent or of an earlier release.
+    /// What the engines have decided, unless the meta group does not answer.
     pub(super) fn health(&self) -> Option<&Health> {
-        self.health_report.as_ref()?.health.as_ref()
+        self.health_report.as_ref().map(|report| &report.health)
     }
 }

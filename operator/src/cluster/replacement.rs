@@ -1,11 +1,8 @@
 //! Chooses the next engine of a rolling upgrade. The engines decide whether it may stop ([`super::upgrade`]).
 
-use std::collections::BTreeSet;
-
 use cairn_api::control::{ClusterStatus, Health};
 
 use super::observed::ObservedCluster;
-use crate::compat::quorums;
 use crate::engines::EnginePod;
 use crate::health::{self, Holder};
 
@@ -59,15 +56,12 @@ fn next(
     if let Some(other) = leaving.first().or_else(|| staying.iter().find(|pod| !pod.running)) {
         return wait(format!("the engine of {} is starting", other.node));
     }
-    let Some(cluster) = cluster else {
-        return if is_founded {
+    let (Some(cluster), Some(health)) = (cluster, health) else {
+        return if is_founded || cluster.is_some() {
             wait("the cluster does not answer".to_owned())
         } else {
             Replacement::Replace((*first).clone())
         };
-    };
-    let Some(health) = health else {
-        return earlier(&outdated, cluster).map_or_else(wait, Replacement::Replace);
     };
     let next = outdated
         .iter()
@@ -92,18 +86,6 @@ fn rank(pod: &EnginePod, cluster: &ClusterStatus, health: &Health) -> [bool; 4] 
     ]
 }
 
-/// Among engines of an earlier release: the first that can be spared as things are, or why the first cannot.
-fn earlier(outdated: &[&EnginePod], cluster: &ClusterStatus) -> Result<EnginePod, String> {
-    let mut first: Option<String> = None;
-    for pod in outdated {
-        match quorums::loss(cluster, &pod.node, &BTreeSet::new()) {
-            None => return Ok((*pod).clone()),
-            reason => first = first.or(reason),
-        }
-    }
-    Err(first.unwrap_or_default())
-}
-
 impl Replacement {
     /// Stops once so many engines have the template. One that had it before an outdated one was created shows a rollback, which goes on.
     fn unless_paused(self, template: &str, pods: &[EnginePod], after: Option<u16>) -> Self {
@@ -120,13 +102,20 @@ impl Replacement {
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::control::{NodeHealth, NodeSpec, NodeStatus, Replica, ReplicaStatus, Volume};
+    use cairn_api::control::{NodeHealth, NodeSpec, NodeStatus, Replica, Volume};
 
     use super::*;
+    use crate::health::HealthReport;
 
-    /// With engines of an earlier release.
+    /// The meta group answers if the cluster does, and ranks all nodes alike.
     fn next(template: &str, pods: &[EnginePod], is_founded: bool, cluster: Option<&ClusterStatus>) -> Replacement {
-        super::next(template, pods, is_founded, cluster, None)
+        super::next(
+            template,
+            pods,
+            is_founded,
+            cluster,
+            cluster.map(|_| Health::default()).as_ref(),
+        )
     }
 
     fn pod(node: &str, template: &str, running: bool) -> EnginePod {
@@ -152,13 +141,8 @@ mod tests {
             reachable: !down.contains(name),
             ..NodeStatus::default()
         };
-        let status = ReplicaStatus {
-            role: "follower".to_owned(),
-            ..ReplicaStatus::default()
-        };
         let replica = |name: &&str| Replica {
             node_id: format!("id-{name}"),
-            status: (!down.contains(name)).then(|| status.clone()),
             ..Replica::default()
         };
         ClusterStatus {
@@ -180,13 +164,13 @@ mod tests {
     }
 
     #[test]
-    fn engines_are_replaced_one_at_a_time_while_all_others_vote() {
+    fn engines_are_replaced_one_at_a_time_while_the_meta_group_answers() {
         let pods = [pod("a", "new", true), pod("b", "old", true), pod("c", "old", true)];
         assert_eq!(node_of(next("new", &pods, true, Some(&cluster(3, &[])))), "b");
-        let Replacement::Wait { outdated: 2, why } = next("new", &pods, true, Some(&cluster(3, &["a"]))) else {
-            panic!("a second engine would stop");
-        };
-        assert!(why.contains("a is missing"), "{why}");
+        for is_founded in [true, false] {
+            let step: Replacement = super::next("new", &pods, is_founded, Some(&cluster(3, &[])), None);
+            assert!(matches!(step, Replacement::Wait { outdated: 2, .. }), "{step:?}");
+        }
         assert_eq!(next("new", &pods[..1], true, None), Replacement::UpToDate);
     }
 
@@ -213,6 +197,10 @@ mod tests {
             let seen: ObservedCluster = ObservedCluster {
                 pods: vec![pod("a", "old", true), other],
                 cluster: is_known.then(|| cluster(3, &[])),
+                health_report: is_known.then(|| HealthReport {
+                    health: Health::default(),
+                    engines: Vec::new(),
+                }),
                 ..ObservedCluster::default()
             };
             of("new", &seen, Some(1))
@@ -244,29 +232,6 @@ mod tests {
             seen.cluster.iter_mut().for_each(|cluster| cluster.nodes[1].gone = true);
             assert_eq!(!seen.is_outsider(&seen.pods[0]), waits);
         }
-    }
-
-    #[test]
-    fn a_replica_that_still_catches_up_does_not_count() {
-        let mut cluster = cluster(3, &[]);
-        if let Some(status) = cluster.volumes[0].replicas[0].status.as_mut() {
-            status.role = "learner".to_owned();
-        }
-        let pods = [pod("b", "old", true)];
-        assert!(matches!(
-            next("new", &pods, true, Some(&cluster)),
-            Replacement::Wait { .. }
-        ));
-    }
-
-    #[test]
-    fn a_volume_with_one_replica_holds_only_its_own_node() {
-        let pods = [pod("a", "old", true), pod("b", "old", true)];
-        assert_eq!(node_of(next("new", &pods, true, Some(&cluster(1, &[])))), "b");
-        let Replacement::Wait { why, .. } = next("new", &pods[..1], true, Some(&cluster(1, &[]))) else {
-            panic!("the only replica would stop");
-        };
-        assert!(why.contains("volume 'v'"), "{why}");
     }
 
     #[test]

@@ -19,7 +19,6 @@ use super::observed::ObservedCluster;
 use super::replacement::Replacement;
 use super::{canary, relay};
 use crate::budgets;
-use crate::compat::quorums;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod, TEMPLATE_ANNOTATION};
 use crate::health::{self, HealthReport, Holder};
@@ -87,10 +86,11 @@ async fn is_current(context: &Context, cached: &[EnginePod]) -> Result<bool, Err
 
 /// Gives back the permits of all engines that serve, but for the one whose turn it is.
 async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>) {
-    let (Some(health_report), Some(health)) = (&seen.health_report, seen.health()) else {
+    let Some(health_report) = &seen.health_report else {
         return;
     };
-    for node in health.nodes.iter().filter(|node| Holder::Upgrade.has_asked(node)) {
+    let nodes = health_report.health.nodes.iter();
+    for node in nodes.filter(|node| Holder::Upgrade.has_asked(node)) {
         let serves: bool = seen.serving().any(|engine| engine.node_id == node.node_id);
         if serves && turn != Some(&node.name) {
             health_report.give_back(context, node, Holder::Upgrade).await;
@@ -101,20 +101,28 @@ async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>
 /// Why a node's engine may not stop now.
 async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Result<Option<String>, Error> {
     // An engine's turn comes without a cluster only before there is one.
-    let Some(cluster) = &seen.cluster else { return Ok(None) };
+    if seen.cluster.is_none() {
+        return Ok(None);
+    }
     let Some(health_report) = &seen.health_report else {
         return Ok(Some("the cluster does not answer".to_owned()));
     };
     if let Some(why) = key_obstacle(context, seen, name).await {
         return Ok(Some(format!("{name} cannot stop now: {why}")));
     }
-    let away: BTreeSet<String> = budgets::let_go(context).await?;
     // The only node could never have a permit, and would take no new volumes while it asks.
-    let has_others = |health: &&Health| health.nodes.iter().any(|node| !node.gone && node.name != name);
-    Ok(match health_report.health.as_ref().filter(has_others) {
-        Some(health) => ask(context, health_report, health, name, &away).await,
-        None => quorums::loss(cluster, name, &away),
-    })
+    if health_report
+        .health
+        .nodes
+        .iter()
+        .all(|node| node.gone || node.name == name)
+    {
+        return Ok(health::node(&health_report.health, name).map(|_| {
+            format!("without {name} the cluster would lose quorum: delete its engine's pod yourself when a pause of some seconds suits you")
+        }));
+    }
+    let away: BTreeSet<String> = budgets::let_go(context).await?;
+    Ok(ask(context, health_report, name, &away).await)
 }
 
 /// A drain approval checks master keys, too. But the only node gets none, and another may have had its own for long.
@@ -143,13 +151,8 @@ async fn key_obstacle(context: &Context, seen: &ObservedCluster, name: &str) -> 
 }
 
 /// Asks for the permit, and returns why it is not granted. The budgets of those in `away` are open.
-async fn ask(
-    context: &Context,
-    health_report: &HealthReport,
-    health: &Health,
-    name: &str,
-    away: &BTreeSet<String>,
-) -> Option<String> {
+async fn ask(context: &Context, health_report: &HealthReport, name: &str, away: &BTreeSet<String>) -> Option<String> {
+    let health: &Health = &health_report.health;
     // One that is no member has nothing that anybody needs.
     let node = health::node(health, name)?;
     let mut let_go = away.iter().filter_map(|other| health::node(health, other));

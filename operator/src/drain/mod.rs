@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | [`signs`] | which node is leaving, and whether permanently | a request for drain approval, so the engines move what must move |
 //! | [`domains`] | which nodes can fail together | the engines spread replicas over zones and racks |
-//! | [`permits`], or [`drains`] | which node may go offline | [`pdb`]: a guard pod on each node with disks, evictable once approved |
+//! | [`permits`] | which node may go offline | [`pdb`]: a guard pod on each node with disks, evictable once approved |
 //! | [`turns`], with [`detector`] | which of several leaving nodes goes first | the others step back |
 //! | [`placeholder`] | whether a replica has no place | a pending pod, for which an autoscaler adds a node |
 //! | [`risks`] | what cannot be protected | the condition `Protected`, and metrics for alerts |
@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_api::control::RemoveNodeRequest;
+use cairn_api::control::{Health, RemoveNodeRequest};
 use tokio::sync::Mutex;
 
 use self::domains::Domains;
@@ -46,7 +46,6 @@ pub(crate) use self::losses::Absences;
 use self::observe::ObservedNodes;
 use self::risks::Risks;
 use self::turns::Turn;
-use crate::compat::drains;
 use crate::conditions::State;
 use crate::context::{Context, Error};
 
@@ -102,42 +101,27 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     for node in &seen.left_over {
         pdb::remove(context, node).await?;
     }
-    let verdicts = match (&seen.health_report.health, &seen.earlier) {
-        (Some(health), _) => {
-            readmission::readmit(context, &seen, health).await;
-            memory
-                .domains
-                .tell(context, &seen.health_report, health, &seen.objects)
-                .await;
-            memory
-                .locations
-                .refresh(context, &seen.health_report, health, &seen.nodes)
-                .await;
-            memory.risks.note_volumes(&seen.nodes, health, &memory.locations);
-            memory.risks.note_expiry(&seen.signs.expiring, health);
-            memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
-            permits::ask(context, &seen.health_report, health, &seen.nodes, &memory.turns).await
-        }
-        (None, Some(cluster)) => {
-            let candidates = seen.nodes.iter().map(|node| drains::Candidate {
-                name: node.name.clone(),
-                is_leaving: node.leaves.is_some(),
-                is_served: node.is_served,
-                is_permitted: node.budget == Some(true),
-            });
-            drains::decide(cluster, &Vec::from_iter(candidates))
-        }
-        (None, None) => return Ok(()),
-    };
+    let health: &Health = &seen.health_report.health;
+    readmission::readmit(context, &seen, health).await;
+    memory
+        .domains
+        .tell(context, &seen.health_report, health, &seen.objects)
+        .await;
+    memory
+        .locations
+        .refresh(context, &seen.health_report, health, &seen.nodes)
+        .await;
+    memory.risks.note_volumes(&seen.nodes, health, &memory.locations);
+    memory.risks.note_expiry(&seen.signs.expiring, health);
+    memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
+    let verdicts = permits::ask(context, &seen.health_report, health, &seen.nodes, &memory.turns).await;
     memory.risks.note_guards(&seen.nodes, &verdicts, Instant::now());
     *memory.page.lock().unwrap_or_else(PoisonError::into_inner) = memory.risks.metrics();
     *context.protection.lock().await = Some(memory.risks.finding());
     let maker: Maker<'_> = Maker::new(context, &seen.signs.spec.image_pull_secrets).await?;
     pdb::apply(&maker, &seen.nodes, &verdicts).await?;
-    if let Some(health) = &seen.health_report.health {
-        permits::give_back(context, &seen.health_report, health, &seen.nodes, &memory.turns).await;
-        placeholder::apply(&maker, &seen, health, &mut memory.asked).await?;
-    }
+    permits::give_back(context, &seen.health_report, health, &seen.nodes, &memory.turns).await;
+    placeholder::apply(&maker, &seen, health, &mut memory.asked).await?;
     detector::apply(&maker, &seen.nodes, &verdicts).await?;
     report::report(context, &seen.nodes, &verdicts).await
 }

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_api::control::{ClusterStatus, NodeHealth};
-use cairn_client::joining;
+use cairn_api::control::{Health, NodeHealth};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -25,8 +24,6 @@ use crate::health::{self, HealthReport, Holder};
 pub(super) struct ObservedNodes {
     pub(super) health_report: HealthReport,
     pub(super) pods: Vec<EnginePod>,
-    /// The whole cluster, if its engines are of an earlier release.
-    pub(super) earlier: Option<ClusterStatus>,
     /// Nodes of Kubernetes, by name.
     pub(super) objects: BTreeMap<String, Node>,
     /// What matters of them.
@@ -51,10 +48,7 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
 
 fn is_calm(seen: &ObservedNodes) -> bool {
     let has_no_request = |node: &NodeHealth| node.gone || node.holders.is_empty();
-    seen.health_report
-        .health
-        .as_ref()
-        .is_some_and(|health| health.nodes.iter().all(has_no_request))
+    seen.health_report.health.nodes.iter().all(has_no_request)
         && seen.left_over.is_empty()
         && seen.members.iter().all(|member| member.has_node)
         && seen
@@ -87,13 +81,9 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
     let Ok(health_report) = health::ask(context, &pods).await else {
         return Ok(None);
     };
-    let earlier: Option<ClusterStatus> = match health_report.health {
-        Some(_) => None,
-        None => Some(joining::cluster(&health_report.engines(context)).await?),
-    };
     let (nodes, idle, budgets) = objects(context, is_cached).await?;
     let nodes: BTreeMap<String, Node> = nodes.into_iter().map(|node| (node.name_any(), node)).collect();
-    let members = members(context, known(&health_report, earlier.as_ref()), &nodes, &pods).await;
+    let members = members(context, known(&health_report.health), &nodes, &pods).await;
     let [guards, detectors] = [GUARD, DETECTOR].map(|component| by_node(&idle, component));
     let budgets: BTreeMap<String, bool> = budgets
         .iter()
@@ -109,7 +99,7 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
         .filter(|pod| pod.running && !pod.leaving)
         .map(|pod| pod.node.as_str())
         .collect();
-    let signs = Signs::read(context, &nodes, health_report.health.as_ref(), is_cached).await?;
+    let signs = Signs::read(context, &nodes, &health_report.health, is_cached).await?;
     let views = nodes.iter().map(|(name, node)| {
         let (leaves, cause) = signs.leaves(node).unzip();
         NodeView {
@@ -134,7 +124,6 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
         objects: nodes,
         pods,
         health_report,
-        earlier,
         members,
         left_over,
     }))
@@ -150,9 +139,9 @@ fn by_node<'a>(pods: &'a [Pod], component: &str) -> BTreeMap<String, &'a Pod> {
 }
 
 /// The members of the cluster that are not given up yet, by name, as the engines see them.
-fn known(health_report: &HealthReport, earlier: Option<&ClusterStatus>) -> Vec<(String, MemberView)> {
-    let voted = health_report.health.iter().flat_map(|health| &health.nodes);
-    let voted = voted.filter(|node| !node.gone).map(|node: &NodeHealth| {
+fn known(health: &Health) -> Vec<(String, MemberView)> {
+    let present = health.nodes.iter().filter(|node| !node.gone);
+    let members = present.map(|node: &NodeHealth| {
         let member = MemberView {
             id: node.node_id.clone(),
             is_reachable: node.silent_ms == 0,
@@ -161,17 +150,7 @@ fn known(health_report: &HealthReport, earlier: Option<&ClusterStatus>) -> Vec<(
         };
         (node.name.clone(), member)
     });
-    let asked = earlier.into_iter().flat_map(|cluster| &cluster.nodes);
-    let asked = asked.filter(|node| !node.gone).filter_map(|node| {
-        let spec = node.spec.as_ref()?;
-        let member = MemberView {
-            id: spec.node_id.clone(),
-            is_reachable: node.reachable,
-            ..MemberView::default()
-        };
-        Some((spec.name.clone(), member))
-    });
-    voted.chain(asked).collect()
+    members.collect()
 }
 
 /// The same with what Kubernetes knows of them.

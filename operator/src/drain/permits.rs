@@ -30,7 +30,7 @@ pub(super) async fn ask(
     turns: &BTreeMap<String, Turn>,
 ) -> BTreeMap<String, Verdict> {
     let mut verdicts: BTreeMap<String, Verdict> = BTreeMap::new();
-    // Who was let go before there were permits gets the first. After it, the engines hear first of those that are being drained.
+    // A node with an open PDB asks first, because its approval may have expired. Next come those that are being drained.
     let mut nodes: Vec<&NodeView> = nodes.iter().collect();
     nodes.sort_by_key(|node| (node.budget != Some(true), node.detector != Phase::Absent));
     for node in nodes {

@@ -94,7 +94,7 @@ impl Signs {
     pub(super) async fn read(
         context: &Context,
         nodes: &BTreeMap<String, Node>,
-        health: Option<&Health>,
+        health: &Health,
         is_cached: bool,
     ) -> Result<Self, Error> {
         let clusters: Api<StorageCluster> = Api::all(context.client.clone());
@@ -237,7 +237,7 @@ async fn list(context: &Context, group: &str, versions: &[&str], kind: &str) -> 
 }
 
 /// The nodes whose NodeClaim or Machine is being deleted, and the drifted one whose turn it is.
-fn ending(machines: &[DynamicObject], nodes: &BTreeMap<String, Node>, health: Option<&Health>) -> BTreeSet<String> {
+fn ending(machines: &[DynamicObject], nodes: &BTreeMap<String, Node>, health: &Health) -> BTreeSet<String> {
     let node_of = |machine: &DynamicObject| -> Option<String> {
         let status: &Value = &machine.data["status"];
         if let Some(name) = status["nodeName"].as_str() {
@@ -252,8 +252,9 @@ fn ending(machines: &[DynamicObject], nodes: &BTreeMap<String, Node>, health: Op
         conditions.any(|condition| condition["type"] == "Drifted" && condition["status"] == "True")
     };
     let drifted: BTreeSet<String> = machines.iter().filter(has_drifted).filter_map(node_of).collect();
-    let members = health.into_iter().flat_map(|health| &health.nodes);
-    let next = members
+    let next = health
+        .nodes
+        .iter()
         .filter(|member| !member.gone && drifted.contains(&member.name) && (member.retiring || member.replicas > 0))
         .min_by_key(|member| (!member.retiring, &member.name));
     let deleted = machines
@@ -350,7 +351,7 @@ mod tests {
                 nodes: ["a", "b"].map(member).into(),
                 ..Health::default()
             };
-            assert!(ending(&claims, &BTreeMap::new(), Some(&health)).iter().eq([expected]));
+            assert!(ending(&claims, &BTreeMap::new(), &health).iter().eq([expected]));
         }
     }
 
@@ -361,7 +362,10 @@ mod tests {
         for (name, count) in [("ours", 1), ("theirs", 0)] {
             let metadata = json!({"name": name, "deletionTimestamp": "2026-01-01T00:00:00Z"});
             let machine = json!({"metadata": metadata, "status": {"nodeRef": {"name": "a"}}});
-            assert_eq!(ending(&[from_value(machine).unwrap()], &nodes, None).len(), count);
+            assert_eq!(
+                ending(&[from_value(machine).unwrap()], &nodes, &Health::default()).len(),
+                count
+            );
         }
     }
 

@@ -46,11 +46,6 @@ pub(super) struct ObservedNodes {
 }
 
 impl Watch {
-    /// Whether the engines heard all nodes at the last look.
-    fn is_calm(&self) -> bool {
-        self.since.values().all(|(is_silent, _)| !*is_silent)
-    }
-
     /// Looks at all nodes. `None` while no cluster answers.
     pub(super) async fn look(
         &mut self,
@@ -65,19 +60,13 @@ impl Watch {
         let Ok(health_report) = health::ask(context, &pods).await else {
             return Ok(None);
         };
-        let (voted, forgotten): (BTreeMap<&str, &NodeHealth>, BTreeSet<&str>) = health_report
-            .health
-            .as_ref()
-            .map(|health| (watched(health, &pods), forgotten(health, &pods)))
-            .unwrap_or_default();
-        let silences: Vec<(String, bool)> = match &health_report.health {
-            Some(_) => voted
-                .values()
-                .map(|node| (node.name.clone(), node.silent_ms > 0))
-                .chain(forgotten.iter().map(|name| ((*name).to_owned(), true)))
-                .collect(),
-            None => crate::compat::silences::silences(context, &health_report.engines, self.is_calm()).await,
-        };
+        let voted: BTreeMap<&str, &NodeHealth> = watched(&health_report.health, &pods);
+        let forgotten: BTreeSet<&str> = forgotten(&health_report.health, &pods);
+        let silences: Vec<(String, bool)> = voted
+            .values()
+            .map(|node| (node.name.clone(), node.silent_ms > 0))
+            .chain(forgotten.iter().map(|name| ((*name).to_owned(), true)))
+            .collect();
         let now = Instant::now();
         let since = silences.into_iter().map(|(name, is_silent)| {
             let known = self.since.get(&name).copied().filter(|known| known.0 == is_silent);

@@ -144,13 +144,13 @@ fn disk(disk: &Disk) -> DiskStatus {
 /// `volume` says why it may be another driver's volume.
 fn device(device: &Device, volume: Option<String>) -> DeviceStatus {
     // A disk that Cairn once had is nobody else's.
-    let doubt = match &device.doubt {
-        _ if !device.usable || !device.disk_id.is_empty() => None,
-        None => Some(
-            "its engine is of an older release, which cannot tell whether another driver owns the device".to_owned(),
-        ),
-        Some(doubt) => Some(doubt.clone()).filter(|doubt| !doubt.is_empty()).or(volume),
-    };
+    let may_be_foreign: bool = device.usable && device.disk_id.is_empty();
+    let doubt: Option<String> = device
+        .doubt
+        .clone()
+        .filter(|doubt| !doubt.is_empty())
+        .or(volume)
+        .filter(|_| may_be_foreign);
     DeviceStatus {
         path: device.path.clone(),
         name: device.name.clone(),
@@ -241,7 +241,6 @@ mod tests {
         assert!(claimable(&blank(Some("")), None));
         assert!(!claimable(&blank(Some("has just come")), None));
         assert!(!claimable(&blank(Some("")), Some("is volume x")));
-        assert!(!claimable(&blank(None), None), "an older engine cannot tell");
         let disk_id = "once one of Cairn's".to_owned();
         assert!(claimable(&Device { disk_id, ..blank(None) }, Some("is as large as x")));
     }

@@ -18,7 +18,7 @@ use kube::{Client, ResourceExt as _};
 use super::request::{Pass, refusal};
 use crate::context::Error;
 use crate::crds::{ClaimRevert, VolumeRevert};
-use crate::{binding, compat, decoding};
+use crate::{binding, decoding};
 
 /// How long a revert's snapshots stay by default.
 pub(crate) const KEEP_DAYS: u16 = 7;
@@ -312,20 +312,11 @@ impl<'a> Group<'a> {
         }
         let (engines, request): (Engines, AdmitRevertsRequest) =
             (self.pass.engines().await?, AdmitRevertsRequest { plans: plans.clone() });
-        match engines
+        engines
             .call("nothing is reverted", async move |client| {
                 client.admit_reverts(request.clone()).await
             })
-            .await
-        {
-            Err(failure) if compat::lacks_group_undo(&failure) => {
-                self.members
-                    .iter()
-                    .zip(&plans)
-                    .try_for_each(|(member, plan)| revert::check(&member.volume.name, plan))?;
-            }
-            admitted => drop(admitted?),
-        }
+            .await?;
         Ok(plans)
     }
 

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use cairn_api::claims::{MIGRATION_PREFIX, OMITTED, is_carried_over};
-use cairn_api::control::{DeleteVolumeRequest, GetClusterRequest, ProtectVolumeRequest, Volume};
-use cairn_api::features::Feature;
+use cairn_api::control::{DeleteVolumeRequest, ProtectVolumeRequest, Volume};
 use cairn_api::labels::ORPHANED;
 use cairn_api::limits::CLAIM_BYTES_MAX;
-use cairn_client::{Failure, joining};
+use cairn_client::Failure;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff::Timestamp;
@@ -119,18 +118,7 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
     fitted(note)
 }
 
-/// Until all engines are upgraded, they take the note of a PVC, and drop its flag.
-async fn stores_temporary(context: &Context, health_report: &HealthReport) -> bool {
-    let request: GetClusterRequest = GetClusterRequest {
-        nodes_only: true,
-        ..GetClusterRequest::default()
-    };
-    joining::status(&health_report.engines(context), request)
-        .await
-        .is_ok_and(|cluster| cluster.engine_without(Feature::GroupUndo).is_none())
-}
-
-/// Failures are retried with the next pass. Engines of an earlier release have no bin.
+/// Failures are retried with the next pass.
 pub(super) async fn look(context: &Context, health_report: &HealthReport, claims: &Claims, volume: &Volume) {
     let wanted: Option<String> = claims
         .bound(volume)
@@ -144,7 +132,7 @@ pub(super) async fn look(context: &Context, health_report: &HealthReport, claims
     let name: String = volume.name.clone();
     let temporary: Option<bool> = claims.bound(volume).map(|(_, claim)| is_temporary(claim));
     let is_outdated: bool = wanted.as_ref().is_some_and(|wanted| *wanted != volume.claim_manifest)
-        || (temporary.is_some_and(|own| own != volume.temporary) && stores_temporary(context, health_report).await);
+        || temporary.is_some_and(|own| own != volume.temporary);
     let result: Result<(), Failure> = if is_outdated {
         let request: ProtectVolumeRequest = ProtectVolumeRequest {
             name,

@@ -108,7 +108,7 @@ impl Claims {
             .collect()
     }
 
-    /// Brings a volume's labels up to date. Engines of an earlier release keep none.
+    /// Brings a volume's labels up to date.
     pub(super) async fn mark(
         &self,
         context: &Context,
@@ -116,7 +116,7 @@ impl Claims {
         volume: &Volume,
     ) -> Result<(), Error> {
         let labels: HashMap<String, String> = self.changes(volume, Timestamp::now().as_second());
-        if labels.is_empty() || health_report.health.is_none() || volume.state() == VolumeState::Deleting {
+        if labels.is_empty() || volume.state() == VolumeState::Deleting {
             return Ok(());
         }
         let request = UpdateVolumeRequest {

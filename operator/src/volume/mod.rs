@@ -182,7 +182,7 @@ async fn look_at(
     )
     .await;
     let findings: [Finding; 4] = [
-        status::placed(volume, health_report.health.as_ref()),
+        status::placed(volume, &health_report.health),
         attributes_class::or_dropped(
             &context.client,
             spec::apply(context, health_report, volume, &mirror.spec, exported.err()).await,

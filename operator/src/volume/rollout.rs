@@ -56,7 +56,7 @@ fn last_change(rollout: &Rollout) -> RevisionChange {
     }
 }
 
-/// The last change, if it was noted while an engine of an earlier release kept no list of them.
+/// The last change, if only the label has it. This is for stored data: builds before 0.1.0 kept no list of changes.
 pub(crate) fn unrecorded(volume: &Volume, known: &Rollout) -> Option<RevisionChange> {
     (known.point.get() > volume.revision_changes.last().map_or(0, |own| own.point)).then(|| last_change(known))
 }

@@ -61,14 +61,7 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
             burst_ms: None,
         }));
     }
-    // While replicas come or go, their number says nothing of how many there will be.
-    let is_settled: bool = volume.joining.is_empty() && volume.departing_replica_ids.is_empty();
-    let differs = |replicas: &u32| match volume.replicas_wanted {
-        // An engine of an earlier release does not say.
-        0 => is_settled && u32::try_from(volume.replicas.len()) != Ok(*replicas),
-        wanted => wanted != *replicas,
-    };
-    if let Some(replicas) = spec.replicas.filter(differs) {
+    if let Some(replicas) = spec.replicas.filter(|replicas| *replicas != volume.replicas_wanted) {
         changes.push(Change::Replicas(SetReplicasRequest {
             name: name(),
             replicas,
@@ -91,8 +84,6 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::control::Replica;
-
     use super::*;
 
     #[test]
@@ -117,7 +108,7 @@ mod tests {
     fn only_what_differs_is_asked_for() {
         let volume = Volume {
             pool: "fast".to_owned(),
-            replicas: vec![Replica::default()],
+            replicas_wanted: 1,
             ..Volume::default()
         };
         let of = |spec: &str| changes(&volume, &serde_json::from_str(spec).unwrap());

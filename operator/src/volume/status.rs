@@ -27,10 +27,9 @@ pub(crate) fn object_name(volume: &str) -> String {
 }
 
 /// Whether its replicas are where they should be, or the engines' reason why not.
-pub(super) fn placed(volume: &Volume, health: Option<&Health>) -> Finding {
+pub(super) fn placed(volume: &Volume, health: &Health) -> Finding {
     let about: &str = "Placed";
-    let mut waiting = health.into_iter().flat_map(|health| &health.waiting);
-    if let Some(found) = waiting.find(|found| found.volume == volume.name) {
+    if let Some(found) = health.waiting.iter().find(|found| found.volume == volume.name) {
         return Finding::new(about, State::Bad, "VolumeWaiting", found.text.clone());
     }
     if !volume.moving_to_pool.is_empty() {
@@ -229,7 +228,7 @@ mod tests {
                 }],
                 ..Volume::default()
             };
-            status(old, &volume, None, &[placed(&volume, None)], 1)
+            status(old, &volume, None, &[placed(&volume, &Health::default())], 1)
         };
         let first = after(&VolumeStatus::default(), "leader", 100 << 20);
         assert_eq!(first.allocated, "128 MiB");

@@ -45,7 +45,7 @@ pub(super) async fn note(
     }
     let labelled: Result<(), Failure> = label(context, health_report, volume, claim).await;
     let adopted: Result<(), Failure> = adopt(context, health_report, volume, namespace).await;
-    Ok(crate::compat::unless_upgrading(labelled.and(adopted))?)
+    Ok(labelled.and(adopted)?)
 }
 
 async fn label(

@@ -100,7 +100,6 @@ const OPERATOR_ROWS: Rows = &[
         "budgets",
         "certificate_renewal",
         "changed_blocks",
-        "compat",
         "defaults",
         "engines",
         "leader",

@@ -9,11 +9,10 @@ use serde_json::Value;
 
 use super::choice::note;
 use super::marks::{self, Mark, Origin, handle};
-use crate::compat;
 use crate::context::Error;
 use crate::crds::{DeletedVolume, Deletions};
 use crate::objects::{Objects, is_terminating, name, text, uid};
-use crate::undo::request::{Pass, refusal};
+use crate::undo::request::Pass;
 use crate::undo::reverts;
 
 /// A retained volume that was released longer ago comes back only if the request names it or a time. It is the bin's default retention.
@@ -306,19 +305,12 @@ impl Scene {
             }
         }
         let engines: Engines = pass.engines().await?;
-        match engines
+        engines
             .call("nothing is undeleted", async move |client| {
                 client.undelete_volumes(request.clone()).await
             })
-            .await
-        {
-            Err(failure) if compat::lacks_group_undo(&failure) => Err(refusal(
-                Kind::Precondition,
-                "the engines are of an earlier release, which lets no operator undelete",
-                "wait for their upgrade, or use the plugin of that release",
-            )),
-            result => Ok(result.map(drop)?),
-        }
+            .await?;
+        Ok(())
     }
 }
 
