@@ -9,13 +9,13 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
-use kube::api::{Api, DeleteParams, Patch, PatchParams};
+use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error, RETRY_PAUSE};
 use crate::owners;
-use crate::pki::certificates::{CSI_CONTROLLER, ENGINES, Files, VIEWER, identity, secret};
-use crate::pki::pods::{self, Applicant, CERTIFICATE};
+use crate::pki::certificates::{CSI_CONTROLLER, Files, VIEWER, identity, secret};
+use crate::pki::pods::{self, Applicant};
 use crate::pki::rotation::Step;
 use crate::pki::scrape_token::{self, DIGEST_FILE};
 
@@ -44,15 +44,9 @@ pub(crate) async fn run(context: &Context) {
 pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
     let pods: Vec<Arc<Pod>> = context.cache.pods();
     let applicants: Vec<Applicant> = pods.iter().filter_map(|pod| Applicant::of(pod)).collect();
-    let (shared, controller, viewer): (Kept, Kept, Kept) = tokio::try_join!(
-        read(context, ENGINES),
-        read(context, CSI_CONTROLLER),
-        read(context, VIEWER)
-    )?;
-    let sharing: BTreeSet<&str> = sharing(&pods, &shared.data);
+    let (controller, viewer): (Kept, Kept) = tokio::try_join!(read(context, CSI_CONTROLLER), read(context, VIEWER))?;
     let mut there: Vec<&Files> = vec![&controller.data, &viewer.data];
     there.extend(applicants.iter().filter_map(Applicant::installed));
-    there.extend((!sharing.is_empty()).then_some(&shared.data));
     let step: Step = context.certificates.step(&there);
     let owners: Result<Vec<OwnerReference>, Error> = owners::owners(&context.client, &context.args).await;
     // No certificate waits for the token.
@@ -69,38 +63,11 @@ pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
         granted = granted.and(grant(context, applicant, step, token_digest.as_deref()).await);
     }
     let owners: Vec<OwnerReference> = owners?;
-    let one = |role: Role, name: &str| vec![(String::new(), identity(role, name))];
-    let whom: Vec<(String, Identity)> = one(Role::CsiController, "cairn-csi-controller");
-    controller.complete(context, whom, step, &owners).await?;
-    let whom: Vec<(String, Identity)> = one(Role::Viewer, "dashboard");
-    viewer.complete(context, whom, step, &owners).await?;
-    if sharing.is_empty() {
-        shared.delete(context).await?;
-    } else {
-        let whom = sharing
-            .iter()
-            .map(|node| (format!("{node}."), identity(Role::Engine, node)));
-        shared.complete(context, whom.collect(), step, &owners).await?;
-    }
+    let whom: Identity = identity(Role::CsiController, "cairn-csi-controller");
+    controller.complete(context, &whom, step, &owners).await?;
+    let whom: Identity = identity(Role::Viewer, "dashboard");
+    viewer.complete(context, &whom, step, &owners).await?;
     granted
-}
-
-/// The nodes that still need their entry in the Secret of earlier releases. A pod that has no entry and has not started gets none: the
-/// Secret may be full, and the pod is about to be replaced.
-fn sharing<'a>(pods: &'a [Arc<Pod>], shared: &Files) -> BTreeSet<&'a str> {
-    let needs = |pod: &'a Arc<Pod>| {
-        let node: &str = pod.spec.as_ref()?.node_name.as_deref()?;
-        let statuses = pod
-            .status
-            .iter()
-            .filter_map(|status| status.container_statuses.as_ref());
-        let runs: bool = statuses
-            .flatten()
-            .any(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()));
-        let has_entry: bool = shared.contains_key(&format!("{node}.{CERTIFICATE}"));
-        (pods::mounts_shared_secret(pod) && (runs || has_entry)).then_some(node)
-    };
-    pods.iter().filter_map(needs).collect()
 }
 
 /// Brings the annotations of an engine's pod up to date.
@@ -131,19 +98,15 @@ async fn grant(context: &Context, applicant: &Applicant, step: Step, token_diges
 /// A secret with certificates.
 struct Kept {
     name: &'static str,
-    exists: bool,
     data: Files,
     owners: BTreeSet<String>,
 }
 
 async fn read(context: &Context, name: &'static str) -> Result<Kept, Error> {
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let there: Option<Secret> = secrets.get_opt(name).await?;
-    let exists: bool = there.is_some();
-    let there: Secret = there.unwrap_or_default();
+    let there: Secret = secrets.get_opt(name).await?.unwrap_or_default();
     Ok(Kept {
         name,
-        exists,
         owners: ids(there.owner_references()),
         data: there.data.unwrap_or_default(),
     })
@@ -154,11 +117,11 @@ fn ids(owners: &[OwnerReference]) -> BTreeSet<String> {
 }
 
 impl Kept {
-    /// Keeps a certificate in it for each of `whom`, whose files begin with a prefix of their own, and for nobody else.
+    /// Keeps a valid certificate for `whom` in it.
     async fn complete(
         self,
         context: &Context,
-        whom: Vec<(String, Identity)>,
+        whom: &Identity,
         step: Step,
         owners: &[OwnerReference],
     ) -> Result<(), Error> {
@@ -170,43 +133,5 @@ impl Kept {
         context.apply::<Secret>(MANAGER, &serde_json::to_value(secret)?).await?;
         tracing::info!(secret = self.name, "wrote certificates");
         Ok(())
-    }
-
-    async fn delete(self, context: &Context) -> Result<(), Error> {
-        if self.exists {
-            let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
-            secrets.delete(self.name, &DeleteParams::default()).await?;
-            tracing::info!(secret = self.name, "deleted a Secret that no pod uses any more");
-        }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use k8s_openapi::ByteString;
-
-    use super::*;
-
-    #[test]
-    fn the_shared_secret_keeps_only_the_nodes_whose_pods_still_use_it() {
-        let pod = |node: &str, secret: &str, state: &str| {
-            let status: Value = json!({"name": "engine", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {state: {}}});
-            let pod: Value = json!({
-                "metadata": {},
-                "spec": {"nodeName": node, "containers": [], "volumes": [{"name": "v", "secret": {"secretName": secret}}]},
-                "status": {"containerStatuses": [status]},
-            });
-            Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
-        };
-        let pods: [Arc<Pod>; 4] = [
-            pod("upgraded", "master-keys", "running"),
-            pod("rebooting", ENGINES, "waiting"),
-            pod("lost-its-entry", ENGINES, "running"),
-            pod("never-started", ENGINES, "waiting"),
-        ];
-        let entry = |node: &str| (format!("{node}.{CERTIFICATE}"), ByteString::default());
-        let shared: Files = ["upgraded", "rebooting", "deleted"].map(entry).into();
-        assert_eq!(sharing(&pods, &shared), ["lost-its-entry", "rebooting"].into());
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tonic::Response;
 
 use crate::context::Context;
-use crate::pki::pods::{WAIT, mounts_shared_secret};
+use crate::pki::pods::WAIT;
 
 /// The port of the control API.
 pub(crate) const CONTROL_PORT: u16 = 7400;
@@ -49,12 +49,8 @@ pub(crate) struct EnginePod {
     pub(crate) address: Option<String>,
     /// The hash of its template.
     pub(crate) template: String,
-    /// Whether it has a certificate, and asks for such.
-    pub(crate) is_certified: bool,
     /// The prefixes of its replication network.
     pub(crate) network: Option<Vec<String>>,
-    /// Whether its key is in the Secret that engines of earlier releases share.
-    pub(crate) shares_key: bool,
     /// Whether its container runs.
     pub(crate) running: bool,
     /// Whether it was deleted, and hands over before it stops.
@@ -91,10 +87,6 @@ impl EnginePod {
             node,
             address: status.host_ip.filter(|ip| !ip.is_empty()).map(|ip| address(&ip)),
             template: pod.annotations().get(TEMPLATE_ANNOTATION).cloned().unwrap_or_default(),
-            is_certified: pod
-                .annotations()
-                .get(CONFIG_ANNOTATION)
-                .is_some_and(|configuration| configuration.contains("[tls]")),
             generation: pod
                 .labels()
                 .get("pod-template-generation")
@@ -107,7 +99,6 @@ impl EnginePod {
             host_paths: volumes
                 .filter_map(|volume| Some(volume.host_path.as_ref()?.path.clone()))
                 .collect(),
-            shares_key: mounts_shared_secret(pod),
             requests: requests
                 .flatten()
                 .filter_map(|(resource, quantity)| Some((resource.clone(), thousandths(&quantity.0)?)))
@@ -245,11 +236,7 @@ fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<Stri
 /// The engines' pods from the cache, sorted by node, those that leave last.
 pub(crate) fn pods(context: &Context) -> Vec<EnginePod> {
     let cached: Vec<Arc<Pod>> = context.cache.pods();
-    let pods: Vec<EnginePod> = sorted(cached.iter().map(Arc::as_ref));
-    context
-        .certificates
-        .note_plain(pods.iter().any(|pod| !pod.is_certified));
-    pods
+    sorted(cached.iter().map(Arc::as_ref))
 }
 
 /// Pauses after a reconciliation that covers all nodes. In a large cluster some node always changes, and they would run back to back.
@@ -281,8 +268,7 @@ pub(crate) fn pod_of(context: &Context, node: &str) -> Option<EnginePod> {
         .next()
 }
 
-/// Any kubelet can create a mirror pod with any labels. If one passed for an engine without a certificate, all engines would admit
-/// callers without one.
+/// Any kubelet can create a mirror pod with any labels. If one passed for an engine, it could hold up an upgrade.
 fn is_engine(pod: &Pod) -> bool {
     let component: Option<&String> = pod.labels().get("app.kubernetes.io/component");
     component.is_some_and(|own| own == "engine") && !pod.annotations().contains_key("kubernetes.io/config.mirror")

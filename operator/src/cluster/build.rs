@@ -47,10 +47,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
             "ownerReferences": owners,
         })
     };
-    // Those that run without certificates are understood until they are replaced, and then everybody is asked for one.
-    let is_closed = seen.pods.iter().all(|pod| pod.is_certified);
     let surroundings = Surroundings {
-        is_closed,
         directories: &seen.directories,
         // Where nodes have IPv6 first, as on clusters without IPv4. It takes IPv4, too.
         any_address: if seen.nodes.iter().any(prefers_ipv6) {
@@ -113,8 +110,6 @@ fn labels() -> Value {
 /// What engines find around them.
 #[derive(Clone, Copy)]
 struct Surroundings<'a> {
-    /// Everybody has a certificate.
-    is_closed: bool,
     /// Where to listen for everybody.
     any_address: &'static str,
     /// Where pools have files.
@@ -132,12 +127,8 @@ fn prefers_ipv6(node: &Node) -> bool {
 
 /// One configuration for all engines; a node's name and address come from its pod's environment.
 fn configuration(settings: &Settings, surroundings: Surroundings<'_>) -> String {
-    let Surroundings {
-        is_closed, any_address, ..
-    } = surroundings;
-    let unprotected = if is_closed { "[\"metrics\"]" } else { "true" };
+    let any_address: &str = surroundings.any_address;
     let seeds = format!("{SERVICE}.{}.svc:{CONTROL_PORT}", settings.namespace);
-    // Engines of earlier releases refuse these keys.
     let usage: String = settings
         .usage_interval_s
         .iter()
@@ -157,14 +148,14 @@ fn configuration(settings: &Settings, surroundings: Surroundings<'_>) -> String 
         r#"# Written by cairn-operator. CAIRN_NODE_NAME and CAIRN_HOST complete it.
 name = "node"
 data_dir = "/var/lib/cairn"
-allow_insecure_network = {unprotected}
+allow_insecure_network = ["metrics"]
 # Linux gives a filesystem up that is refused a write.
 {tuned}{usage}
 [tls]
 certificate = "{INSTALLED_DIR}/{{name}}.certificate.pem"
 key = "{INSTALLED_DIR}/{{name}}.key.pem"
 authority = "{INSTALLED_DIR}/authority.pem"
-required = {is_closed}
+required = true
 
 [control]
 listen = "{any_address}:{CONTROL_PORT}"
@@ -254,7 +245,7 @@ fn container(settings: &Settings, pool_mounts: Vec<Value>) -> Result<Value, Erro
         json!({"name": "CAIRN_HOST", "valueFrom": {"fieldRef": {"fieldPath": "status.hostIP"}}}),
         // For `kubectl exec ds/cairn-engine -- cairn volume list`.
         json!({"name": "CAIRN_ENGINE", "value": "unix:/run/cairn/control.sock"}),
-        // Not in the configuration, which engines of earlier releases must accept too.
+        // Not in the configuration, which engines of 0.1.0 must accept too.
         json!({"name": "CAIRN_METRICS_TOKEN_FILE", "value": format!("/etc/cairn/{DIGEST_FILE}")}),
         json!({"name": "CAIRN_HAS_OPERATOR", "value": "true"}),
     ];
@@ -298,33 +289,28 @@ mod tests {
             image: "cairn:1".to_owned(),
             ..Settings::default()
         };
-        let closed = Surroundings {
-            is_closed: true,
+        let surroundings = Surroundings {
             any_address: "0.0.0.0",
             directories: &[],
         };
-        let hash_of = |settings: &Settings| template_hash(settings, closed).unwrap();
+        let hash_of = |settings: &Settings| template_hash(settings, surroundings).unwrap();
         let first = hash_of(&settings);
         settings.operator_image = "cairn:2".to_owned();
         assert_eq!(hash_of(&settings), first);
         settings.log_level = "debug".to_owned();
         assert_ne!(hash_of(&settings), first);
-        let pod: PodTemplateSpec = serde_json::from_value(template(&settings, closed).unwrap()).unwrap();
-        let open = Surroundings {
-            is_closed: false,
-            ..closed
-        };
-        let open = template(&settings, open).unwrap().to_string();
-        assert!(open.contains("allow_insecure_network = true") && open.contains("required = false"));
+        let pod: PodTemplateSpec = serde_json::from_value(template(&settings, surroundings).unwrap()).unwrap();
+        let text: String = template(&settings, surroundings).unwrap().to_string();
+        assert!(text.contains("required = true"), "{text}");
         assert!(
-            !open.contains("secretName"),
+            !text.contains("secretName"),
             "an engine mounts no Secret of the operator's"
         );
         let container = &pod.spec.unwrap().containers[0];
         assert_eq!(container.image.as_deref(), Some("cairn:1"));
         assert!(container.liveness_probe.is_none());
         (settings.iscsi_port, settings.iscsi_network) = (Some(3260), vec!["10.2.0.0/24".to_owned()]);
-        let with_portals: Value = template(&settings, closed).unwrap();
+        let with_portals: Value = template(&settings, surroundings).unwrap();
         let written: &str = with_portals["metadata"]["annotations"][CONFIG_ANNOTATION]
             .as_str()
             .unwrap();

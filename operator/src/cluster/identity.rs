@@ -28,7 +28,7 @@ pub(super) fn init_containers(image: &str, engine: &ResourceRequirements) -> [Va
     [(REQUEST, "request"), (WAIT, "wait")].map(|(name, task)| container(name, task, image, &json!(engine)))
 }
 
-/// Its name sorts after the engine's, because an operator of an earlier release reads the first container's status.
+/// Its name sorts after the engine's, because the operator reads the first container's status.
 pub(super) fn sidecar(image: &str, engine: &ResourceRequirements) -> Value {
     let mut resources: Value = json!({});
     for (kind, set) in [("requests", &engine.requests), ("limits", &engine.limits)] {

@@ -16,7 +16,6 @@ use super::observed::ObservedCluster;
 use crate::context::{Context, Error};
 use crate::engines::CONFIG_ANNOTATION;
 use crate::hash::hash;
-use crate::pki::certificates::ENGINES;
 
 /// How long a relay may take to end.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,12 +56,8 @@ pub(super) async fn hinders(
     let relays: Vec<Pod> = end_others(context, seen, Some(name)).await?;
     if !relays.iter().any(|relay| node(relay) == name) {
         let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
-        let shares_key: bool = seen.pods.iter().any(|pod| pod.node == name && pod.shares_key);
         return match pods
-            .create(
-                &PostParams::default(),
-                &serde_json::from_value(pod(engines, name, shares_key))?,
-            )
+            .create(&PostParams::default(), &serde_json::from_value(pod(engines, name))?)
             .await
         {
             Ok(_) => Ok(Some(format!("{name} starts a relay for its volumes"))),
@@ -103,9 +98,8 @@ fn node(relay: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// The engine's pod without its disks, master keys and requests. It uses the certificate of the engine that it stands in for, which is in
-/// the shared Secret if that engine is of an earlier release.
-fn pod(engines: &Value, node: &str, shares_key: bool) -> Value {
+/// The engine's pod without its disks, master keys and requests. It uses the certificate of the engine that it stands in for.
+fn pod(engines: &Value, node: &str) -> Value {
     let template: &Value = &engines["spec"]["template"];
     let needed = |all: &Value| -> Value {
         let all = all.as_array().into_iter().flatten();
@@ -120,11 +114,6 @@ fn pod(engines: &Value, node: &str, shares_key: bool) -> Value {
     spec["restartPolicy"] = json!("Never");
     spec["terminationGracePeriodSeconds"] = json!(TIMEOUT.as_secs());
     spec["volumes"] = needed(&spec["volumes"]);
-    for volume in spec["volumes"].as_array_mut().into_iter().flatten() {
-        if shares_key && volume["name"] == identity::VOLUME {
-            *volume = json!({"name": identity::VOLUME, "secret": {"secretName": ENGINES, "defaultMode": 0o400}});
-        }
-    }
     spec["initContainers"] = Value::Null;
     spec["containers"] = json!([{
         "name": "relay",

@@ -3,7 +3,6 @@
 //! | Secret | for | content |
 //! |---|---|---|
 //! | `cairn-authority` | the operator | the CA's `tls.crt` and `tls.key`. An existing Secret, such as one from cert-manager, is used |
-//! | `cairn-engines` | engines of earlier releases, until they are upgraded | a certificate and key for each, and the CA bundle |
 //! | `cairn-csi-controller` | the CSI controller | its certificate and key, and the CA bundle |
 //! | `cairn-viewer` | the dashboard, if there is one | the same |
 //!
@@ -17,7 +16,6 @@
 //! previous one to propagate. Engines reject an operator that starts in between until they trust its CA.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -37,10 +35,11 @@ use crate::pki::rotation::{self, BUNDLE, Rotation, Step, TAKEN_UP};
 
 /// The secrets, as in the table above.
 const AUTHORITY: &str = "cairn-authority";
-pub(crate) const ENGINES: &str = "cairn-engines";
 pub(crate) const CSI_CONTROLLER: &str = "cairn-csi-controller";
 /// That of the dashboard, which may only look.
 pub(crate) const VIEWER: &str = "cairn-viewer";
+/// The file with the private key in a component's Secret.
+const KEY: &str = "key.pem";
 /// The cluster's name in certificates.
 const CLUSTER: &str = "cairn";
 /// How long a certificate holds.
@@ -58,8 +57,6 @@ pub(crate) struct Certificates {
     own: Mutex<Own>,
     paths: Paths,
     credentials: Arc<Credentials>,
-    /// Some engine runs that does not speak TLS yet.
-    has_plain: AtomicBool,
 }
 
 /// What the operator issues with, and shows.
@@ -87,7 +84,6 @@ impl Certificates {
             own: Mutex::new(own),
             credentials: Arc::new(Credentials::load(paths.clone())?),
             paths,
-            has_plain: AtomicBool::new(false),
         })
     }
 
@@ -104,8 +100,7 @@ impl Certificates {
 
     /// The engines at `addresses`, asked by somebody whom they know.
     pub(crate) fn engines(&self, addresses: Vec<String>, timeout: Duration) -> Engines {
-        let may_be_plain = self.has_plain.load(Ordering::Relaxed);
-        let connector = Connector::new(Some(Arc::clone(&self.credentials)), may_be_plain);
+        let connector = Connector::new(Some(Arc::clone(&self.credentials)), false);
         Engines::new(addresses, timeout).reached_by(connector)
     }
 
@@ -119,11 +114,6 @@ impl Certificates {
         self.own().trusted.clone()
     }
 
-    /// Notes whether there are engines of a release before certificates: they are asked plainly until they are replaced.
-    pub(crate) fn note_plain(&self, has_plain: bool) {
-        self.has_plain.store(has_plain, Ordering::Relaxed);
-    }
-
     /// The step to take with what is in all secrets now.
     pub(crate) fn step(&self, there: &[&BTreeMap<String, ByteString>]) -> Step {
         let mut own = self.own();
@@ -131,29 +121,23 @@ impl Certificates {
         own.rotation.next(&authority, there, Instant::now())
     }
 
-    /// What is to be in a secret in which `there` is.
-    pub(crate) fn complete(
-        &self,
-        there: &BTreeMap<String, ByteString>,
-        whom: Vec<(String, Identity)>,
-        step: Step,
-    ) -> Result<BTreeMap<String, ByteString>, Error> {
+    /// What is to be in the Secret of `whom`, which contains `there`.
+    pub(crate) fn complete(&self, there: &Files, whom: &Identity, step: Step) -> Result<Files, Error> {
         let mut own = self.own();
         let bundle = rotation::bundle(&own.authority, there, &own.trusted, step);
-        let mut wanted = BTreeMap::from([(BUNDLE.to_owned(), bytes(&bundle))]);
-        for (prefix, identity) in whom {
-            let names = [format!("{prefix}certificate.pem"), format!("{prefix}key.pem")];
-            let pair = there.get(&names[0]).zip(there.get(&names[1]));
-            let stays = pair.filter(|(certificate, _)| own.keeps(&certificate.0, &identity, step));
-            let pair = if let Some((certificate, key)) = stays {
-                [certificate.clone(), key.clone()]
-            } else {
-                let issued = own.authority.issue(&identity, DAYS)?;
-                [bytes(&issued.certificate), bytes(&issued.key)]
-            };
-            wanted.extend(names.into_iter().zip(pair));
-        }
-        Ok(wanted)
+        let pair = there.get(CERTIFICATE).zip(there.get(KEY));
+        let stays = pair.filter(|(certificate, _)| own.keeps(&certificate.0, whom, step));
+        let (certificate, key): (ByteString, ByteString) = if let Some((certificate, key)) = stays {
+            (certificate.clone(), key.clone())
+        } else {
+            let issued = own.authority.issue(whom, DAYS)?;
+            (bytes(&issued.certificate), bytes(&issued.key))
+        };
+        Ok(Files::from([
+            (BUNDLE.to_owned(), bytes(&bundle)),
+            (CERTIFICATE.to_owned(), certificate),
+            (KEY.to_owned(), key),
+        ]))
     }
 
     /// What is to be in the annotations of an engine's pod.
@@ -307,7 +291,7 @@ pub(crate) fn secret(
 /// The authorities that engines are told of now. Every Secret gets the same bundle as they do, and any may have been deleted.
 async fn known_to_engines(client: &Client, args: &OperatorArgs) -> Result<String, Error> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), &args.namespace);
-    for name in [CSI_CONTROLLER, VIEWER, ENGINES] {
+    for name in [CSI_CONTROLLER, VIEWER] {
         if let Some(there) = secrets.get_opt(name).await?.and_then(|secret| secret.data) {
             return Ok(rotation::bundle_of(&there));
         }
@@ -345,7 +329,8 @@ async fn make_authority(secrets: &Api<Secret>, args: &OperatorArgs) -> Result<Se
     }
 }
 
-/// Earlier releases made the authority go with the operator's Deployment: every engine would need another certificate at once.
+/// This is for stored objects: builds before 0.1.0 made the operator's Deployment own the CA's Secret. If both were deleted, every engine
+/// would need another certificate at once.
 async fn free(secrets: &Api<Secret>, secret: Secret, args: &OperatorArgs) -> Result<Secret, Error> {
     let owners = secret.metadata.owner_references.as_ref();
     let is_bound = |owner: &OwnerReference| owner.kind == "Deployment" && owner.name == args.deployment;

@@ -2,8 +2,7 @@
 //!
 //! It is part of the operator's program because the StorageCluster may pin the engines to an earlier release.
 //!
-//! The key and its certificate are one file on the host, replaced atomically, so that no crash leaves a pair that does not match. The files
-//! are named as in the Secret of earlier releases: one configuration serves both.
+//! The key and its certificate are one file on the host, replaced atomically, so that no crash leaves a pair that does not match.
 
 use std::fs;
 use std::io::{self, ErrorKind};

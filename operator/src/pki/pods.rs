@@ -23,15 +23,12 @@
 //!
 //! **During a CA rotation** a new pod must not present a certificate from the new CA before everybody trusts it. The request therefore
 //! includes the certificate on the host, which the operator hands back until the rotation reaches [`super::rotation::Step::Issue`].
-//!
-//! **Earlier releases** mount one Secret with all keys. It keeps the entries of the nodes whose pods still mount it, and is deleted with
-//! the last of them. Both kinds of certificate come from the same CA, so old and new engines accept each other.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt as _;
 
-use super::certificates::{ENGINES, Files};
+use super::certificates::Files;
 use super::rotation::BUNDLE;
 
 /// The service account of engines.
@@ -119,13 +116,6 @@ fn request(pod: &Pod) -> Option<String> {
     let status: &ContainerStatus = statuses.iter().find(|status| status.name == REQUEST)?;
     let end = status.state.as_ref()?.terminated.as_ref()?;
     end.message.clone().filter(|_| end.exit_code == 0)
-}
-
-/// Whether a pod mounts the Secret in which earlier releases keep all engines' keys.
-pub(crate) fn mounts_shared_secret(pod: &Pod) -> bool {
-    let volumes = pod.spec.iter().filter_map(|spec| spec.volumes.as_ref()).flatten();
-    let mut secrets = volumes.filter_map(|volume| volume.secret.as_ref()?.secret_name.as_deref());
-    secrets.any(|name| name == ENGINES)
 }
 
 #[cfg(test)]

@@ -216,8 +216,13 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer, cairn-metrics{{ if include "cairn.changedBlocks" . }}, cairn-snapshot-metadata{{ end }}]
+    resourceNames: [cairn-authority, cairn-csi-controller, cairn-viewer, cairn-metrics{{ if include "cairn.changedBlocks" . }}, cairn-snapshot-metadata{{ end }}]
     verbs: [get, patch, delete]
+  # The operator of 0.1.0 runs under this role until it is replaced, and issues no certificate unless it may look for this Secret.
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [cairn-engines]
+    verbs: [get]
   {{- with (.Values.iscsi).secretNames }}
   - apiGroups: [""]
     resources: [secrets]
