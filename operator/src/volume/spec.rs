@@ -1,6 +1,7 @@
 //! Applies a `Volume`'s spec: asks the engines to change the limits, replica count or pool where they differ, and reports refusals.
 
-use cairn_api::control::{LimitVolumeRequest, MoveVolumeRequest, SetReplicasRequest, Volume};
+use cairn_api::control::{MoveVolumeRequest, SetReplicasRequest, UpdateVolumeRequest, Volume};
+use cairn_api::spec::VolumeSpec as Settings;
 
 use crate::conditions::{Finding, State};
 use crate::context::Context;
@@ -11,7 +12,7 @@ use crate::pool::bytes;
 /// A call that brings a volume nearer to what is wished for. Each may be repeated while it is under way.
 #[derive(Clone, PartialEq, Debug)]
 enum Change {
-    Limits(LimitVolumeRequest),
+    Limits(UpdateVolumeRequest),
     Replicas(SetReplicasRequest),
     Pool(MoveVolumeRequest),
 }
@@ -29,7 +30,7 @@ pub(super) async fn apply(
         let done = health_report
             .engines(context)
             .call_once("not changed", async |client| match change.clone() {
-                Change::Limits(request) => client.limit_volume(request).await,
+                Change::Limits(request) => client.update_volume(request).await,
                 Change::Replicas(request) => client.set_replicas(request).await,
                 Change::Pool(request) => client.move_volume(request).await,
             })
@@ -54,12 +55,13 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
     let bytes_per_s: Option<u64> =
         bandwidth.filter(|bytes| *bytes != own(limits.bytes_per_s, volume.bandwidth_explicit));
     if iops.is_some() || bytes_per_s.is_some() {
-        changes.push(Change::Limits(LimitVolumeRequest {
-            name: name(),
-            iops,
-            bytes_per_s,
-            burst_ms: None,
-        }));
+        let unless_zero = |limit: u64| (limit > 0).then_some(limit);
+        let settings: Settings = Settings {
+            iops: iops.map(unless_zero),
+            bandwidth: bytes_per_s.map(unless_zero),
+            ..Settings::default()
+        };
+        changes.push(Change::Limits(settings.update(&volume.name)));
     }
     if let Some(replicas) = spec.replicas.filter(|replicas| *replicas != volume.replicas_wanted) {
         changes.push(Change::Replicas(SetReplicasRequest {
@@ -105,6 +107,22 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_of_zero_lifts_the_limit() {
+        let volume = Volume {
+            limits: Some(cairn_api::control::VolumeLimits {
+                iops: 1000,
+                ..Default::default()
+            }),
+            ..Volume::default()
+        };
+        let all = changes(&volume, &serde_json::from_str(r#"{"iops": 0}"#).unwrap());
+        let [Change::Limits(limits)] = &all[..] else {
+            panic!("{all:?}")
+        };
+        assert_eq!(limits.settings["iops"], "none");
+    }
+
+    #[test]
     fn only_what_differs_is_asked_for() {
         let volume = Volume {
             pool: "fast".to_owned(),
@@ -121,7 +139,8 @@ mod tests {
         let [Change::Limits(limits), Change::Replicas(count), Change::Pool(to)] = &all[..] else {
             panic!("{all:?}")
         };
-        assert_eq!((limits.iops, limits.bytes_per_s), (None, Some(2 << 20)));
+        let asked: Settings = Settings::parse(&limits.settings).unwrap();
+        assert_eq!((asked.iops, asked.bandwidth), (None, Some(Some(2 << 20))));
         assert_eq!((count.replicas, to.pool.as_str()), (3, "cold"));
     }
 }

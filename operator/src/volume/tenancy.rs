@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 
-use cairn_api::control::{SetTermsRequest, UpdateVolumeRequest, Volume, VolumeTerms};
+use cairn_api::control::{UpdateVolumeRequest, Volume};
 use cairn_api::labels::{CLASS, SLEEP_CHANGED, SLEEPING};
 use cairn_api::reserved::parse_asleep;
+use cairn_api::spec::VolumeSpec;
 use cairn_client::Failure;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::jiff::Timestamp;
@@ -91,18 +92,15 @@ async fn adopt(
     if volume.terms.as_ref().is_some_and(|terms| terms.tenant == tenant) {
         return Ok(());
     }
-    let request: SetTermsRequest = SetTermsRequest {
-        name: volume.name.clone(),
-        terms: Some(VolumeTerms {
-            tenant,
-            ..VolumeTerms::default()
-        }),
-        parts: vec!["tenant".to_owned()],
+    let settings: VolumeSpec = VolumeSpec {
+        tenant: Some(tenant),
+        ..VolumeSpec::default()
     };
+    let request: UpdateVolumeRequest = settings.update(&volume.name);
     health_report
         .engines(context)
         .call_once("its tenant was not set", async |client| {
-            client.set_terms(request.clone()).await
+            client.update_volume(request.clone()).await
         })
         .await
         .map(drop)
