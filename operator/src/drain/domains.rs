@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::control::{Health, LocateNodeRequest};
+use cairn_api::control::LocateNodeRequest;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
@@ -22,11 +22,10 @@ impl Domains {
         &mut self,
         context: &Context,
         health_report: &HealthReport,
-        health: &Health,
         nodes: &BTreeMap<String, Node>,
     ) {
         let told: BTreeMap<String, LocateNodeRequest> = std::mem::take(&mut self.0);
-        for member in health.nodes.iter().filter(|member| !member.gone) {
+        for member in health_report.health.nodes.iter().filter(|member| !member.gone) {
             let Some(node) = nodes.get(&member.name) else { continue };
             let [zone, rack] = [ZONE, RACK].map(|key| node.labels().get(key).cloned().unwrap_or_default());
             if (&zone, &rack) == (&member.zone, &member.rack) {

@@ -42,13 +42,8 @@ pub(super) struct Locations {
 
 impl Locations {
     /// Reads them again if that is due. If the engines do not answer, the last answer stays.
-    pub(super) async fn refresh(
-        &mut self,
-        context: &Context,
-        health_report: &HealthReport,
-        health: &Health,
-        nodes: &[NodeView],
-    ) {
+    pub(super) async fn refresh(&mut self, context: &Context, health_report: &HealthReport, nodes: &[NodeView]) {
+        let health: &Health = &health_report.health;
         let leaving = nodes.iter().filter(|node| node.leaves.is_some());
         let leaving: usize = leaving.filter_map(|node| health::node(health, &node.name)).count();
         // One node holds a quorum only of unreplicated volumes, which move unless they wait.

@@ -102,26 +102,23 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
         pdb::remove(context, node).await?;
     }
     let health: &Health = &seen.health_report.health;
-    readmission::readmit(context, &seen, health).await;
-    memory
-        .domains
-        .tell(context, &seen.health_report, health, &seen.objects)
-        .await;
+    readmission::readmit(context, &seen).await;
+    memory.domains.tell(context, &seen.health_report, &seen.objects).await;
     memory
         .locations
-        .refresh(context, &seen.health_report, health, &seen.nodes)
+        .refresh(context, &seen.health_report, &seen.nodes)
         .await;
     memory.risks.note_volumes(&seen.nodes, health, &memory.locations);
     memory.risks.note_expiry(&seen.signs.expiring, health);
     memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
-    let verdicts = permits::ask(context, &seen.health_report, health, &seen.nodes, &memory.turns).await;
+    let verdicts = permits::ask(context, &seen.health_report, &seen.nodes, &memory.turns).await;
     memory.risks.note_guards(&seen.nodes, &verdicts, Instant::now());
     *memory.page.lock().unwrap_or_else(PoisonError::into_inner) = memory.risks.metrics();
     *context.protection.lock().await = Some(memory.risks.finding());
     let maker: Maker<'_> = Maker::new(context, &seen.signs.spec.image_pull_secrets).await?;
     pdb::apply(&maker, &seen.nodes, &verdicts).await?;
-    permits::give_back(context, &seen.health_report, health, &seen.nodes, &memory.turns).await;
-    placeholder::apply(&maker, &seen, health, &mut memory.asked).await?;
+    permits::give_back(context, &seen.health_report, &seen.nodes, &memory.turns).await;
+    placeholder::apply(&maker, &seen, &mut memory.asked).await?;
     detector::apply(&maker, &seen.nodes, &verdicts).await?;
     report::report(context, &seen.nodes, &verdicts).await
 }

@@ -25,10 +25,10 @@ use crate::health::{self, HealthReport, Holder};
 pub(super) async fn ask(
     context: &Context,
     health_report: &HealthReport,
-    health: &Health,
     nodes: &[NodeView],
     turns: &BTreeMap<String, Turn>,
 ) -> BTreeMap<String, Verdict> {
+    let health: &Health = &health_report.health;
     let mut verdicts: BTreeMap<String, Verdict> = BTreeMap::new();
     // A node with an open PDB asks first, because its approval may have expired. Next come those that are being drained.
     let mut nodes: Vec<&NodeView> = nodes.iter().collect();
@@ -77,10 +77,10 @@ fn without_asking(node: &NodeView, member: &NodeHealth, health: &Health, turn: O
 pub(super) async fn give_back(
     context: &Context,
     health_report: &HealthReport,
-    health: &Health,
     nodes: &[NodeView],
     turns: &BTreeMap<String, Turn>,
 ) {
+    let health: &Health = &health_report.health;
     for node in nodes {
         let Some(member) = health::node(health, &node.name) else {
             continue;

@@ -31,12 +31,8 @@ pub(super) struct Request {
 }
 
 /// Creates, replaces or deletes the placeholder.
-pub(super) async fn apply(
-    maker: &Maker<'_>,
-    seen: &ObservedNodes,
-    health: &Health,
-    asked: &mut Option<Request>,
-) -> Result<(), Error> {
+pub(super) async fn apply(maker: &Maker<'_>, seen: &ObservedNodes, asked: &mut Option<Request>) -> Result<(), Error> {
+    let health: &Health = &seen.health_report.health;
     let unplaced: u32 = health.nodes.iter().map(|member| member.unplaced).sum();
     asked.take_if(|request| request.unplaced != unplaced);
     let needy: Option<&NodeHealth> = health.nodes.iter().find(|member| member.unplaced > 0);

@@ -24,7 +24,8 @@ fn is_wanted_back(node: &NodeView, health: &Health) -> bool {
 }
 
 /// Adds those nodes. One that cannot be added now is tried again at the next look.
-pub(super) async fn readmit(context: &Context, seen: &ObservedNodes, health: &Health) {
+pub(super) async fn readmit(context: &Context, seen: &ObservedNodes) {
+    let health: &Health = &seen.health_report.health;
     for node in seen.nodes.iter().filter(|node| is_wanted_back(node, health)) {
         let mut pods = seen
             .pods

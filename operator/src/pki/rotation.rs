@@ -60,12 +60,8 @@ fn ready(own: &Authority, there: &[&BTreeMap<String, ByteString>]) -> Step {
     if !there.iter().all(|data| has(&bundle_of(data), own.certificate())) {
         return Step::Tell;
     }
-    let certificates = there
-        .iter()
-        .flat_map(|data| data.iter())
-        .filter(|(name, _)| name.ends_with("certificate.pem"));
-    let is_foreign = |(_, certificate): (&String, &ByteString)| !own.has_issued(&certificate.0);
-    if certificates.clone().any(is_foreign) {
+    let mut certificates = there.iter().filter_map(|data| data.get("certificate.pem"));
+    if certificates.any(|certificate| !own.has_issued(&certificate.0)) {
         Step::Issue
     } else {
         Step::Forget
@@ -131,7 +127,7 @@ mod tests {
         let text = |text: &str| ByteString(text.as_bytes().to_vec());
         BTreeMap::from([
             (BUNDLE.to_owned(), text(bundle)),
-            ("a.certificate.pem".to_owned(), text(&issued.certificate)),
+            ("certificate.pem".to_owned(), text(&issued.certificate)),
         ])
     }
 

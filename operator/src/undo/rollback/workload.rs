@@ -127,6 +127,7 @@ impl Workload {
                 "has a deleted PVC, which goes when its pod stops",
                 "kubectl cairn undelete",
             ),
+            // This is for stored objects: the plugin of builds before 0.1.0 has left this annotation.
             (
                 spec["replicas"] == 0 && metadata["annotations"]["cairn.storage/undo"].is_string(),
                 "has an unfinished rollback by the plugin of an earlier release",
