@@ -290,9 +290,6 @@ pub enum Command {
     /// The members of volumes with a witness that have finished joining. Only these are promoted again after a demotion. Replies at
     /// once, and holds until the core ends.
     SetJoinedReplicas(BTreeSet<ReplicaId>),
-    /// Whether to keep as much free as earlier releases reserve, so that one could take writes on this disk at once. Replies at once, and
-    /// holds until the core ends.
-    KeepSpareSegments(bool),
     /// Change `Limits::map_bytes_max`. Replies at once; later turns evict any excess. Refused if the old or the new value is 0.
     SetMapMemory(u64),
     /// The device has so many bytes now. Replies once both superblocks say so; the space is free a checkpoint later.

@@ -290,10 +290,6 @@ impl Running {
                 self.context.directives.set_joined_replicas(replicas);
                 CommandReply::Done
             }
-            Command::KeepSpareSegments(keeps) => {
-                self.context.ledger.keep_spare(*keeps);
-                CommandReply::Done
-            }
             Command::Space => CommandReply::Space(self.context.space_status()),
             Command::TakeShortages(deletions) => CommandReply::Shortages(self.context.take_shortages(deletions)),
             Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.context)),

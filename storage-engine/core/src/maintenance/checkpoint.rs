@@ -200,7 +200,7 @@ impl Checkpoints {
         if free > context.ledger.low() {
             return false;
         }
-        let beyond = free.saturating_sub(context.ledger.pool_end());
+        let beyond = free.saturating_sub(context.ledger.needed());
         if context.segments.without_life_count() > beyond && self.lifeless(context).len() > beyond {
             return true;
         }

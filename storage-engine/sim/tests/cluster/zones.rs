@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::config::SpaceSettings;
-use cairn_core::event::{Command, DeviceId, GroupSpec, IoId};
+use cairn_core::event::{DeviceId, GroupSpec, IoId};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::segment::{HeadKind, SegmentHeader};
 use cairn_format::superblock::Geometry;
@@ -210,24 +210,18 @@ fn a_short_write_does_not_wait_with_a_bulk_writer_that_is_slowed() {
 }
 
 #[test]
-fn during_an_upgrade_writers_leave_what_the_previous_release_reserves() {
-    let least_free = |keeps: bool| {
-        let mut aged: Aged = Aged::new(512, SpaceSettings::default());
-        aged.cluster.command(0, Command::KeepSpareSegments(keeps)).unwrap();
-        aged.rest();
-        let steps = (0..48)
-            .map(|number| aged.filled + number * 64)
-            .collect::<Vec<u64>>()
-            .into_iter();
-        let free = steps.map(|first| {
-            aged.write_in_order(first..first + 64);
-            aged.cluster.space_of(0).free
-        });
-        free.min().unwrap()
-    };
-    // That release takes writes down to 15 segments and a margin of 8.
-    let least: [u32; 2] = [false, true].map(least_free);
-    assert!(least[0] < 23 && least[1] >= 23, "{least:?}");
+fn a_burst_of_writes_uses_the_spare_segments() {
+    let mut aged: Aged = Aged::new(512, SpaceSettings::default());
+    aged.rest();
+    let filled: u64 = aged.filled;
+    let free = (0..48).map(|number| {
+        let first: u64 = filled + number * 64;
+        aged.write_in_order(first..first + 64);
+        aged.cluster.space_of(0).free
+    });
+    // The reserve and the spare segments are 15, and the margin is 8.
+    let least: u32 = free.min().unwrap();
+    assert!(least < 23, "{least}");
 }
 
 #[test]
@@ -358,12 +352,8 @@ fn the_log_passes_over_a_hung_discard_and_a_start_still_notices_a_lost_header_wr
 }
 
 #[test]
-fn a_disk_that_fills_up_shrinks_its_pool_and_so_moves_less_but_not_during_an_upgrade() {
-    let [fixed, shrunk]: [u64; 2] = [true, false].map(|is_upgrading| {
-        let mut aged: Aged = Aged::new(256, SpaceSettings::default());
-        aged.cluster
-            .command(0, Command::KeepSpareSegments(is_upgrading))
-            .unwrap();
+fn a_disk_that_fills_up_shrinks_its_pool_and_so_moves_less() {
+    let moved_when_full = |mut aged: Aged| {
         let full: u64 = aged.filled * 6 / 5 / 4 * 4;
         aged.write_in_order(aged.filled..full);
         aged.filled = full;
@@ -376,7 +366,14 @@ fn a_disk_that_fills_up_shrinks_its_pool_and_so_moves_less_but_not_during_an_upg
         });
         aged.verify();
         moved
-    });
+    };
+    let aged: Aged = Aged::new(256, SpaceSettings::default());
+    let whole_pool: usize = SpaceSettings::default().free_segments_low(&aged.cluster.nodes[0].config.geometry);
+    let fixed_pool: SpaceSettings = SpaceSettings {
+        free_segments_low: Some(whole_pool.try_into().unwrap()),
+        ..SpaceSettings::default()
+    };
+    let [shrunk, fixed]: [u64; 2] = [aged, Aged::new(256, fixed_pool)].map(moved_when_full);
     assert!(
         shrunk * 4 < fixed * 3,
         "{shrunk} blocks with the smaller pool, {fixed} without"

@@ -68,7 +68,6 @@ pub(crate) struct Ledger {
     low_range: (usize, usize),
     /// By so many segments the reserve may grow at the pool's expense.
     spare: usize,
-    keeps_spare: bool,
     /// Free segments that the checkpoint in progress, or else the next one, may take.
     checkpoint: usize,
     /// The same for one that begins a segment.
@@ -98,7 +97,6 @@ impl Ledger {
             low,
             low_range: (config.limits.space.free_segments_low_min(geometry), low),
             spare: spare_segments(geometry),
-            keeps_spare: false,
             checkpoint: 0,
             checkpoint_max: 0,
             extra: 0,
@@ -123,16 +121,6 @@ impl Ledger {
     /// With no more free segments than this, writers wait or are about to.
     pub(crate) fn needed(&self) -> usize {
         self.needed + self.extra + self.demanded()
-    }
-
-    /// Where the burst pool ends for garbage collection and its backpressure. No write is refused for being beyond that.
-    pub(crate) fn pool_end(&self) -> usize {
-        self.needed() + usize::from(self.keeps_spare) * self.spare.saturating_sub(self.extra)
-    }
-
-    /// See [`crate::event::Command::KeepSpareSegments`].
-    pub(crate) const fn keep_spare(&mut self, keeps: bool) {
-        self.keeps_spare = keeps;
     }
 
     /// With fewer free segments than this, garbage collection runs.
@@ -212,11 +200,10 @@ impl DiskContext {
     }
 
     /// Shrinks the burst pool of a disk that fills up. A free segment holds no garbage, and the less garbage there is, the more garbage
-    /// collection must move. During an upgrade the pool ends earlier, so it keeps its size.
+    /// collection must move.
     pub(crate) fn fit_pool(&mut self) {
         let unfilled: usize = self.unfilled_segments().saturating_sub(self.ledger.needed);
         let (least, most): (usize, usize) = self.ledger.low_range;
-        let least: usize = if self.ledger.keeps_spare { most } else { least };
         self.ledger.low = (self.ledger.needed + unfilled / POOL_PART).clamp(least, most);
     }
 
