@@ -1,15 +1,14 @@
-//! A replica's part in carrying lost blocks: it lists the placeholders that it stores, and sends none to an earlier release
+//! A replica's part in carrying lost blocks: it lists the placeholders that it stores, and supplies blocks to repair them
 //! (`docs/internals/repair.md`).
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_api::units::{BLOCK_SIZE, Lba};
 use cairn_format::checksum::crc32c;
-use cairn_format::entry::{BlockCrcs, EntryHeader};
+use cairn_format::entry::EntryHeader;
 use cairn_format::lost::{may_have_placeholder, placeholders};
-use cairn_format::peer::PeerEntry;
 use cairn_format::portion::{Portion, RowContent};
 
 use super::Group;
@@ -23,8 +22,6 @@ use crate::mutation::mutated;
 /// What a replica remembers about lost blocks, beside its disk's list.
 #[derive(Default)]
 pub(super) struct Carrying {
-    /// An entry with a placeholder may be in memory.
-    has_placeholders: bool,
     /// It is no member any more, and only supplies blocks.
     is_fenced: bool,
 }
@@ -60,7 +57,7 @@ impl Group {
     /// Lists the placeholders in the payload of an entry.
     #[cold]
     pub(super) fn note_placeholders(
-        &mut self,
+        &self,
         context: &mut DiskContext,
         index: LogIndex,
         header: &Bytes,
@@ -72,41 +69,15 @@ impl Group {
             _ => return,
         };
         for offset in placeholders(payload, crcs.into_iter()) {
-            self.carrying.has_placeholders = true;
             if !mutated!(context.seeded, PlaceholderNotListed) {
                 context.lost.insert(self.spec.group, first + offset, birth, index);
             }
         }
     }
 
-    /// Whether a member may be sent placeholders. The meta group has none: a command is whole or useless.
-    pub(super) fn takes_placeholders(&self, context: &mut DiskContext, to: ReplicaId) -> bool {
-        !self.is_external()
-            && !mutated!(context.seeded, LossStopsCopies)
-            && self.address(to).is_some_and(|disk| context.takes_placeholders(disk))
-    }
-
-    /// Whether an entry with placeholders may be proposed: no member that is connected would have to stop at it.
-    pub(super) fn all_take_placeholders(&self, context: &mut DiskContext) -> bool {
-        let mut all_do: bool = true;
-        for member in self
-            .members
-            .applied()
-            .all()
-            .filter(|member| member.replica != self.replica)
-        {
-            all_do &= !context.links.is_up(member.disk) || self.takes_placeholders(context, member.replica);
-        }
-        all_do
-    }
-
-    /// Whether these entries, with the payload that is in memory, may go to a member.
-    #[inline]
-    pub(super) fn may_send(&self, context: &mut DiskContext, to: ReplicaId, entries: &[PeerEntry]) -> bool {
-        let has_any = |entry: &PeerEntry| {
-            BlockCrcs::of_header(&entry.header).is_ok_and(|crcs| placeholders(&entry.payload, crcs.iter()).count() > 0)
-        };
-        !self.carrying.has_placeholders || !entries.iter().any(has_any) || self.takes_placeholders(context, to)
+    /// Whether a lost block is copied as a placeholder. The meta group has none: a command is whole or useless.
+    pub(super) fn copies_placeholders(&self, context: &DiskContext) -> bool {
+        !self.is_external() && !mutated!(context.seeded, LossStopsCopies)
     }
 
     /// Stops the replica until its core ends, or until it is chosen as the survivor of a salvage.

@@ -60,8 +60,7 @@ impl Group {
     /// Sends an append, now if all its payload is in memory. Returns the number of reads, or `None` if the follower was reset instead.
     pub(super) fn post(&mut self, context: &mut DiskContext, mut message: RaftMessage) -> Option<u64> {
         let (group, to): (GroupId, ReplicaId) = (self.spec.group, message.to);
-        let places: Option<Vec<PiecePlace>> = locate_payloads(self.node.store(), &mut message.entries);
-        let Some(places) = places.filter(|_| self.may_send(context, to, &message.entries)) else {
+        let Some(places) = locate_payloads(self.node.store(), &mut message.entries) else {
             self.unreachable(context, to);
             return None;
         };
@@ -133,7 +132,7 @@ impl Group {
                 let payload: Bytes = blocks.concat().into();
                 self.withhold_acknowledgement(context, index);
                 self.note_placeholders(context, index, &header, &payload);
-                match self.takes_placeholders(context, entry.to) {
+                match self.copies_placeholders(context) {
                     true => self.complete_entry(context, entry, payload),
                     false => self.unreachable(context, entry.to),
                 }

@@ -137,10 +137,6 @@ impl Group {
                 return context.end_command(id, Err(CommandError::Refused(reason)));
             }
             RestoreStep::Supply(pieces) => self.supply(context, origin, pieces, block_crcs),
-            RestoreStep::MarkLost { .. } if !self.all_take_placeholders(context) => {
-                let reason: String = format!("a replica of group {group} is of a release that stores no lost blocks");
-                return context.end_command(id, Err(CommandError::Refused(reason)));
-            }
             RestoreStep::MarkLost { blocks, standby } => self.mark_lost(context, origin, blocks, *standby),
         };
         match answer {

@@ -1,4 +1,4 @@
-//! Lost blocks where the simulation of them does not go: earlier releases, the disk's format, large losses and the meta group.
+//! Lost blocks where the simulation of them does not go: release 0.1.0, the disk's format, large losses and the meta group.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -6,14 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_core::event::{
-    Command, CommandReply, DamageCounts, DeviceId, GroupSpec, HistoryStep, Member, MemberChange, ScrubReport,
-    ScrubRequest, ScrubStatus,
+    Command, CommandReply, DamageCounts, DeviceId, Effect, Event, GroupSpec, HistoryStep, Member, MemberChange,
+    ScrubReport, ScrubRequest, ScrubStatus,
 };
 use cairn_core::map::Slot;
-use cairn_sim::cluster::{Cluster, SECOND, Setup};
+use cairn_core::time::Timestamp;
+use cairn_core::{Core, GRANTS};
+use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, disk_id};
 
 use crate::members::newcomer;
 
@@ -180,21 +183,57 @@ fn a_lost_block_is_not_counted_again_after_a_restart() {
 }
 
 #[test]
-fn a_follower_of_an_earlier_release_is_sent_no_placeholder() {
-    let (mut cluster, spec, device) = volume(Setup {
-        ignores_grants: true,
-        ..Setup::new(1)
-    });
+fn a_follower_that_has_missed_a_lost_block_gets_its_placeholder() {
+    let (mut cluster, spec, device) = volume(Setup::new(1));
     cluster.crash(2);
     write(&mut cluster, device, 0..8);
     rot(&mut cluster, 0..2, 3);
     cluster.start(2);
     cluster.run(Duration::from_secs(40));
-    assert!(cluster.status(2, VOLUME).last < cluster.status(0, VOLUME).last);
-    cluster.setup.ignores_grants = false;
     cluster.quiesce(&spec);
     cluster.run(Duration::from_secs(1));
     assert_eq!(cluster.status(2, VOLUME).lost.blocks(), 1);
+}
+
+/// A leader of release 0.1.0 asks this before it sends a placeholder.
+#[test]
+fn a_core_that_is_asked_for_a_grant_announces_that_it_takes_placeholders() {
+    let (mut cluster, ..) = volume(Setup::new(1));
+    cluster.run(Duration::from_secs(1));
+    let question: RaftMessage = RaftMessage {
+        group: GRANTS,
+        kind: RaftKind::Unreachable,
+        from: ReplicaId(0),
+        to: ReplicaId(0),
+        term: Term(0),
+        log_term: Term(0),
+        index: LogIndex(1 << 20),
+        commit: LogIndex(1),
+        commit_term: Term(0),
+        reject: true,
+        reject_hint: LogIndex(0),
+        context: Bytes::new(),
+        stamp_ns: 0,
+        free_blocks: 0,
+        room_blocks: 0,
+        entries: Vec::new(),
+    };
+    let event: Event = Event::Peer {
+        from: disk_id(1),
+        messages: vec![PeerMessage::Raft(question)],
+    };
+    let now: Timestamp = cluster.nodes[0].clock.read(cluster.now);
+    let (core, mut effects): (&mut Core, Vec<Effect>) = (cluster.nodes[0].core.as_mut().unwrap(), Vec::new());
+    core.handle(now, event, &mut effects);
+    core.poll(now, &mut effects);
+    let answers = effects.iter().filter_map(|effect| match effect {
+        Effect::Send {
+            to,
+            message: PeerMessage::Raft(grant),
+        } if grant.group == GRANTS => Some((*to, grant.commit, grant.reject)),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(answers), [(disk_id(1), LogIndex(1), false)]);
 }
 
 #[test]
@@ -319,22 +358,23 @@ fn a_bad_sector_in_the_last_free_segments_does_not_fail_the_disk_and_is_cleared_
     assert!(bad.len() <= 2, "{bad:?}");
 }
 
+/// The leader waits 20 s for the member that is down before it sends a placeholder.
 #[test]
-fn a_learner_that_waits_at_a_placeholder_is_not_promoted() {
-    let mut cluster: Cluster = Cluster::new(Setup {
-        ignores_grants: true,
+fn a_learner_that_waits_at_a_corrupt_block_is_not_promoted() {
+    let (mut cluster, spec, device) = volume(Setup {
+        nodes: 4,
         ..Setup::new(1)
     });
-    let spec: GroupSpec = cluster.spec(VOLUME, 64, 1);
-    cluster.create(&spec);
-    let device: DeviceId = cluster.open(0, &spec);
     write(&mut cluster, device, 0..8);
-    rot(&mut cluster, 0..1, 3);
-    let learner: Member = newcomer(2, 1);
-    cluster.make_replica(1, &spec, learner.replica).unwrap();
+    cluster.crash(2);
+    rot(&mut cluster, 0..2, 3);
+    let leads_here = |cluster: &Cluster| cluster.leader(VOLUME) == Some(0);
+    assert!(cluster.run_until(Duration::from_secs(10), leads_here));
+    let learner: Member = newcomer(4, 3);
+    cluster.make_replica(3, &spec, learner.replica).unwrap();
     let change = |change: MemberChange| Command::ChangeMembers { group: VOLUME, change };
     cluster.command(0, change(MemberChange::AddLearner(learner))).unwrap();
-    for _ in 0..100 {
+    for _ in 0..30 {
         cluster.run(Duration::from_millis(300));
         assert!(
             cluster
@@ -342,5 +382,6 @@ fn a_learner_that_waits_at_a_placeholder_is_not_promoted() {
                 .is_err()
         );
     }
+    assert!(cluster.status(3, VOLUME).last < cluster.status(0, VOLUME).last);
     write(&mut cluster, device, 8..16);
 }

@@ -4,8 +4,9 @@
 //! A grant is sent only while a peer's share is less than the usual window, and lapses unless it is repeated. So an idle disk sends none,
 //! and a lost one does no lasting harm. It also announces that this core serves state transfers as streams.
 //!
-//! On the wire it is a Raft message of a group that does not exist, which earlier releases ignore. `index` is the window in bytes,
-//! `commit` has the bits of further features, and `reject` asks for a grant in return.
+//! On the wire it is a Raft message of a group that does not exist. `index` is the window in bytes. Two more fields serve
+//! release 0.1.0, which sends a placeholder of a lost block only to a peer that has announced that it takes them: `commit` has
+//! that announcement, and `reject` asks for a grant in return.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::time::Timestamp;
 
 /// The group that grants name.
 pub const GRANTS: GroupId = GroupId(u64::MAX);
-/// The feature of taking placeholders of lost blocks. An earlier release would break the link at each.
+/// The announcement that release 0.1.0 waits for.
 const TAKES_PLACEHOLDERS: u64 = 1;
 /// A grant is repeated at this interval.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
@@ -49,15 +50,10 @@ impl DiskContext {
     }
 
     pub(crate) fn send_grant(&mut self, to: DiskId) {
-        self.grant(to, false);
-    }
-
-    fn grant(&mut self, to: DiskId, wants_answer: bool) {
         let grant: RaftMessage = RaftMessage {
             group: GRANTS,
             index: LogIndex(self.granted_bytes() as u64),
             commit: LogIndex(TAKES_PLACEHOLDERS),
-            reject: wants_answer,
             ..blank(RaftKind::Unreachable, 0)
         };
         self.send(to, PeerMessage::Raft(grant));
@@ -67,20 +63,10 @@ impl DiskContext {
         if let Some(link) = self.links.up.get_mut(&from) {
             let bytes: usize = usize::try_from(grant.index.get()).unwrap_or(usize::MAX);
             (link.grant, link.serves_streams) = (Some((bytes, self.now.after(LAPSES_AFTER))), true);
-            link.takes_placeholders = grant.commit.get() & TAKES_PLACEHOLDERS != 0;
         }
         if grant.reject {
             self.send_grant(from);
         }
-    }
-
-    /// Whether a peer has announced that it takes placeholders. If not, it is asked, so that the next attempt knows.
-    pub(crate) fn takes_placeholders(&mut self, disk: DiskId) -> bool {
-        let does: bool = self.links.up.get(&disk).is_some_and(|link| link.takes_placeholders);
-        if !does {
-            self.grant(disk, true);
-        }
-        does
     }
 
     pub(crate) fn tick_grants(&mut self) {

@@ -37,8 +37,6 @@ struct Link {
     gateways: VecDeque<GroupId>,
     /// The peer has announced that it serves state transfers as streams.
     serves_streams: bool,
-    /// The peer has announced that it takes placeholders of lost blocks.
-    takes_placeholders: bool,
 }
 
 /// Whose turn it is at a link.

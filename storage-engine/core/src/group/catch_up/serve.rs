@@ -325,7 +325,7 @@ impl Group {
         let to: ReplicaId = self.catch_up.serving.streams[place].replica;
         match outcome {
             RepairOutcome::Found(blocks) => self.complete_row(context, row, blocks.concat().into()),
-            RepairOutcome::Lost { blocks, .. } if self.takes_placeholders(context, to) => {
+            RepairOutcome::Lost { blocks, .. } if self.copies_placeholders(context) => {
                 self.complete_row(context, row, blocks.concat().into());
             }
             RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.end_streams(context, Some(to)),

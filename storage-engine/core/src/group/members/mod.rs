@@ -341,7 +341,7 @@ impl Group {
         }
         let matched = self.matched(replica);
         let last = self.node.raft.raft_log.last_index();
-        // However short the log is, it may have an entry that this replica is not sent: one with placeholders, if its release is older.
+        // However short the log is, this replica may wait at an entry whose payload the leader is still trying to repair.
         let changed_at: u64 =
             self.members.applied.revision.get() - first_revision(self.members.applied.generation()).get();
         if !self.is_close(replica) || matched < changed_at {

@@ -544,7 +544,7 @@ impl Group {
         let result = match outcome {
             RepairOutcome::Found(blocks) => Ok(ReadPiece::Repaired(blocks)),
             RepairOutcome::Unanswered => Err(GatewayResult::Retry),
-            RepairOutcome::Lost { blocks, .. } if is_copy && self.all_take_placeholders(context) => {
+            RepairOutcome::Lost { blocks, .. } if is_copy && self.copies_placeholders(context) => {
                 Ok(ReadPiece::Repaired(blocks))
             }
             RepairOutcome::Lost { at, .. } => {
