@@ -4,8 +4,7 @@
 //! stops. Links deliver in order until they break. So a sender starts a new *session* with each link, and a new session in either
 //! direction starts a new *epoch*, which ends the hibernation of all groups that the two disks share.
 //!
-//! On the wire these are Raft messages of the group 0, which does not exist, so earlier releases ignore them. They never beat, and
-//! no group hibernates with them. `commit_term` is the sender's session.
+//! On the wire these are Raft messages of the group 0, which does not exist. `commit_term` is the sender's session.
 //!
 //! | message | kind | other fields |
 //! |---|---|---|
@@ -13,7 +12,7 @@
 //! | hibernate | `Heartbeat` | `commit` is the group, `index` its last entry; `from`, `to` and `term` as usual |
 //! | wake | `Unreachable` | the same |
 //!
-//! A beat's `from` is 2 if the disk is about to fill, and 1 if not. Earlier releases send 0, and are judged by the space in the beat.
+//! A beat's `from` is 2 if the disk is about to fill, and 1 if not.
 //! The leaders of volumes with recovery points ask for beats to learn this, also while they are awake.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -257,11 +256,6 @@ impl DiskContext {
             });
         }
         let (ticks, until): (u64, u64) = (self.beats.ticks, self.tick_after_timeout());
-        let is_about_to_fill: bool = match wire.from {
-            HAS_SPACE => false,
-            ABOUT_TO_FILL => true,
-            _ => wire.room_blocks < self.ledger.headroom_blocks(),
-        };
         let peer: &mut Peer = self.peer(disk);
         (peer.heard, peer.stamp_ns) = (ticks, wire.stamp_ns);
         if wire.term.get() != 0 {
@@ -274,7 +268,7 @@ impl DiskContext {
                 free_blocks: wire.free_blocks,
                 room_blocks: wire.room_blocks,
             },
-            is_about_to_fill,
+            is_about_to_fill: wire.from == ABOUT_TO_FILL,
         });
         None
     }

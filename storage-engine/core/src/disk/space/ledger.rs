@@ -154,7 +154,7 @@ impl Ledger {
         self.booked.surplus_blocks > 0
     }
 
-    pub(crate) fn headroom_blocks(&self) -> u64 {
+    fn headroom_blocks(&self) -> u64 {
         (self.capacity_blocks / HEADROOM_PART).clamp(ENTRY_BLOCKS_MAX.into(), HEADROOM_BLOCKS_MAX)
     }
 

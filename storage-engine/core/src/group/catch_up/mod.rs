@@ -133,8 +133,6 @@ pub(super) struct CatchUp {
     convergence: converge::Convergence,
     /// The state that this replica receives, being behind the leader's log.
     receiver: Option<receive::Receiver>,
-    /// States that it has begun to receive since it started.
-    states_begun: u32,
     /// A state that was received and that raft-rs has taken, until its next ready.
     restoring: Option<receive::Receiver>,
     /// The ready in which a state was installed that is not durable yet.

@@ -220,11 +220,8 @@ impl Group {
             return;
         };
         receiver.advance(end, bytes);
-        // A leader of an earlier release does not say when the transfer falls behind. It shows by offering one state after another.
-        let paid: Option<u64> = bytes
-            .checked_shr(stream.map_or(self.catch_up.states_begun - 1, |_| 0))
-            .filter(|_| receiver.is_throttled());
-        context.throttle.moved(context.now, paid.unwrap_or(0));
+        let paid: u64 = if receiver.is_throttled() { bytes } else { 0 };
+        context.throttle.moved(context.now, paid);
         context.catch_up.came(
             context.now,
             bytes,

@@ -182,7 +182,6 @@ impl Group {
         context
             .checkpoint_needs
             .request_if(self.map.transfer().and_then(Transfer::completed).is_some());
-        self.catch_up.states_begun = self.catch_up.states_begun.saturating_add(1);
         self.lacks_nothing(context);
         self.catch_up.receiver = Some(Receiver {
             offer,
