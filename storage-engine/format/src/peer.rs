@@ -108,7 +108,6 @@ pub struct RaftMessage {
     pub free_blocks: u64,
     /// In a follower's messages: blocks that its disk could take once all garbage is collected. In a leader's: the rank of
     /// the waiting write, and in the highest bit whether the quorum can do without the recipient.
-    /// Earlier releases send 0 for both as leaders, and ignore both as followers.
     pub room_blocks: u64,
     pub entries: Vec<PeerEntry>,
 }
@@ -216,8 +215,7 @@ pub enum GatewayOp {
     Record(Standing),
 }
 
-/// In the number of a request to read a snapshot: the read gives way to clients, and a follower may serve it. Releases that do not know
-/// this bit echo it, and treat the read like any other.
+/// In the number of a request to read a snapshot: the read gives way to clients, and a follower may serve it.
 pub const BACKGROUND_REQUEST: u64 = 1 << 63;
 
 /// A request of a gateway.
@@ -229,7 +227,7 @@ pub struct GatewayRequest {
     pub request: u64,
     /// The log index of the members that the gateway knows; 0 for those of the creation. Who knows newer ones says so.
     pub revision: LogIndex,
-    /// When the client's connection was opened, if the leader is to check that. Earlier releases do not parse such a request.
+    /// When the client's connection was opened, if the leader is to check that. Release 0.1.0 does not parse such a request.
     pub opened: Option<Opened>,
     /// What to do.
     pub op: GatewayOp,

@@ -7,7 +7,7 @@ use cairn_format::peer::RaftMessage;
 
 use super::DiskContext;
 
-/// A disk of an earlier release says only whether it avoids leading.
+/// What a disk reports about itself.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Fitness {
     pub(crate) avoids: bool,

@@ -1,8 +1,7 @@
 //! Background reads of a snapshot, such as a backup's: sent in small parts to a follower, which serves them as its throttle allows.
 //!
 //! A follower serves no client's reads, and a write needs only a quorum, so clients feel it least there. The local replica is
-//! preferred, and the leader is the last choice. A replica that refuses, or delivers nothing, is passed over for a while. Followers of
-//! earlier releases always refuse.
+//! preferred, and the leader is the last choice. A replica that refuses, or delivers nothing, is passed over for a while.
 //!
 //! These parts share nothing with a client's but their completion. They are never `sent` or `unsent` for [`super::route`], so a slow
 //! or dead source causes no failover, which would delay the writes of the same gateway.

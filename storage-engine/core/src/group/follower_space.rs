@@ -27,7 +27,7 @@ const SENT_MAX: usize = 4096;
 /// A replica that stays behind for so long is said to.
 pub(super) const TOLD_AFTER: Duration = Duration::from_secs(5);
 
-/// What a follower reports that has refused an entry or a state for capacity. Earlier releases take it for a full disk.
+/// What a follower reports that has refused an entry or a state for capacity.
 pub(super) const NO_CAPACITY: Room = Room {
     free_blocks: u64::MAX,
     room_blocks: 0,

@@ -1,7 +1,7 @@
 //! Raft leadership transfer: on request, or automatically from a disk that avoids leading, is stalled or is slow.
 //!
 //! A leader accepts no writes while it waits for its successor, for up to an election timeout, so a successor must not simply refuse.
-//! Instead each follower describes its disk in its heartbeat responses ([`Fitness`]), in fields that Raft and earlier releases ignore.
+//! Instead each follower describes its disk in its heartbeat responses ([`Fitness`]), in fields that Raft ignores.
 //!
 //! | the leader's disk | it hands over to a voter that |
 //! |---|---|

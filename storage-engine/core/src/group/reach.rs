@@ -24,8 +24,7 @@
 //! that only the unreached voter may have. It then lets the others campaign first. So it does if it has lost the only
 //! copy of an uncommitted entry: the others drop that entry, and the block keeps its former content.
 //!
-//! Probes, requests and grants are messages of the kind `Unreachable`, which Raft never sends and earlier releases
-//! ignore. Those releases would act on a `TransferLeader` without giving up their lease. None of this affects safety:
+//! Probes, requests and grants are messages of the kind `Unreachable`, which Raft never sends. None of this affects safety:
 //! it only starts ordinary transfers and elections.
 
 use std::time::Duration;

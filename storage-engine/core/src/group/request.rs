@@ -149,7 +149,7 @@ impl Group {
             return self.refuse_not_leading(context, origin);
         }
         if to == PROBE && self.is_quorum_congested(context) {
-            // The gateway cannot see those links. One of an earlier release takes this answer like any other.
+            // The gateway cannot see those links.
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         // A gateway knows whether its own disk should lead, but not whether another one in its zone should.

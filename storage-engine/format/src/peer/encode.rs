@@ -26,7 +26,7 @@ pub(super) const MESSAGE_CATCH_UP_REPLY: u8 = 17;
 pub(super) const MESSAGE_STREAM_REQUEST: u8 = 18;
 pub(super) const MESSAGE_STREAM_REPLY: u8 = 19;
 pub(super) const MESSAGE_WITNESS_OFFER: u8 = 20;
-/// An ordinary offer whose members include a witness. An earlier release would take that for a data replica, so it must not parse this.
+/// An ordinary offer whose members include a witness.
 pub(super) const MESSAGE_OFFER_BESIDE_WITNESS: u8 = 21;
 /// A gateway's request that begins with when its connection was opened.
 pub(super) const MESSAGE_CONNECTION_REQUEST: u8 = 22;

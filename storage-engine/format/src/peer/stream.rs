@@ -1,6 +1,6 @@
 //! What a streamed state transfer adds to the requests and replies of catch-up.
 //!
-//! These are message kinds of their own, which earlier releases refuse. They are sent only to a peer that has announced them.
+//! These are message kinds of their own. They are sent only to a peer that has announced them.
 
 use std::ops::Range;
 

@@ -43,7 +43,7 @@ proptest! {
         prop_assert_eq!(decode(&stream(&frame)), Ok(messages));
     }
 
-    /// Releases without witnesses know only the offer of type 15.
+    /// Release 0.1.0 expects these types.
     #[test]
     fn only_an_offer_without_a_witness_has_the_old_type(messages in vec(strategies::peer_message(), 40)) {
         for message in messages {

@@ -2,7 +2,7 @@
 //!
 //! The core takes a dormant link to be up. Its first message dials, and waits in the queue until the greeting is answered. If that
 //! fails, the core sees a link that broke and lost its messages, which it has to cope with anyway. So neither end needs to know whom
-//! its core will talk to, and a peer of an earlier release notices no difference.
+//! its core will talk to.
 //!
 //! An idle link that is closed counts as down and up again, because the peer may not have read its last messages.
 

@@ -505,10 +505,7 @@ impl Link {
         }
         let may_be_plain = self.target.tls.as_ref().is_some_and(|tls| tls.may_be_plain());
         if !may_be_plain {
-            return self.fail(
-                context,
-                "it does not speak TLS: it has no [tls] section, or is of an earlier release",
-            );
+            return self.fail(context, "it does not speak TLS: it has no [tls] section");
         }
         // Messages that wait for the first attempt wait for its fallback, too.
         let is_presumed_up: bool = std::mem::take(&mut self.is_presumed_up);

@@ -275,7 +275,7 @@ fn an_engine_that_does_not_speak_tls_is_linked_with_plainly_only_where_that_is_a
     let (greetings, greeted) = mpsc::channel();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    // As releases before TLS do: what is no greeting ends the connection.
+    // As an engine without TLS does: what is no greeting ends the connection.
     std::thread::spawn(move || {
         let mut held = Vec::new();
         for mut socket in listener.incoming().flatten() {

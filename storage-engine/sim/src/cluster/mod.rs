@@ -74,7 +74,8 @@ pub struct Setup {
     pub has_caches: bool,
     /// What a node sends over all its links; `None` for any amount at once.
     pub card_bytes_per_s: Option<u64>,
-    /// As with an earlier release, grants have no effect and slow frames go unnoticed. States are then transferred one reply at a time.
+    /// Grants are dropped, and slow frames go unnoticed. Whole states are then transferred one reply at a time, which otherwise happens
+    /// only until a link has carried a grant.
     pub ignores_grants: bool,
     pub link_latency: (u64, u64),
     pub drift_ppm_max: u64,

@@ -9,7 +9,7 @@
 //! timeout and up to [`PAUSE_MAX`] more, because TCP on a full link pauses to recover lost packets.
 //! Leases are never extended, and no timer runs faster, so safety does not depend on any of this.
 //!
-//! On the wire a receipt is a Raft message of a group that does not exist, which earlier releases ignore. `commit` is the echo, and
+//! On the wire a receipt is a Raft message of a group that does not exist. `commit` is the echo, and
 //! `reject` says that frames have arrived slowly since the last receipt.
 
 use std::time::Duration;

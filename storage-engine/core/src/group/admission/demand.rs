@@ -21,7 +21,7 @@ const MINORITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait at which the rank first rises: more than a heartbeat's period, so that all disks hear of each rank.
 const RANK_MS: u128 = 250;
 
-/// Set in the rank for a follower that the quorum does not need. Earlier releases never set it.
+/// Set in the rank for a follower that the quorum does not need.
 const DISPENSABLE: u64 = 1 << 63;
 
 /// By default nothing waits.

@@ -2,7 +2,8 @@
 //! in address order.
 //!
 //! The window covers what is in flight and what waits to be staged. A reply that is out of order, or cannot be stored, ends the stream,
-//! and the next grant starts another one. A leader of an earlier release is asked for one reply at a time.
+//! and the next grant starts another one. Until the leader has announced streams on the present link, it is asked for one reply
+//! at a time.
 
 use std::time::Duration;
 
@@ -143,7 +144,7 @@ impl Group {
         let is_old =
             |asked: &OpenRequest| context.now.since(asked.sent_at) >= context.config.timing.election_timeout() / 4;
         let is_repeat_due: bool = receiver.asked.as_ref().is_some_and(is_old);
-        // After its link has broken, a peer may be of another release.
+        // A stream ends with its link. The answer to a request for one reply announces streams again.
         receiver.asked.take_if(|asked| {
             asked
                 .request

@@ -44,7 +44,7 @@ impl StateAnswer {
     }
 }
 
-/// What one member has asked for. A request of an earlier release is a stream of one reply.
+/// What one member has asked for. A request without a grant is a stream of one reply.
 struct Stream {
     to: DiskId,
     replica: ReplicaId,
@@ -66,7 +66,7 @@ impl Stream {
             Some((own, other)) => {
                 own.id == other.id && (self.request.mark, self.request.have) == (request.mark, request.have)
             }
-            // An earlier release repeats its request whether the reply was lost or is only slow.
+            // A request for one reply is repeated whether the reply was lost or is only slow.
             None => {
                 self.request == *request
                     && (self.at.is_some()

@@ -48,7 +48,7 @@ impl Group {
         self.book_transfer(context);
         let charged: u64 = self.map.blocks_in_all() - self.booking().surplus_blocks;
         let room: u64 = context.room_to_catch_up(self.spec.group, self.admission.may_overdraw());
-        // Earlier releases add what their mark keeps to each repeated offer.
+        // Another offer of the same state never raises the charge.
         let same: Option<&Transfer> = self
             .map
             .transfer()
