@@ -432,11 +432,6 @@ impl Catalogue {
         disk.takes_replicas() && !self.is_given_up(disk.id) && !self.is_leaving(disk.id)
     }
 
-    /// Whether any volume has a stored replica count. The meta group's log then holds commands that earlier releases cannot read.
-    pub fn has_stored_counts(&self) -> bool {
-        self.volumes.values().any(|volume| volume.policy.replicas.is_some())
-    }
-
     /// Whether the node is gone for good, as far as is known: its disks are declared lost without a successor, but for some that were removed.
     pub fn is_gone(&self, node: &NodeRecord) -> bool {
         let is_spread = |disk: DiskId| self.replacements.get(&disk).is_some_and(Replacement::is_spread);

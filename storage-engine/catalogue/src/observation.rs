@@ -191,16 +191,8 @@ pub struct Observation {
     pub verdicts: BTreeMap<NodeId, Verdict>,
     /// Nodes that answer, but are cut off from the replication network. They take no replicas.
     pub isolated: BTreeSet<NodeId>,
-    /// Nodes that do not know [`crate::MaintenanceCommand`].
-    pub outdated: BTreeSet<NodeId>,
-    /// Nodes that do not know [`crate::PlacementCommand`].
-    pub without_placement: BTreeSet<NodeId>,
-    /// Nodes that do not know [`crate::PlacementCommand::Regrow`].
-    pub without_regrowth: BTreeSet<NodeId>,
     /// Nodes that do not know [`crate::PlacementCommand::OptionalMove`].
     pub without_optional_moves: BTreeSet<NodeId>,
-    /// Nodes that know no witnesses, and so can have no member of a group with one.
-    pub without_witness: BTreeSet<NodeId>,
     /// The replicas that were found.
     pub replicas: BTreeMap<ReplicaId, ReplicaReport>,
 }

@@ -1,7 +1,7 @@
 //! What a replica count means: 1, 3 and 5 are data replicas, and 2 is two data replicas and a witness (`docs/internals/witness.md`).
 //!
 //! No command names a member's kind. A new member gets the kind that its volume lacks for its count, and a successor that of the member
-//! which it replaces. So the commands keep their encoding, and all that an engine needs is `Feature::Witness`.
+//! which it replaces. So stored commands mean the same with and without witnesses.
 
 pub use cairn_api::labels::WITNESS_POOL;
 use cairn_core::event::{Member, MemberKind};

@@ -371,12 +371,6 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
         let (Some(volume), Some(member)) = (group.volume, group.planned().find(|member| member.disk == old)) else {
             continue;
         };
-        if targets.is_too_old_for_witness(&group, to.node.id) {
-            return Err(format!(
-                "volume '{}' has a witness, which the engine of node {} does not know: upgrade it first",
-                volume.name, to.node.name
-            ));
-        }
         if !(member.is_witness() && to.disk.pool == WITNESS_POOL) {
             check_pool(catalogue, volume, from, to)?;
         }

@@ -25,8 +25,7 @@ impl Planner {
     /// The cancellation that is due for the group, if the catalogue takes it.
     pub(super) fn cancellation(&self, targets: &Targets<'_>, group: &Group<'_>, now: Duration) -> Option<Proposal> {
         let (catalogue, seen) = (targets.catalogue, targets.seen);
-        let mut moves = group.changes.moves.iter().filter(|_| seen.outdated.is_empty());
-        moves.find_map(|own| {
+        group.changes.moves.iter().find_map(|own| {
             let (id, joining) = (group.id, own.joining.replica);
             let stuck: Option<&'static str> = self.why_stuck(targets, group, &own.joining, now);
             let blocking = || blocks_rebuild(targets, group, own).then_some("a rebuild has priority");
@@ -59,8 +58,8 @@ impl Planner {
                     back.or(costly).or(stuck).or_else(blocking)?,
                 )
             };
-            let is_known: bool = seen.without_placement.is_empty() || !matches!(command, Command::Placement(_));
-            (is_known && decide(catalogue, &command).is_ok_and(|(_, changes)| !changes.is_empty()))
+            decide(catalogue, &command)
+                .is_ok_and(|(_, changes)| !changes.is_empty())
                 .then_some((command, why))
         })
     }

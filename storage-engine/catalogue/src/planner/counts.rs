@@ -1,4 +1,4 @@
-//! Keeps each volume at its stored replica count, and backfills the stored pool of volumes from earlier releases.
+//! Keeps each volume at its stored replica count, and completes stored records that have no pool.
 //!
 //! A volume with too few replicas grows to the next odd number, so that it does not wait for five destinations when
 //! there are three. One with too many drops its least useful replicas, but only if a quorum remains at every step.
@@ -39,7 +39,7 @@ pub(super) fn holds_second_copy(group: &Group<'_>, member: &Member) -> bool {
     member.is_witness() && group.all().filter(|own| !own.is_witness()).count() < WITNESS_COUNT
 }
 
-/// Stores where the volumes of earlier releases are, as where they belong.
+/// Gives each record without a pool the one that its replicas are in. Catalogues stored before version 6 of the rules have such records.
 pub(super) fn complete_records(catalogue: &Catalogue) -> Vec<Proposal> {
     let volumes = catalogue
         .volumes
@@ -164,8 +164,7 @@ fn command(
         Ok(_) => Ok(command),
         Err(refusal) => Err(refusal.to_string()),
     };
-    let may_regrow: bool =
-        going.is_empty() && group.changes.generation() > 0 && targets.seen.without_regrowth.is_empty();
+    let may_regrow: bool = going.is_empty() && group.changes.generation() > 0;
     let usual: PlacementCommand = PlacementCommand::SetCount {
         group: group.id,
         from: Some(count),
@@ -208,7 +207,7 @@ pub(super) fn vacate(targets: &Targets<'_>, group: &Group<'_>, member: &Member) 
             going,
         },
     };
-    let is_due: bool = seen.is_void(member) && is_usable && are_others_well && seen.without_placement.is_empty();
+    let is_due: bool = seen.is_void(member) && is_usable && are_others_well;
     (is_due && decide(catalogue, &command).is_ok()).then_some(command)
 }
 

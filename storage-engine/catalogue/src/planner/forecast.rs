@@ -16,7 +16,6 @@ use super::targets::Targets;
 use crate::catalogue::Catalogue;
 use crate::change::carry_out;
 use crate::command::Command;
-use crate::commands::clones;
 use crate::decide::decide;
 use crate::group::Group;
 use crate::limits::META_MEMBERS;
@@ -68,7 +67,11 @@ pub(super) fn play(targets: &mut Targets<'_>, group: &Group<'_>, is_meant: impl 
         .into_iter()
         .find(|(need, member)| is_meant(*need) && tried.insert(member.replica))
     {
-        let place = check(targets, group, need).and_then(|()| needs::place_for(targets, &after, need, &member));
+        let place = if targets.seen.has_quorum(group) {
+            needs::place_for(targets, &after, need, &member)
+        } else {
+            Err(counts::NO_QUORUM.to_owned())
+        };
         let successor: Result<Option<NodeId>, String> = match place {
             Ok((node, disk)) => {
                 targets.count(&after, &member, disk);
@@ -113,17 +116,4 @@ pub(super) fn play(targets: &mut Targets<'_>, group: &Group<'_>, is_meant: impl 
         );
     }
     fates
-}
-
-/// What keeps a replica from moving wherever there is room.
-fn check(targets: &Targets<'_>, group: &Group<'_>, need: Need) -> Result<(), String> {
-    if !targets.seen.has_quorum(group) {
-        return Err(counts::NO_QUORUM.to_owned());
-    }
-    match group.volume {
-        Some(volume) if need == Need::Lost && !targets.seen.without_placement.is_empty() => {
-            clones::refuse_to_move(targets.catalogue, volume).map_err(|refusal| refusal.to_string())
-        }
-        _ => Ok(()),
-    }
 }

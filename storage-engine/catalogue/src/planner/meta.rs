@@ -45,7 +45,7 @@ pub(super) fn plan<'a>(targets: &mut Targets<'a>, group: &Group<'a>) -> Result<O
         .nodes
         .values()
         .any(|node| node.drain.is_requested() && group.is_on(node.id));
-    if group.id != GroupId::META || is_drained || !seen.is_whole(group) || !seen.without_placement.is_empty() {
+    if group.id != GroupId::META || is_drained || !seen.is_whole(group) {
         return Ok(None);
     }
     let members: usize = group.members.len();

@@ -53,7 +53,7 @@ pub use self::explain::{Explanation, WhatIf, what_if, what_if_drained};
 pub use self::permits::Permit;
 use self::targets::Targets;
 use crate::catalogue::Catalogue;
-use crate::command::{Command, PlacementCommand};
+use crate::command::Command;
 use crate::observation::Observation;
 use crate::records::NodeRecord;
 
@@ -163,7 +163,7 @@ impl Planner {
             self.steady = (seen.capacities.keys().copied().collect(), now);
             self.findings.is_at_rest = false;
         }
-        known_to_all(seen, proposals)
+        proposals
     }
 
     /// Whether [`Self::plan`] may have something to do.
@@ -190,7 +190,7 @@ impl Planner {
         let mut targets = Targets::new(catalogue, seen);
         self.nodes.clone_from(&catalogue.nodes);
         self.findings.balance_resumes_at = None;
-        let mut proposals: Vec<Proposal> = known_to_all(seen, counts::complete_records(catalogue));
+        let mut proposals: Vec<Proposal> = counts::complete_records(catalogue);
         proposals.extend(self.plan_needs(&mut targets, now));
         proposals.extend(self.filling.plan(&mut targets));
         // An optional move that stands still would only keep its volume from being cloned.
@@ -204,7 +204,7 @@ impl Planner {
             .settings
             .balance_after
             .is_some_and(|after| now >= self.steady.1 + after);
-        let may_balance = is_steady && !is_paused && proposals.is_empty() && seen.outdated.is_empty();
+        let may_balance = is_steady && !is_paused && proposals.is_empty();
         if may_balance {
             proposals = self.plan_balance(&mut targets, now);
         }
@@ -226,17 +226,6 @@ impl Planner {
             now
         };
         self.optional.mark(seen, &mut proposals, may_balance);
-        known_to_all(seen, proposals)
+        proposals
     }
-}
-
-/// During an upgrade only that is proposed which engines of the earlier release know, too.
-fn known_to_all(seen: &Observation, mut proposals: Vec<Proposal>) -> Vec<Proposal> {
-    proposals.retain(|(command, _)| match command {
-        Command::Maintenance(_) => seen.outdated.is_empty(),
-        Command::Placement(PlacementCommand::Regrow { .. }) => seen.without_regrowth.is_empty(),
-        Command::Placement(_) => seen.without_placement.is_empty(),
-        _ => true,
-    });
-    proposals
 }

@@ -144,14 +144,11 @@ pub(super) fn is_any(catalogue: &Catalogue) -> bool {
 pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Need, Member)> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     if group.changes.is_under_way() {
-        // Earlier releases refuse a successor for one of several newcomers.
-        let coming = group
-            .coming()
-            .filter(|_| seen.outdated.is_empty() || group.changes.moves.len() == 1);
         let staying = (group.members.iter()).filter(|member| {
             group.changes.may_wait_for_rebuild(&group.members) && !group.changes.is_leaving(member.replica)
         });
-        let lost = coming
+        let lost = group
+            .coming()
             .chain(staying)
             .filter(|member| evicts(catalogue, group, member) == Some(Need::Lost));
         return lost.map(|member| (Need::Lost, *member)).collect();
@@ -383,10 +380,7 @@ impl Planner {
         needs: &[(Need, Member)],
     ) -> Option<Proposal> {
         // A volume in the bin may have shed replicas, and gets them back when it is undeleted.
-        if group.changes.is_under_way()
-            || !targets.seen.without_placement.is_empty()
-            || targets.catalogue.is_only_binned(group.id)
-        {
+        if group.changes.is_under_way() || targets.catalogue.is_only_binned(group.id) {
             return None;
         }
         let planned: Result<Option<Proposal>, String> = if group.volume.is_none() && needs.is_empty() {

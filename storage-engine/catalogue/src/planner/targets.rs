@@ -21,7 +21,7 @@ use crate::group::Group;
 use crate::layout::{self, Candidate, Layout};
 use crate::observation::Observation;
 use crate::records::VolumeRecord;
-use crate::shape::{WITNESS_COUNT, WITNESS_POOL};
+use crate::shape::WITNESS_POOL;
 
 /// So much of a disk's capacity stays free of moves, as a divisor.
 const RESERVE: u64 = 10;
@@ -211,14 +211,6 @@ impl<'a> Targets<'a> {
                 )
             })?;
         }
-        let opens_log = |node: NodeId| match group.volume {
-            Some(_) if self.is_too_old_for_witness(group, node) => false,
-            Some(_) => group.changes.generation() == 0 || !self.seen.without_placement.contains(&node),
-            None => self.reads_log(node),
-        };
-        keep(&|own| opens_log(own.node.id), &|| {
-            "the engines that could take it are of an earlier release: upgrade them".to_owned()
-        })?;
         self.keep_promises(group, &beside, &in_pool(), &mut keep)?;
         self.keep_space(group, member, &mut keep)?;
         self.avoid_other_kind_in_clones(group, member, &mut found);
@@ -333,19 +325,6 @@ impl<'a> Targets<'a> {
                 .is_some_and(|disks| disks.contains(&disk))
     }
 
-    /// Whether the group has a witness, or is to get one, and the node's engine knows none.
-    pub(super) fn is_too_old_for_witness(&self, group: &Group<'_>, node: NodeId) -> bool {
-        let involves =
-            |volume: &VolumeRecord| group.all().any(Member::is_witness) || volume.replicas_wanted() == WITNESS_COUNT;
-        self.seen.without_witness.contains(&node) && group.volume.is_some_and(involves)
-    }
-
-    /// Whether the node knows all commands that the meta group's log may hold.
-    fn reads_log(&self, node: NodeId) -> bool {
-        let is_behind: bool = self.seen.without_placement.contains(&node) && self.catalogue.has_stored_counts();
-        !is_behind && !self.seen.outdated.contains(&node)
-    }
-
     /// What the disk can take beyond its reserve and `owed_bytes`.
     pub(super) fn spare_bytes(&self, own: &Candidate<'_>, owed_bytes: u64) -> u64 {
         let reserve: u64 = self
@@ -448,7 +427,7 @@ impl<'a> Targets<'a> {
             Ok(_) => Ok(command),
             Err(refusal) => Err(refusal.to_string()),
         };
-        let may_rebuild: bool = self.is_lost(group, member) && self.seen.without_placement.is_empty();
+        let may_rebuild: bool = self.is_lost(group, member);
         let (group, replica): (GroupId, ReplicaId) = (group.id, member.replica);
         match taken(Command::MoveReplica { group, replica, place }) {
             Err(_) if may_rebuild => taken(PlacementCommand::Rebuild { group, replica, place }.into()),

@@ -36,7 +36,6 @@ struct Scene {
     failing: BTreeSet<DiskId>,
     /// Replicas that their disks have lost.
     void: BTreeSet<ReplicaId>,
-    without_witness: BTreeSet<NodeId>,
     /// What each volume holds.
     stored_bytes: u64,
     /// Volumes that hold another amount, which also counts against their disks' free space.
@@ -69,7 +68,6 @@ impl Scene {
             silent: BTreeSet::new(),
             failing: BTreeSet::new(),
             void: BTreeSet::new(),
-            without_witness: BTreeSet::new(),
             user: None,
             is_slowing_writes: false,
             has_lost_blocks: false,
@@ -169,7 +167,6 @@ impl Scene {
         let mut seen = Observation {
             binned: self.binned.clone(),
             failing: self.failing.clone(),
-            without_witness: self.without_witness.clone(),
             ..Observation::default()
         };
         for record in self.catalogue.nodes.values() {

@@ -22,12 +22,9 @@ pub(super) fn advance(scene: &mut Scene, step: MoveStep) {
 }
 
 #[test]
-fn an_old_record_gets_the_pool_of_most_of_its_replicas_once_all_engines_know_how() {
+fn an_old_record_gets_the_pool_of_most_of_its_replicas() {
     let mut scene = Scene::new(4, &[&[1, 2, 3]]);
     scene.pool(&[1], "fast");
-    let mut seen = scene.seen();
-    seen.without_placement.insert(node(4));
-    assert_eq!(scene.planner.plan(&scene.catalogue, &seen, scene.now), []);
     scene.settle();
     let stored = codec::decode_catalogue(&codec::encode_catalogue(&scene.catalogue)).unwrap();
     let policy = &stored.volumes[&FIRST].policy;

@@ -73,14 +73,10 @@ fn a_last_copy_may_use_the_last_tenth_of_a_disk() {
 }
 
 #[test]
-fn a_clone_that_is_never_flattened_holds_up_the_rebuild_only_while_an_engine_is_old() {
+fn a_clone_that_is_never_flattened_does_not_hold_up_the_rebuild() {
     let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
     scene.clone_of(VOLUME, "clone");
     salvage(&mut scene);
-    let mut seen: Observation = scene.seen();
-    seen.without_regrowth.insert(node(5));
-    scene.planner.plan(&scene.catalogue, &seen, scene.now);
-    assert!(scene.waiting().contains("until it is flattened"), "{}", scene.waiting());
     scene.settle();
     assert_eq!(scene.nodes_of(VOLUME), [1, 4, 5]);
 }

@@ -203,22 +203,9 @@ fn with_spare() -> Scene {
 }
 
 #[test]
-fn an_engine_that_knows_no_witnesses_gets_no_member_of_their_groups() {
+fn a_lost_replica_beside_a_witness_is_rebuilt_on_the_spare_node() {
     let mut scene: Scene = with_spare();
-    scene.without_witness.insert(node(4));
-    for from in [2, 3] {
-        let (catalogue, seen) = (&scene.catalogue, &scene.seen());
-        let moved: String = admission::requested_move(catalogue, seen, VOLUME, node(from), Some(node(4))).unwrap_err();
-        let replaced: String = admission::replacement(catalogue, seen, disk(from), disk(4)).unwrap_err();
-        assert!(
-            moved.contains("upgrade") && replaced.contains("upgrade"),
-            "{moved}; {replaced}"
-        );
-    }
     scene.lose(&[2]);
-    scene.settle();
-    assert!(!scene.nodes_of(VOLUME).contains(&4) && scene.waiting().contains("upgrade"));
-    scene.without_witness.clear();
     scene.settle();
     assert_eq!(scene.nodes_of(VOLUME), [1, 3, 4]);
 }
