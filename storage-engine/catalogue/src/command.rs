@@ -121,9 +121,9 @@ pub enum Command {
     Undo(UndoCommand),
     /// Terms, quotas, usage and cold data.
     Tenancy(Box<TenancyCommand>),
-    /// Changes several settings of a volume, all or none. It needs version 11 of the rules.
+    /// Changes several settings of a volume, all or none.
     Update(Box<Update>),
-    /// A step of one of Cairn's own procedures. It counts for quotas, but none refuses it. It needs version 11 of the rules.
+    /// A step of one of Cairn's own procedures. It counts for quotas, but none refuses it.
     Exempt(Box<Command>),
     /// A creation of a volume or of snapshots, which only the same request may repeat. It needs version 14 of the rules.
     Requested(RequestId, Box<Command>),
@@ -372,7 +372,7 @@ pub enum MaintenanceCommand {
         /// The pool.
         pool: String,
     },
-    /// Limits, pauses or resumes rebuilds; what is absent stays as it is. It needs version 10 of the rules.
+    /// Limits, pauses or resumes rebuilds; what is absent stays as it is.
     SetRebuilds {
         /// 0 lifts the limit.
         bytes_per_s: Option<u64>,
@@ -394,7 +394,7 @@ impl From<MaintenanceCommand> for Command {
     }
 }
 
-/// Commands of version 6 of the rules. Every engine must know them before the first one is proposed.
+/// Commands for stored pools and replica counts, and for the moves that meet them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PlacementCommand {
     /// Stores a volume's pool and count, unless they are stored already.
@@ -493,7 +493,7 @@ impl From<PlacementCommand> for Command {
     }
 }
 
-/// Commands of version 9 of the rules. Every engine must know them before the first one is proposed.
+/// Commands for tenants, quotas, usage and cold data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TenancyCommand {
     /// A [`Command::CreateVolume`] whose volume has this policy from the start.
@@ -529,7 +529,7 @@ pub struct Sleep {
     pub encryption: Option<PlannedEncryption>,
     /// Only for a volume that sleeps already: its new disks.
     pub places: Vec<(NodeId, DiskId)>,
-    /// Whether the record keeps what the volume was created from. That needs version 12 of the rules.
+    /// Whether the record keeps what the volume was created from. It is false in entries stored before version 12 of the rules.
     pub keeps_provenance: bool,
 }
 

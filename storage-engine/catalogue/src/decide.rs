@@ -3,6 +3,9 @@
 //! This module only dispatches; [`crate::commands`] implements each command. The function is called twice: before a command is
 //! proposed, so that a request that cannot succeed costs no log entry, and when the entry is applied, which gives the result that
 //! counts. It is deterministic, because it reads only the catalogue and the command.
+//!
+//! Engines replay their stored logs, whichever release wrote them. So a command stays even if nothing proposes it any more, and neither
+//! its verdict nor its changes may ever differ. New behaviour takes a new command or field.
 
 use crate::catalogue::Catalogue;
 use crate::change::{Decision, Outcome};

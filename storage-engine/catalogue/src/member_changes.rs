@@ -337,7 +337,7 @@ pub struct Replacement {
     pub groups: u32,
     /// Those of them that still have.
     pub left: u32,
-    /// It was lost before `new` was named. No verdict of an unsalvaged cluster may depend on it: engines of earlier versions do not keep it.
+    /// It was lost before `new` was named. No verdict of an unsalvaged cluster may depend on it: stored logs have entries that were decided without it.
     pub was_lost: bool,
 }
 

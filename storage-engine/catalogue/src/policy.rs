@@ -59,9 +59,9 @@ impl Drain {
 pub struct VolumePolicy {
     /// The pool that it is moving to.
     pub pool: Option<String>,
-    /// The pool that it belongs in, unless it is moving to another; `None` in a record of an earlier release.
+    /// The pool that it belongs in, unless it is moving to another; `None` in a record stored before version 6 of the rules.
     pub settled_pool: Option<String>,
-    /// How many replicas it is to have; `None` in a record of an earlier release, whose count is what it has.
+    /// How many replicas it is to have; `None` in a record stored before version 6 of the rules, whose count is what it has.
     pub replicas: Option<u32>,
     /// How much data the backup holds that it is restored from; 0 if that is not known.
     pub restore_bytes: u64,

@@ -61,7 +61,7 @@ pub struct NodeRecord {
     pub nbd_address: String,
     /// Its disks.
     pub disks: Vec<DiskRecord>,
-    /// The version of the catalogue's rules that it knows. No command's verdict may depend on it: engines of earlier versions do not keep it.
+    /// The version of the catalogue's rules that it knows. No command's verdict may depend on it: stored logs have entries that were decided without it.
     pub rules: u32,
     /// Where it stands by its engine's configuration; likewise.
     pub configured: Domain,
@@ -117,7 +117,7 @@ pub struct DiskRecord {
     pub path: String,
     /// Its size in bytes; 0 if nothing is ever placed on it, because it only serves volumes of other disks.
     pub size_bytes: u64,
-    /// Volumes of this pool are placed on it. No command's verdict may depend on it: engines of earlier versions do not know it.
+    /// Volumes of this pool are placed on it. No command's verdict may depend on it: stored logs have entries that were decided without it.
     pub pool: String,
 }
 

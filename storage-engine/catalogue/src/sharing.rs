@@ -128,7 +128,7 @@ impl Sharing {
     }
 }
 
-/// Commands of version 7 of the rules. Every engine must know them before the first one is proposed.
+/// Commands for shared attachments and iSCSI exports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SharingChange {
     /// Attaches a client: the first as the writer, the second as its successor.
@@ -154,7 +154,7 @@ pub enum SharingChange {
         /// The term that it is to end.
         term: u64,
     },
-    /// Advances a node's fence to this generation and stage, unless it is further already. Since version 12 of the rules.
+    /// Advances a node's fence to this generation and stage, unless it is further already.
     Mount(MountFence),
     /// Adds a node to [`Sharing::mounts`], or removes it unless it was added in a later generation. Since version 14 of the rules.
     RecordMount {
@@ -163,7 +163,7 @@ pub enum SharingChange {
         /// Whether it is added.
         is_writable: bool,
     },
-    /// Gives the portal on a node, if the export has one, another address. Since version 12 of the rules.
+    /// Gives the portal on a node, if the export has one, another address.
     MovePortal {
         /// The engine's name.
         node: String,

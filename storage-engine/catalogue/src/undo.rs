@@ -31,7 +31,7 @@ pub struct Protection {
     pub points: Option<bool>,
     /// What is needed to recreate its PVC. The catalogue does not read it.
     pub claim: Option<String>,
-    /// When a copy last replaced its content. It needs version 12 of the rules.
+    /// When a copy last replaced its content.
     pub rewrite: Option<Rewrite>,
     /// The last changes of its workload's revision. A command adds to them. This and the next fields need version 12, too.
     pub revision_changes: Vec<RevisionChange>,
@@ -59,7 +59,7 @@ pub enum SnapshotKind {
     BeforeRevert(SnapshotId),
 }
 
-/// Commands of version 8 of the rules. Every engine must know them before the first one is proposed.
+/// Commands for the bin, recovery points and reverts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UndoCommand {
     /// Moves something to the bin.
@@ -85,9 +85,9 @@ pub enum UndoCommand {
     Cancel(GroupId, SnapshotId),
     /// Records that a snapshot is of a frozen filesystem.
     Frozen(GroupId, SnapshotId),
-    /// Begins or ends a user's hold on a worker's snapshot. It needs version 12 of the rules.
+    /// Begins or ends a user's hold on a worker's snapshot.
     SetKept(GroupId, SnapshotId, bool),
-    /// Ends a worker's hold on a snapshot that a user keeps. Unlike a deletion, it can be repeated. It needs version 12 of the rules.
+    /// Ends a worker's hold on a snapshot that a user keeps. Unlike a deletion, it can be repeated.
     Disown(GroupId, SnapshotId),
     /// Asks for a revert.
     Revert {
@@ -99,7 +99,7 @@ pub enum UndoCommand {
         name: String,
         /// When it is asked for.
         unix_s: u64,
-        /// See [`crate::SnapshotRecord::reverted_epoch`]. Other values than 0 need version 12 of the rules.
+        /// See [`crate::SnapshotRecord::reverted_epoch`].
         reverted_epoch: u64,
     },
 }

@@ -1,6 +1,6 @@
 //! Catalogue commands for decommissioning nodes and disks.
 //!
-//! **Nodes.** A node's record is deleted with its last disk, by commands that earlier releases also apply and whose
+//! **Nodes.** A node's record is deleted with its last disk, by commands that stored logs contain and whose
 //! effects therefore cannot change. So just before, the meta leader records the node's [`Fate`] with a separate
 //! command. That record counts only while the node is gone or forgotten, and the next departure overwrites it, so a
 //! returning node needs no command to clear it.

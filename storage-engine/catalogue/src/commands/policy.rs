@@ -50,7 +50,7 @@ pub(super) fn set_labels(policy: &mut VolumePolicy, labels: &BTreeMap<String, St
     Ok(())
 }
 
-/// Refuses only growth. Earlier releases refuse any excess, and agree all the same: there is none until every engine has version 11.
+/// Refuses only growth. Entries from before version 11 of the rules, when any excess was refused, replay alike: no volume had one.
 pub(super) fn check_count(before: usize, after: usize, most: usize) -> Result<(), Refusal> {
     if after > most.max(before) {
         let rule = format!("a volume has at most {most}: remove some by giving them an empty value");
@@ -63,7 +63,7 @@ pub(super) fn check_count(before: usize, after: usize, most: usize) -> Result<()
 pub(crate) fn end_pool_move(catalogue: &Catalogue, group: GroupId, pool: &str) -> Decision {
     let mut volume: VolumeRecord = living(catalogue, group)?.clone();
     let ended: Option<String> = volume.policy.pool.take_if(|own| own == pool);
-    // A record without a pool stays so: members of an earlier release may be applying this, too.
+    // A record without a pool stays so: stored entries must replay as they were first decided.
     if ended.is_some() && volume.policy.settled_pool.is_some() {
         volume.policy.settled_pool.clone_from(&ended);
         volume.policy.tier.warm_pool.take_if(|warm| warm == pool);

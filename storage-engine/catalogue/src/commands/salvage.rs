@@ -91,7 +91,7 @@ pub(crate) fn complete(
     volume.member_changes.set_aside.clear();
     volume.member_changes.versions_snapshot = None;
     let mut changes: Vec<Change> = deletion::with_fewer_replicas(catalogue, volume);
-    // One that a clone needs is left to `lose`, which earlier releases do not know.
+    // One that a clone needs is left to `lose`, a separate command, so that stored entries replay as they were first decided.
     let lost = lost_snapshots(catalogue, group, snapshots)
         .filter(|snapshot| !deletion::is_needed(catalogue, group, snapshot.id))
         .cloned();

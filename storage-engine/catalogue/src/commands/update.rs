@@ -8,9 +8,8 @@ use super::policy::{LABELS_MAX, check_count, set_labels};
 use super::{history, settings, terms};
 use crate::catalogue::Catalogue;
 use crate::change::{Decision, Refusal};
-use crate::command::{Command, LimitChange, MaintenanceCommand, TenancyCommand, Update};
-use crate::policy::{PolicyChange, VolumePolicy};
-use crate::undo::{Protection, UndoCommand};
+use crate::command::{Command, LimitChange, Update};
+use crate::policy::VolumePolicy;
 use crate::wire::Terms;
 
 /// Cairn's own labels on one volume. They have a separate limit, so that a user's labels never block a copy or a backup.
@@ -43,33 +42,6 @@ impl Update {
             is_strict: spec.spread,
             labels: spec.stored_labels(),
         }
-    }
-
-    /// The commands of earlier versions of the rules that do the same together, if there are any. Labels come first: those commands
-    /// have a lower limit for them.
-    pub fn steps(&self) -> Option<Vec<Command>> {
-        let group: GroupId = self.group;
-        let change: PolicyChange = PolicyChange {
-            is_strict: self.is_strict,
-            labels: self.labels.clone(),
-            ..PolicyChange::default()
-        };
-        let protection: Protection = Protection {
-            bin_s: self.bin_s.map_or(Some(None), |seconds| seconds.map(Some))?,
-            points: self.points,
-            ..Protection::default()
-        };
-        let limits: LimitChange = self.limits;
-        let names_limit: bool = limits.iops.is_some() || limits.bytes_per_s.is_some() || limits.burst_ms.is_some();
-        let steps: [Option<Command>; 4] = [
-            (change != PolicyChange::default()).then(|| MaintenanceCommand::SetPolicy { group, change }.into()),
-            self.terms
-                .clone()
-                .map(|(from, to)| TenancyCommand::SetTerms(group, from, to).into()),
-            names_limit.then_some(Command::LimitVolume { group, change: limits }),
-            (protection != Protection::default()).then_some(Command::Undo(UndoCommand::Protect(group, protection))),
-        ];
-        Some(steps.into_iter().flatten().collect())
     }
 
     /// Applies all but the terms and the limits, which a creation has already.

@@ -5,13 +5,20 @@ use cairn_api::spec::VolumeSpec;
 
 use super::tenancy::shop;
 use crate::samples::run;
-use crate::{Catalogue, Command, LABELS_MAX, Refusal, Update, codec};
+use crate::undo::{Protection, UndoCommand};
+use crate::{
+    Catalogue, Command, LABELS_MAX, MaintenanceCommand, PolicyChange, Refusal, TenancyCommand, Terms, Update, codec,
+};
 
 const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
 fn update(catalogue: &Catalogue, words: &str) -> Update {
     let spec: VolumeSpec = VolumeSpec::parse(words.split(' ').filter_map(|word| word.split_once('='))).unwrap();
     Update::new(FIRST, &catalogue.volumes[&FIRST].policy.terms, &spec)
+}
+
+fn set_policy(change: PolicyChange) -> Command {
+    MaintenanceCommand::SetPolicy { group: FIRST, change }.into()
 }
 
 fn apply(catalogue: &mut Catalogue, command: impl Into<Command>) -> Result<(), Refusal> {
@@ -22,15 +29,35 @@ fn apply(catalogue: &mut Catalogue, command: impl Into<Command>) -> Result<(), R
 }
 
 #[test]
-fn an_update_does_what_its_steps_do() {
+fn an_update_does_what_the_commands_for_single_settings_do() {
     let (mut whole, mut stepwise): (Catalogue, Catalogue) = (shop(&[]), shop(&[]));
     let change: Update = update(
         &whole,
         "tenant=lab iops=100 burst=1s bin=7d points=on spread=strict label:a=1",
     );
-    let steps: Vec<Command> = change.steps().unwrap();
-    assert_eq!(steps.len(), 4);
-    steps.into_iter().for_each(|step| apply(&mut stepwise, step).unwrap());
+    let (from, to): (Terms, Terms) = change.terms.clone().unwrap();
+    let policy: PolicyChange = PolicyChange {
+        is_strict: Some(true),
+        labels: change.labels.clone(),
+        ..PolicyChange::default()
+    };
+    let protection: Protection = Protection {
+        bin_s: Some(7 * 86_400),
+        points: Some(true),
+        ..Protection::default()
+    };
+    let steps: [Command; 4] = [
+        set_policy(policy),
+        TenancyCommand::SetTerms(FIRST, from, to).into(),
+        Command::LimitVolume {
+            group: FIRST,
+            change: change.limits,
+        },
+        Command::Undo(UndoCommand::Protect(FIRST, protection)),
+    ];
+    for step in steps {
+        apply(&mut stepwise, step).unwrap();
+    }
     apply(&mut whole, change).unwrap();
     assert_eq!(whole.volumes[&FIRST], stepwise.volumes[&FIRST]);
     assert_eq!(
@@ -40,7 +67,6 @@ fn an_update_does_what_its_steps_do() {
     );
 
     let reset: Update = update(&whole, "bin=default");
-    assert_eq!(reset.steps(), None);
     apply(&mut whole, reset).unwrap();
     assert_eq!(whole.volumes[&FIRST].policy.protection.bin_s, None);
 }
@@ -56,9 +82,12 @@ fn a_users_labels_refuse_a_whole_update_but_none_of_cairns_labels() {
     let more: Update = update(&catalogue, "tenant=lab label:more=x");
     assert!(matches!(apply(&mut catalogue, more), Err(Refusal::Invalid { .. })));
     assert_eq!(catalogue.volumes[&FIRST], before);
-    // The planner's commands are older, and must not fail for labels that they do not touch.
-    let older: Command = update(&catalogue, "spread=strict").steps().unwrap().remove(0);
-    apply(&mut catalogue, older).unwrap();
+    // `SetPolicy` counts all labels against one limit, and must not fail for labels that it does not touch.
+    let strict: PolicyChange = PolicyChange {
+        is_strict: Some(true),
+        ..PolicyChange::default()
+    };
+    apply(&mut catalogue, set_policy(strict)).unwrap();
 }
 
 #[test]
