@@ -51,6 +51,11 @@ impl Volume {
 }
 
 impl Disk {
+    /// Its condition. `state` says the same in words, for people only.
+    pub fn condition(&self) -> DiskCondition {
+        self.reported_condition()
+    }
+
     /// Whether it has failed for good. One that is unresponsive may recover.
     pub fn has_failed(&self) -> bool {
         self.condition() == DiskCondition::Failed

@@ -5,60 +5,18 @@
 
 /// The version of the catalogue's rules in this release.
 pub const RULES: u32 = 14;
+/// The version of the rules in the previous release, 0.1.0. An engine with a lower one is refused, so only later features need a gate.
+pub const OLDEST_RULES: u32 = 13;
+
+/// Whether a call was refused because an engine lacks it or its feature. Every release answers so for those of the next.
+#[cfg(feature = "grpc")]
+pub const fn is_unsupported(code: tonic::Code) -> bool {
+    matches!(code, tonic::Code::Unimplemented)
+}
 
 /// Something that engines have from one version of the rules on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feature {
-    /// Nodes whose names have dots, or that have no disk.
-    DottedNames,
-    /// Changes of a volume's replica count, and deleting a volume while its snapshots stay.
-    ReplicaCounts,
-    /// Disks that are declared lost, and whose replicas are rebuilt on several others.
-    LostDisks,
-    /// Drains, zones, labels, the cancellation of a move, and log compaction.
-    Drains,
-    /// Volumes whose origin is a backup.
-    Restores,
-    /// Stored pools and replica counts, rebuilds of clones, and the cancellation of several moves.
-    Placement,
-    /// The salvage of volumes.
-    Salvage,
-    /// Shared attachments, iSCSI exports and persistent reservations.
-    Sharing,
-    /// The bin, recovery points and reverts.
-    Undo,
-    /// The fence of a standby volume.
-    Copies,
-    /// Tenants, quotas, usage, cold data, and keys in AWS KMS.
-    Tenancy,
-    /// The step `Joined` of a move.
-    JoinedStep,
-    /// Limited and paused rebuilds.
-    RebuildLimits,
-    /// Salvages that clones do not block: their snapshots can be lost, and their sources regrow.
-    SalvageWithClones,
-    /// Atomic updates of several settings, and steps of Cairn's own that no quota or label limit refuses.
-    Spec,
-    /// Requests for the devices of another node.
-    DeviceForwarding,
-    /// Kept snapshots of workers, a copy's rewrite of a volume, the epoch of a revert, and the provenance of a volume that has slept.
-    History,
-    /// The calls `LeaveCopy` and `ReportProblems`.
-    WorkerCalls,
-    /// The operator's records of revisions and reverts, temporary volumes, and the calls `AdmitReverts` and `UndeleteVolumes`.
-    GroupUndo,
-    /// Quotas that allow only some pools.
-    AllowedPools,
-    /// The call `FenceMount`.
-    MountFences,
-    /// iSCSI exports with an NAA identifier of type 6.
-    Naa6,
-    /// The stored address of an iSCSI portal follows its engine.
-    PortalMoves,
-    /// Writers may use free segments that earlier releases reserve.
-    BurstPool,
-    /// Volumes with two replicas and a witness.
-    Witness,
     /// The engine that is asked passes `ReportProblems` on to all members of the meta group.
     SharedReports,
     /// A volume's own log records its deletion and the beginning of its history, and its leader checks connections against that.
@@ -90,20 +48,6 @@ impl Feature {
     /// The first version of the rules that has it.
     pub const fn since(self) -> u32 {
         match self {
-            Self::DottedNames => 1,
-            Self::ReplicaCounts => 2,
-            Self::LostDisks => 3,
-            Self::Drains => 4,
-            Self::Restores => 5,
-            Self::Placement | Self::Salvage => 6,
-            Self::Sharing => 7,
-            Self::Undo | Self::Copies => 8,
-            Self::Tenancy | Self::JoinedStep => 9,
-            Self::RebuildLimits | Self::SalvageWithClones => 10,
-            Self::Spec | Self::DeviceForwarding => 11,
-            Self::History | Self::WorkerCalls | Self::GroupUndo | Self::AllowedPools => 12,
-            Self::MountFences | Self::Naa6 | Self::PortalMoves | Self::BurstPool => 12,
-            Self::Witness => 13,
             Self::SharedReports | Self::ExplicitLimits => 14,
             Self::Standing | Self::Readers | Self::Comparison | Self::BinOnDemand => 14,
             Self::Requests | Self::UsageByLabels | Self::MountRecords | Self::StandbySpread => 14,

@@ -48,7 +48,7 @@ pub struct Export {
     pub mutual_chap: Option<Credential>,
     /// Empty without multipath: then every engine is port 1, and redirects to the active one.
     pub portals: Vec<Portal>,
-    /// Whether the disk's NAA identifier is of type 6. Otherwise it is of type 3, as in earlier releases.
+    /// Whether the disk's NAA identifier is of type 6. Exports stored before version 12 of the rules keep type 3.
     pub has_naa6: bool,
 }
 

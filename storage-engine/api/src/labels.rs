@@ -15,7 +15,7 @@ pub const ZONES: &str = "cairn.storage/zones";
 pub const KEY_NAME: &str = "cairn.storage/key-name";
 /// In a backup: the pool of its volume.
 pub const POOL: &str = "cairn.storage/pool";
-/// The setting `sector-size`. Earlier releases look for it in a round's notes, too.
+/// The setting `sector-size`. A round's notes have it, too.
 pub const SECTOR_SIZE: &str = "cairn.storage/sector-size";
 /// The start of all labels that Cairn sets.
 pub const OWN_PREFIX: &str = "cairn.storage/";

@@ -6,8 +6,6 @@ pub mod block;
 pub mod claims;
 pub mod client;
 #[cfg(feature = "grpc")]
-pub mod compat;
-#[cfg(feature = "grpc")]
 pub mod control;
 pub mod directory;
 pub mod features;

@@ -45,6 +45,12 @@ impl Reason {
 
 #[cfg(feature = "grpc")]
 impl Reason {
+    /// The reason of a refusal, if it has one that this release knows.
+    pub fn of(status: &Status) -> Option<Self> {
+        let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN)?;
+        Self::ALL.into_iter().find(|reason| reason.name() == info.reason)
+    }
+
     /// A refusal for this reason.
     pub fn refusal(self, message: impl Into<String>) -> Status {
         let code: Code = match self {
@@ -69,5 +75,6 @@ mod tests {
             assert_eq!(Reason::of(&Status::from_header_map(&headers).unwrap()), Some(reason));
         }
         assert_eq!(Reason::of(&Status::resource_exhausted("too many calls")), None);
+        assert_eq!(Reason::of(&Status::failed_precondition("delete it with --force")), None);
     }
 }

@@ -47,7 +47,7 @@ impl Owner {
                 }
             }
             ["diverged", epoch, id] if epoch.parse::<u64>().is_ok() && is_hash(id, 8) => Self::Diverged,
-            // From a release by abdf5d7. A date is more likely a user's.
+            // Stored by a build before 0.1.0. A date is more likely a user's.
             ["diverged", id] if is_hash(id, 8) && !matches!(id.parse(), Ok(20_000_101..=20_991_231_u32)) => {
                 Self::Diverged
             }

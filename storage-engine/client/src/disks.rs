@@ -32,8 +32,8 @@ impl DiskStatus {
     }
 }
 
-/// Whether it only serves volumes of other disks, which makes it none in the eyes of people. Engines of earlier versions name no
-/// pool, but a size.
+/// Whether it only serves volumes of other disks, which makes it none in the eyes of people. A record that was stored before
+/// pools existed names no pool either, but has a size.
 pub fn is_gateway(disk: &Disk) -> bool {
     disk.pool.is_empty() && disk.size_bytes == 0 && !disk.disk_id.is_empty()
 }

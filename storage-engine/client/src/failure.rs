@@ -1,6 +1,6 @@
 //! The error of a failed request to the engines: what happened, and what to do about it.
 
-use cairn_api::compat::is_unsupported;
+use cairn_api::features::is_unsupported;
 use cairn_api::reason::Reason;
 use tonic::{Code, Status};
 

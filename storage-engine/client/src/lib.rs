@@ -5,7 +5,6 @@
 mod attach;
 pub mod bootstrap;
 pub mod calls;
-pub mod compat;
 pub mod copies;
 pub mod diagnosis;
 pub mod disks;

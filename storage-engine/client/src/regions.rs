@@ -90,18 +90,19 @@ mod tests {
     #[test]
     fn one_full_region_shows_and_disks_without_an_id_stay_apart() {
         let id = DiskId::random();
-        let region = |number: u8, state: &str| Disk {
+        let region = |number: u8, condition: DiskCondition| Disk {
             disk_id: id.region(number).to_string(),
-            state: state.to_owned(),
+            state: condition.as_str_name().to_owned(),
+            reported_condition: condition.into(),
             used_bytes: 5,
             ..Disk::default()
         };
         let all: Vec<Disk> = disks(&[
-            region(2, "ok"),
+            region(2, DiskCondition::Ok),
             Disk::default(),
-            region(1, "ok, full"),
+            region(1, DiskCondition::Full),
             Disk::default(),
-            region(0, "ok"),
+            region(0, DiskCondition::Ok),
         ]);
         assert_eq!(
             (all.len(), &all[0]),
@@ -111,7 +112,7 @@ mod tests {
                     regions: 3,
                     regions_in_state: 1,
                     used_bytes: 15,
-                    ..region(0, "ok, full")
+                    ..region(0, DiskCondition::Full)
                 }
             )
         );

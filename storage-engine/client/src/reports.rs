@@ -164,7 +164,7 @@ pub struct Replication {
     pub copy: String,
     /// This cluster's role. Without a report, it is inferred from the volume's fence.
     pub role: CopyRole,
-    /// Absent if a worker or an engine is of an earlier release.
+    /// Absent until a worker has reported.
     #[serde(skip)]
     pub report: Option<CopyReport>,
 }

@@ -1,6 +1,6 @@
 //! A tonic connector for the engines' control APIs.
 //!
-//! Engines of earlier releases, and engines without certificates, do not speak TLS. A client with a certificate falls back to plaintext
+//! Engines without certificates do not speak TLS. A client with a certificate falls back to plaintext
 //! only where that exposes nothing: on a network that is declared trusted, or to a loopback port of root or of its own user. Any other user
 //! could have taken the port of an engine that is down. A client without a certificate always uses plaintext.
 
@@ -65,7 +65,7 @@ impl Connector {
                 if self.is_closed_network || is_trusted_neighbour(peer) {
                     return Ok(TokioIo::new(Either::Left(dial(&peer.ip().to_string(), port).await?)));
                 }
-                let reason = "it does not speak TLS: it has no [tls] section, or is of an earlier release";
+                let reason = "it does not speak TLS: it has no [tls] section";
                 Err(io::Error::other(reason))
             }
             Err(error) => Err(dates::dated(error)),

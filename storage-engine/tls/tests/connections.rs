@@ -192,7 +192,7 @@ async fn only_an_engine_is_taken_for_one() {
 }
 
 #[tokio::test]
-async fn processes_of_this_machine_and_earlier_releases_do_without() {
+async fn processes_of_this_machine_and_engines_without_certificates_do_without() {
     let (files, authority) = (Certificates::new(), authority());
     let engine = load(&files.issue(&authority, ENGINE, 1));
     let (known, answer) = knock(Some(&engine), None, PlainFrom::ThisMachine).await;

@@ -28,8 +28,7 @@ fn the_strictest_part_decides_and_names_its_exit() {
             .ends_with("`cairn copy release db`")
     );
     let deletion: Status = refusal(standby, Operation::Delete);
-    let reasons: [Option<Reason>; 2] = [Reason::of(&deletion), crate::compat::reason_by_wording(&deletion)];
-    assert_eq!(reasons, [Some(Reason::NeedsForce); 2]);
+    assert_eq!(Reason::of(&deletion), Some(Reason::NeedsForce));
 }
 
 #[test]

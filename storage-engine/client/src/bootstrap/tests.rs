@@ -6,7 +6,7 @@ const FRESH: &str = "00000000-0000-0000-0000-0000000000ff";
 
 fn answer(name: &str, cluster_id: &str) -> Answer {
     let disk = control::Disk {
-        reported_condition: 0,
+        reported_condition: control::DiskCondition::Ok.into(),
         regions_in_state: 0,
         crowded_volumes: Vec::new(),
         grown_to_bytes: 0,
@@ -216,6 +216,7 @@ fn an_engine_of_a_whole_cluster_cannot_start_another() {
 #[test]
 fn an_engine_without_a_usable_disk_is_named_with_the_reason() {
     let mut diskless = answer("b", "");
+    diskless.node.disks[0].set_reported_condition(control::DiskCondition::Failed);
     diskless.node.disks[0].state = "failed: no superblock".to_owned();
     let error = refusal(&[answer("a", ""), diskless.clone()], None);
     assert_eq!(

@@ -132,12 +132,6 @@ fn measurements(mut add: impl FnMut(&str, &str), activity: &DiskActivity) {
             &format!("is out of space for writes, and unreadable blocks keep {pinned} from being freed"),
         );
     }
-    if let Some(ago) = crate::compat::unlisted_loss_s_ago(activity) {
-        add(
-            "BlocksLost",
-            &format!("has lost a block that no other replica had, {} ago", span(ago)),
-        );
-    }
     if let Some(ago) = activity.damaged_s_ago.filter(|ago| *ago < DAY_S) {
         add(
             "BlocksDamaged",

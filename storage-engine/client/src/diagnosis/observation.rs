@@ -3,12 +3,11 @@
 use std::time::UNIX_EPOCH;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use tonic::Response;
 
 use crate::engines::Engines;
 
-/// A cluster at one instant. What engines of earlier releases or without a quorum cannot tell is empty.
+/// A cluster at one instant. What engines without a quorum cannot tell is empty.
 #[derive(Clone, Default, Debug)]
 pub struct Observation {
     /// Its nodes and volumes.
@@ -43,9 +42,8 @@ impl Observation {
             unix_s: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
             ..Self::default()
         };
-        let has_all_calls: bool = seen.cluster.engine_without(Feature::Tenancy).is_none();
         // An engine has only a second for that.
-        if has_all_calls && seen.lacks_activity() {
+        if seen.lacks_activity() {
             let mut late: Vec<api::EngineActivity> = self::activity(engines, api::GetActivityRequest::default())
                 .await
                 .engines;
@@ -64,7 +62,7 @@ impl Observation {
                 engines.glance(async |client| client.get_health(api::GetHealthRequest { without_leader: true }).await),
                 engines.glance(async move |client| client.list_tenants(request.clone()).await),
             );
-            seen.is_partial = has_all_calls && (health.is_none() || tenants.is_none() || seen.lacks_activity());
+            seen.is_partial = health.is_none() || tenants.is_none() || seen.lacks_activity();
             seen.health = health.map(Response::into_inner).unwrap_or_default();
             seen.tenants = tenants.map(Response::into_inner).unwrap_or_default().tenants;
         }

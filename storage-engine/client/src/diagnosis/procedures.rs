@@ -1,7 +1,6 @@
 //! Backups, copies, restores and reverts that have failed or do not go on.
 
 use cairn_api::control::{Volume, VolumeState};
-use cairn_api::features::Feature;
 use cairn_api::labels::COPY_LEFT;
 use cairn_api::state::{Access, Content, State};
 use cairn_api::status::MemberRole;
@@ -41,7 +40,7 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
         .collect();
     volumes().for_each(|volume| revert(found, volume));
     // Otherwise workers cannot renew their reports, and their silence means nothing.
-    if !seen.cluster.meta_leader.is_empty() && seen.cluster.engine_without(Feature::Spec).is_none() {
+    if !seen.cluster.meta_leader.is_empty() {
         let verb: [&str; 2] = ["waits for a worker to restore it", "wait for a worker to restore them"];
         let stalled = volumes().filter(|volume| is_restore_stalled(volume, seen.unix_s));
         found.add_volumes_with("RestoreStalled", verb, stalled, super::witnesses::paused_restore);
@@ -127,10 +126,7 @@ fn copy(found: &mut Found, members: &[&Volume], now_s: u64) {
     let mut add = |id: &str, what: String| found.add(id, format!("Copy {copy} {what}"), &[("COPY", &copy)]);
     let Some(report) = CopyReport::newest(members.iter().copied()) else {
         if members.iter().all(|own| !own.labels.contains_key(COPY_REPORT)) {
-            add(
-                "CopyOverdue",
-                "may be overdue: no worker of this release has reported on it".to_owned(),
-            );
+            add("CopyOverdue", "may be overdue: no worker has reported on it".to_owned());
         }
         return;
     };

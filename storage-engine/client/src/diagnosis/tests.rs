@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use cairn_api::client::STANDBY;
-use cairn_api::control::{self as api, DiskActivity, EngineActivity};
-use cairn_api::features::{Feature, RULES};
+use cairn_api::control::{self as api, DiskActivity, DiskCondition, EngineActivity};
+use cairn_api::features::RULES;
 use cairn_api::labels::{COPY, COPY_LEASE, COPY_LEFT};
 
 use super::{Observation, Problem, diagnose};
@@ -42,9 +42,8 @@ const FAULTS: &[(&str, Change)] = &[
     ("VolumesDegraded", |it| volume(it).health = "degraded".to_owned()),
     ("NoMajority", |it| it.cluster.meta_leader.clear()),
     ("BlocksLost", |it| volume(it).lost = Some(api::LostBlocks::default())),
-    ("BlocksLost", |it| measured(it).lost_s_ago = Some(1)),
     ("BlocksLost", |it| measured(it).pinned_bytes = 4096),
-    ("DiskFailed", |it| disk(it).state = "failed: gone".to_owned()),
+    ("DiskFailed", |it| disk(it).set_reported_condition(DiskCondition::Failed)),
     ("DiskFailed", |it| info(it).disks.clear()),
     ("WitnessFull", |it| { volume(it).health = "unavailable".to_owned(); volume(it).witness_full = true; }),
     ("ReplicasDiffer", |it| volume(it).set_aside_nodes.push("a".to_owned())),
@@ -52,7 +51,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("RecoveryPointsLost", |it| volume(it).losing_points = true),
     ("WitnessFilling", |it| witness(it, 300_001)),
     ("DiskFailing", |it| disk(it).health.get_or_insert_default().symptoms.push(1)),
-    ("DiskNearlyFull", |it| disk(it).state = "ok, nearly full".to_owned()),
+    ("DiskNearlyFull", |it| disk(it).set_reported_condition(DiskCondition::NearlyFull)),
     ("DiskFullSoon", |it| measured(it).growth_bytes_per_s = Some(1.0)),
     ("NoRoomForReplica", |it| measured(it).replicas_without_room = 1),
     ("BlocksDamaged", |it| measured(it).damaged_s_ago = Some(1)),
@@ -112,11 +111,10 @@ const FAULTS: &[(&str, Change)] = &[
 
 #[rustfmt::skip]
 const HARMLESS: &[Change] = &[
-    |it| disk(it).state = "ok, filling up".to_owned(),
+    |it| disk(it).set_reported_condition(DiskCondition::FillingUp),
     |it| measured(it).growth_bytes_per_s = Some(0.5),
     |it| measured(it).damaged_s_ago = Some(DAY_S),
-    |it| measured(it).lost_s_ago = Some(DAY_S),
-    |it| { measured(it).lost_s_ago = Some(1); measured(it).lists_lost_blocks = true; },
+    |it| measured(it).lost_s_ago = Some(1),
     |it| it.engines[0].certificate_ends_in_s = Some(7 * 86_400),
     |it| label(it, "cairn.storage/backup-due-1", "1000"),
     |it| label(it, ORIGIN_DAMAGED, "0"),
@@ -135,14 +133,13 @@ const HARMLESS: &[Change] = &[
     |it| { restore(it); label(it, RESTORE_DUE, "1000"); },
     |it| { restore(it); sleep(it); it.unix_s += 3 * DAY_S; },
     |it| { label(it, ORIGIN_CONFIRMED, "1"); label(it, "cairn.storage/backups-scrubbed-1", "1000"); it.unix_s += 35 * DAY_S; },
-    |it| { restore(it); info(it).rules = Feature::Spec.since() - 1; },
 ];
 
 /// The cluster at the Unix time 1000.
 fn healthy() -> Observation {
     let disks: Vec<api::Disk> = vec![api::Disk {
         disk_id: "d1".to_owned(),
-        state: "ok".to_owned(),
+        reported_condition: DiskCondition::Ok.into(),
         size_bytes: 1_100_000,
         capacity_bytes: 1_000_000,
         used_bytes: 700_000,
@@ -358,7 +355,7 @@ fn the_critical_comes_first() {
 #[test]
 fn a_full_region_is_named_with_its_volume_and_not_by_the_percentage_of_the_disk() {
     let found: Vec<Problem> = after(|it| {
-        disk(it).state = "ok, nearly full".to_owned();
+        disk(it).set_reported_condition(DiskCondition::NearlyFull);
         disk(it).regions = 4;
         disk(it).crowded_volumes.push("v".to_owned());
     });
