@@ -43,7 +43,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("NoMajority", |it| it.cluster.meta_leader.clear()),
     ("BlocksLost", |it| volume(it).lost = Some(api::LostBlocks::default())),
     ("BlocksLost", |it| measured(it).pinned_bytes = 4096),
-    ("DiskFailed", |it| disk(it).set_reported_condition(DiskCondition::Failed)),
+    ("DiskFailed", |it| { disk(it).set_reported_condition(DiskCondition::Failed); disk(it).state = "failed: gone".to_owned(); }),
     ("DiskFailed", |it| info(it).disks.clear()),
     ("WitnessFull", |it| { volume(it).health = "unavailable".to_owned(); volume(it).witness_full = true; }),
     ("ReplicasDiffer", |it| volume(it).set_aside_nodes.push("a".to_owned())),
