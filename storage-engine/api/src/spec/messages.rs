@@ -82,11 +82,20 @@ impl VolumeSpec {
     }
 
     /// The request for a volume with these settings. Of `inherited` it gets those that the cluster allows.
-    ///
-    /// Settings that have a field of their own are in that, too, for engines that know nothing else.
     pub fn creation(&self, name: &str, inherited: &Self) -> CreateVolumeRequest {
         CreateVolumeRequest {
             name: name.to_owned(),
+            settings: Some(VolumeSettings {
+                named: self.texts().collect(),
+                inherited: inherited.texts().collect(),
+            }),
+            ..CreateVolumeRequest::default()
+        }
+    }
+
+    /// Like [`Self::creation`], but a setting that has a field of its own is in that, too. The engine plans a volume from those fields.
+    pub fn creation_with_fields(&self, name: &str) -> CreateVolumeRequest {
+        CreateVolumeRequest {
             size_bytes: self.size_bytes.unwrap_or_default(),
             pool: self.pool.clone().unwrap_or_default(),
             replicas: self.replicas.unwrap_or_default(),
@@ -94,12 +103,8 @@ impl VolumeSpec {
             encrypted: self.encrypted.unwrap_or_default(),
             key_name: self.key_name.clone().unwrap_or_default(),
             limits: self.limits(),
-            terms: Some(self.terms()).filter(|terms| *terms != VolumeTerms::default()),
-            settings: Some(VolumeSettings {
-                named: self.texts().collect(),
-                inherited: inherited.texts().collect(),
-            }),
-            ..CreateVolumeRequest::default()
+            terms: Some(self.terms()),
+            ..self.creation(name, &Self::default())
         }
     }
 
