@@ -326,18 +326,17 @@ fn assemble(
         open_gateway(&config, &disks)?;
     }
     let (sender, events) = mpsc::unbounded_channel();
-    Ok((
-        Arc::new(Engine::new(
-            config,
-            credentials,
-            addresses,
-            identity,
-            disks,
-            meta,
-            sender,
-        )),
-        events,
-    ))
+    let engine = Arc::new(Engine::new(
+        config,
+        credentials,
+        addresses,
+        identity,
+        disks,
+        meta,
+        sender,
+    ));
+    crate::peers::oldest_release::guard_commits(&engine);
+    Ok((engine, events))
 }
 
 /// An engine that has no disk to serve with gets a small file for that.

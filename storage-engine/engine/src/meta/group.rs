@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use cairn_catalogue::compaction::CompactionPoint;
 use cairn_catalogue::journal::{Journal, RecordId};
 use cairn_catalogue::{Catalogue, Command, Outcome, Refusal, codec, decide, generation};
 use cairn_core::event::{Command as CoreCommand, CommandError, Member};
+use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
 use super::store::{RETRY_PAUSE, Store, StoreError};
@@ -46,6 +47,9 @@ pub enum MetaError {
     /// The log does not take it now.
     #[error("the meta group does not take the command: {0}")]
     Log(String),
+    /// An engine of the cluster is too old to apply it.
+    #[error("{0}")]
+    OldEngine(String),
 }
 
 impl From<AskError> for MetaError {
@@ -128,9 +132,12 @@ impl ApplyQueue {
 
 type CommandResult = Result<Outcome, Refusal>;
 type Waiters = Arc<Mutex<HashMap<u64, oneshot::Sender<CommandResult>>>>;
+/// Runs before each commit, and fails if an engine of the cluster is too old.
+type CommitGuard = Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// The meta group as this engine sees it.
 pub struct Meta {
+    commit_guard: OnceLock<CommitGuard>,
     queue: ApplyQueue,
     waiters: Waiters,
     view: watch::Receiver<Arc<Catalogue>>,
@@ -215,6 +222,7 @@ impl Meta {
                 }
             })?;
         Ok(Self {
+            commit_guard: OnceLock::new(),
             queue: ApplyQueue {
                 sender,
                 length,
@@ -233,6 +241,11 @@ impl Meta {
             compaction_point,
             log_entries: AtomicU64::new(0),
         })
+    }
+
+    /// Sets what runs before each commit. Only the first call has an effect.
+    pub(crate) fn set_commit_guard(&self, guard: CommitGuard) {
+        let _ = self.commit_guard.set(guard);
     }
 
     /// The queue for the disks' observers.
@@ -490,6 +503,9 @@ impl Meta {
 
     /// On the leader: commits a command, whatever the view says, and returns its verdict.
     pub async fn commit(&self, command: &Command) -> Result<Outcome, MetaError> {
+        if let Some(guard) = self.commit_guard.get() {
+            guard().await.map_err(MetaError::OldEngine)?;
+        }
         let thread = self.thread().ok_or(MetaError::NotLeader)?;
         let request = uuid::Uuid::new_v4().as_u64_pair().0;
         let data = Bytes::from(codec::encode_command(request, command));

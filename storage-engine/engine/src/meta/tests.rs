@@ -6,6 +6,7 @@ use cairn_catalogue::samples::{commands, found};
 use cairn_catalogue::{Catalogue, carry_out, codec, compaction, decide};
 use proptest::prelude::*;
 
+use super::group::{Meta, MetaError};
 use super::store::Store;
 
 /// sled lets go of its lock a moment after the database is dropped.
@@ -17,6 +18,19 @@ fn open(path: &std::path::Path) -> Store {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     Store::open(path).unwrap()
+}
+
+#[tokio::test]
+async fn nothing_is_proposed_while_the_guard_refuses() {
+    let directory = tempfile::tempdir().unwrap();
+    let meta: Meta = Meta::start(open(&directory.path().join("store")), drop).unwrap();
+    assert_eq!(meta.commit(&found(3)).await, Err(MetaError::NotLeader));
+    meta.set_commit_guard(Box::new(|| Box::pin(async { Err("too old".to_owned()) })));
+    assert_eq!(
+        meta.commit(&found(3)).await,
+        Err(MetaError::OldEngine("too old".to_owned()))
+    );
+    meta.stop().await;
 }
 
 proptest! {

@@ -20,6 +20,7 @@ use cairn_core::membership::generation_of;
 use tonic::Status;
 
 use crate::config::address;
+use crate::state::feature_gates::require_supported;
 
 /// Converts a message that the control API and the catalogue define with the same fields.
 pub(crate) fn recode<To: prost::Message + Default>(from: &impl prost::Message) -> To {
@@ -63,8 +64,9 @@ pub fn node_spec(node: &NodeRecord, meta_member: bool) -> api::NodeSpec {
     }
 }
 
-/// A node's record from the API.
+/// A node's record from the API. Every node enters the catalogue through this, so an engine that is too old is refused here.
 pub fn node_record(spec: &api::NodeSpec) -> Result<NodeRecord, Status> {
+    require_supported(&spec.name, spec.rules).map_err(Status::failed_precondition)?;
     for (field, address) in [
         ("control_address", &spec.control_address),
         ("data_address", &spec.data_address),

@@ -62,18 +62,17 @@ pub(crate) fn older_than<'a>(
     catalogue: &'a Catalogue,
     feature: Feature,
 ) -> impl Iterator<Item = &'a NodeRecord> {
-    // A member of the meta group that was given up may return, and has to understand the log then.
-    let meta = catalogue
-        .group(GroupId::META)
-        .filter(|_| Feature::Placement.is_in(feature.since()));
+    counted_nodes(catalogue).filter(move |node| node.id != engine.node() && !engine.rules.has(node, feature))
+}
+
+/// The nodes whose versions matter. A member of the meta group that was given up may return, and has to understand the log then.
+pub(super) fn counted_nodes(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
+    let meta = catalogue.group(GroupId::META);
     let absent = catalogue
         .nodes
         .values()
         .filter(move |node| catalogue.is_gone(node) && meta.as_ref().is_some_and(|meta| meta.is_on(node.id)));
-    catalogue
-        .present_nodes()
-        .chain(absent)
-        .filter(move |node| node.id != engine.node() && !engine.rules.has(node, feature))
+    catalogue.present_nodes().chain(absent)
 }
 
 /// On the meta leader: the current catalogue, if every engine has [`Feature::Drains`].

@@ -31,6 +31,7 @@ pub(crate) mod lookup;
 pub(crate) mod lost;
 pub(crate) mod node;
 pub(crate) mod observe;
+pub(crate) mod oldest_release;
 pub(crate) mod pools;
 pub(crate) mod portal;
 pub(crate) mod purge;

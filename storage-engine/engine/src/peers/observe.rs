@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
+use cairn_api::features::{Feature, OLDEST_RULES};
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::{Catalogue, Group, NodeRecord};
@@ -13,6 +13,7 @@ use cairn_catalogue::{Catalogue, Group, NodeRecord};
 use super::quorum;
 use super::{convert, feature_gates, node, route, survey};
 use crate::state::Engine;
+use crate::state::feature_gates::TOO_OLD;
 use crate::tasks::spawn_boxed;
 
 /// What is wrong with a node whose engine cannot be asked.
@@ -86,6 +87,7 @@ pub(crate) async fn ask_some(
     for (node, answer) in asked {
         let info = match answer.await {
             Ok(Ok(info)) if info.node_id != node.to_string() => Err("does not answer, another engine does"),
+            Ok(Ok(info)) if info.rules < OLDEST_RULES => Err(TOO_OLD),
             Ok(Ok(info)) if info.state() == api::NodeState::Draining => Err("is stopping"),
             Ok(Ok(info)) => Ok(info),
             Ok(Err(_)) | Err(_) => Err(SILENT),

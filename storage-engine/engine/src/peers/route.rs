@@ -52,7 +52,7 @@ impl From<MetaError> for Status {
             MetaError::Refused(Refusal::Invalid { .. }) => Self::invalid_argument(text),
             MetaError::Refused(Refusal::Exists(_)) => Self::already_exists(text),
             MetaError::Refused(Refusal::NotFound(_)) => Self::not_found(text),
-            MetaError::Refused(Refusal::Precondition(_)) => Self::failed_precondition(text),
+            MetaError::Refused(Refusal::Precondition(_)) | MetaError::OldEngine(_) => Self::failed_precondition(text),
             MetaError::Refused(Refusal::HasSnapshots(_)) => Reason::HasSnapshots.refusal(text),
             MetaError::Refused(Refusal::Quota(_)) => Reason::QuotaExceeded.refusal(text),
             MetaError::NotLeader => no_leader(text),

@@ -6,16 +6,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_api::features::Feature;
 use cairn_api::ids::LogIndex;
 use cairn_catalogue::{Catalogue, codec, compaction};
 
 use super::watch::Task;
 use crate::meta::group::MetaError;
-use crate::peers::feature_gates;
+use crate::peers::oldest_release;
 use crate::state::Engine;
 
-/// The pause after a member was found not to know states, or did not say.
+/// The pause after an engine was found to be too old.
 const RULES_PAUSE: Duration = Duration::from_secs(10);
 
 /// The background task.
@@ -62,7 +61,7 @@ impl LogCutter {
             return Ok(true);
         }
         let view: Arc<Catalogue> = engine.meta.barrier().await?;
-        if feature_gates::check(engine, Feature::Drains).await.is_err() {
+        if oldest_release::check(engine, &view).await.is_err() {
             return Ok(false);
         }
         let state: Vec<u8> = codec::encode_catalogue(&view);

@@ -25,7 +25,7 @@ use crate::devices::{Device, Own};
 use crate::disks::{DiskState, DiskView};
 use crate::identity::Identity;
 use crate::meta::group::MetaError;
-use crate::peers::{convert, report, route};
+use crate::peers::{convert, oldest_release, report, route};
 use crate::state::Engine;
 
 /// How long one engine of the cluster may take to answer.
@@ -60,6 +60,9 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
         }
         None => {
             let catalogue = first_answer(engine, request, id).await?;
+            oldest_release::check(engine, &catalogue)
+                .await
+                .map_err(Status::failed_precondition)?;
             come_back(engine, &catalogue, id, &request.directories).await?;
             check_newcomer(engine, &catalogue)?;
             engine.meta.keep_copy(catalogue);

@@ -25,6 +25,7 @@ mod leaderships;
 mod map_caches;
 mod members;
 mod metering;
+mod old_engines;
 pub mod openings;
 mod own_report;
 mod planner;

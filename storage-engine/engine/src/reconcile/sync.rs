@@ -85,6 +85,7 @@ pub async fn run(engine: Arc<Engine>) {
         Box::pin(watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine))),
         Box::pin(watch::run::<super::core_settings::CoreSettings>(Arc::clone(&engine))),
         Box::pin(watch::run::<super::standings::StandingDriver>(Arc::clone(&engine))),
+        Box::pin(watch::run::<super::old_engines::OldEngineWatch>(Arc::clone(&engine))),
         Box::pin(super::metering::run(&engine)),
         Box::pin(super::tiers::run(&engine)),
         Box::pin(super::stalls::run(&engine)),

@@ -4,24 +4,53 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
+use cairn_api::features::{Feature, OLDEST_RULES};
 use cairn_catalogue::NodeRecord;
 
-/// What engines have said of themselves, by id. One that is away now knows them still: versions only rise.
+/// Refuses an engine that is older than the oldest release which this one works with ([`crate::peers::oldest_release`]).
+pub(crate) fn require_supported(name: &str, rules: u32) -> Result<(), String> {
+    if rules >= OLDEST_RULES {
+        return Ok(());
+    }
+    Err(format!("engine '{name}' {TOO_OLD}"))
+}
+
+/// What is wrong with such an engine.
+pub(crate) const TOO_OLD: &str = "is older than release 0.1.0: upgrade it to 0.1.0 first";
+
+/// The versions of the other engines.
 #[derive(Debug, Default)]
-pub(crate) struct KnownRules(Mutex<BTreeMap<String, u32>>);
+pub(crate) struct KnownRules {
+    /// What engines have said of themselves, by id. One that is away now knows them still: versions only rise.
+    said: Mutex<BTreeMap<String, u32>>,
+    /// The refusal of an engine that is too old, if one answered when they were last asked.
+    old_engine: Mutex<Option<String>>,
+}
 
 impl KnownRules {
     /// Notes what an engine says.
     pub(crate) fn note(&self, info: &api::NodeInfo) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.insert(info.node_id.clone(), info.rules);
+        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        said.insert(info.node_id.clone(), info.rules);
     }
 
-    /// Whether an engine has a feature: by what it said here, else by its record.
+    /// An engine's version: by what it said here, else by its record.
+    pub(crate) fn of(&self, node: &NodeRecord) -> u32 {
+        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        *said.get(&node.id.to_string()).unwrap_or(&node.rules)
+    }
+
+    /// Whether an engine has a feature.
     pub(crate) fn has(&self, node: &NodeRecord, feature: Feature) -> bool {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        feature.is_in(*known.get(&node.id.to_string()).unwrap_or(&node.rules))
+        feature.is_in(self.of(node))
+    }
+
+    pub(crate) fn old_engine(&self) -> Option<String> {
+        self.old_engine.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_old_engine(&self, refusal: Option<String>) {
+        *self.old_engine.lock().unwrap_or_else(PoisonError::into_inner) = refusal;
     }
 }
 

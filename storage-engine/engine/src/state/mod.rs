@@ -229,6 +229,9 @@ impl Engine {
         if self.disks.serving().is_empty() {
             return Err("no disk serves".to_owned());
         }
+        if let Some(refusal) = self.rules.old_engine() {
+            return Err(refusal);
+        }
         if !self.meta.has_leader() {
             return Err("the meta group has no leader".to_owned());
         }

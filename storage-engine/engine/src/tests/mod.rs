@@ -5,6 +5,7 @@ mod counts;
 mod disks;
 mod encryption;
 mod links;
+mod old_engines;
 mod replacement;
 mod requests;
 
