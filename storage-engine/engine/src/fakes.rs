@@ -211,7 +211,7 @@ impl State {
             Command::AvoidLeading(_) | Command::LimitRebuilds(_) | Command::SetZone(_) => Ok(CommandReply::Done),
             Command::SetComparison(..) | Command::SetNodesWithoutStandings(_) => DONE,
             Command::Repair(_, RepairStep::Verify) => Ok(CommandReply::Verified(true)),
-            Command::Repair(..) | Command::SetIscsiVolumes(_) | Command::KeepSpareSegments(_) => Ok(CommandReply::Done),
+            Command::Repair(..) | Command::SetIscsiVolumes(_) => Ok(CommandReply::Done),
             Command::UpdateMembers { .. } | Command::UpdateVolume { .. } | Command::SetJoinedReplicas(_) => DONE,
             Command::Resize { group, size_blocks } => {
                 let leader = self.leader(group);

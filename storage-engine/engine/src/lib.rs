@@ -11,7 +11,6 @@
 //! | [`meta`], [`identity`], [`devices`] | the catalogue's group and store; the engine's identity; device discovery |
 //! | [`export`] | `cairn disk export`: reads a volume from a disk that no engine uses |
 //! | [`state`] | the state that all tasks share |
-//! | `compat` | fallbacks for engines of earlier releases |
 //! | [`peers`] | calls between engines |
 //! | `access` | authentication and authorisation |
 //! | [`reconcile`] | cluster membership and background reconciliation |
@@ -25,7 +24,6 @@ pub mod audit;
 pub mod certificate;
 pub mod check;
 mod clock;
-mod compat;
 pub mod config;
 pub mod control;
 pub mod daemon;

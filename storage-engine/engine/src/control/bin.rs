@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use cairn_api::client::ClientId;
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_api::limits::BIN_S_DEFAULT;
@@ -26,7 +25,7 @@ use crate::clock::now_unix_s;
 use crate::peers::convert::recode;
 use crate::peers::purge::{entry, item};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{feature_gates, route, standing, volume_state};
+use crate::peers::{route, standing, volume_state};
 use crate::state::Engine;
 
 /// A creation could not be completed in the bin. A restore keeps the pin on its backup there, and a worker resumes it after an undeletion.
@@ -54,7 +53,6 @@ pub(super) fn retention_s(engine: &Engine, volume: &VolumeRecord) -> u64 {
 /// For the volume or a snapshot of it that is deleted now; `None` if it bypasses the bin.
 pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool) -> Option<Binned> {
     stay_for(catalogue, volume, is_snapshot, retention_s(engine, volume))
-        .filter(|_| feature_gates::are_known(engine, catalogue, Feature::Undo))
 }
 
 /// Refuses a deletion that the bin cannot take.
@@ -76,7 +74,7 @@ fn provisioned<'a>(catalogue: &Catalogue, volumes: impl Iterator<Item = &'a Volu
 
 /// For a volume that must not be deleted otherwise.
 pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Result<Binned, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let choices: [u64; 3] = [
         volume.policy.protection.bin_s.unwrap_or(0),
         engine.config.bin_retention_s,
@@ -121,7 +119,7 @@ pub(super) async fn undelete_all(
     engine: &Arc<Engine>,
     request: api::UndeleteVolumesRequest,
 ) -> Result<api::UndeleteReply, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let sum = |ids: &[u64], is_hidden: bool| {
         let volumes = ids.iter().filter_map(|id| catalogue.volumes.get(&GroupId(*id)));
         provisioned(&catalogue, volumes.filter(|volume| volume.hidden == is_hidden))
@@ -171,7 +169,7 @@ pub(super) async fn undelete(
     request: api::UndeleteRequest,
     actor: api::Actor,
 ) -> Result<api::UndeleteReply, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let found: Option<&VolumeRecord> = catalogue.volumes.get(&GroupId(request.volume_id));
     if let Some(volume) = found {
         // To its callers, a volume that was purged is gone.
@@ -203,7 +201,7 @@ pub(super) async fn undelete(
     let returning = found.filter(|own| own.binned.is_some() && item.snapshot.is_none() && actor != api::Actor::Cairn);
     let _admitted = overcommit::admit(engine, |view| provisioned(view, returning.into_iter()).pop_first()).await?;
     let mut command: Command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
-    if actor == api::Actor::Cairn && feature_gates::are_known(engine, &catalogue, Feature::Spec) {
+    if actor == api::Actor::Cairn {
         command = Command::Exempt(command.into());
     }
     if let Some(volume) = found.filter(|own| own.binned.is_some() && item.snapshot.is_none())
@@ -264,21 +262,19 @@ async fn label(engine: &Engine, volume: &VolumeRecord, labels: BTreeMap<String, 
 
 /// On the meta leader.
 pub(super) async fn protect(engine: &Arc<Engine>, request: api::ProtectVolumeRequest) -> Result<api::Volume, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let group: GroupId = volume_state::admit(engine, &catalogue, &request.name, Operation::Change)
         .await?
         .group;
-    let mut change: Protection = Protection {
+    let change: Protection = Protection {
         bin_s: request.bin_s,
         points: request.recovery_points,
         claim: request.claim_manifest,
+        revision_changes: request.revision_changes.iter().map(recode).collect(),
+        reverts: request.revert.iter().map(recode).collect(),
+        temporary: request.temporary,
         ..Protection::default()
     };
-    if feature_gates::are_known(engine, &catalogue, Feature::GroupUndo) {
-        change.revision_changes = request.revision_changes.iter().map(recode).collect();
-        change.reverts = request.revert.iter().map(recode).collect();
-        change.temporary = request.temporary;
-    }
     engine
         .meta
         .execute(&Command::Undo(UndoCommand::Protect(group, change)))

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, NodeId, RequestId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::spec::VolumeSpec;
@@ -18,10 +17,9 @@ use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::without_room_for;
-use cairn_catalogue::shape::WITNESS_COUNT;
 use cairn_catalogue::{
-    Catalogue, Command, ExplicitLimits, LABELS_MAX, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord,
-    Source, Terms, Tier, Update, VolumePhase, VolumePolicy,
+    Catalogue, Command, ExplicitLimits, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source,
+    Terms, Tier, Update, VolumePhase, VolumePolicy,
 };
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
@@ -32,11 +30,10 @@ use super::encryption::{self, DataKey};
 use super::inheritance::{self, Resolved};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
 use super::{clones, freeze, hung, moves, overcommit, points, restore, settings, terms};
-use crate::compat;
 use crate::meta::group::MetaError;
 use crate::peers::quorum;
 use crate::peers::route::refuse;
-use crate::peers::{convert, feature_gates, observe, pools, purge, requests, survey};
+use crate::peers::{convert, observe, pools, purge, requests, survey};
 use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
@@ -58,9 +55,6 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
     // The next step adds the tenant's default limits to the request.
     let explicit: ExplicitLimits = explicit_limits(engine, &request);
     let terms: Terms = terms::of_creation(engine, &mut request).await?;
-    if request.strict_spread {
-        feature_gates::catalogue_with_permits(engine).await?;
-    }
     if request.keep_source {
         keep_source(engine, &request, terms.clone(), &all).await?;
     }
@@ -77,17 +71,12 @@ pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeR
         }
         Creation::New(mut volume) => {
             volume.is_strict = all.spread.unwrap_or(volume.is_strict || request.strict_spread);
-            let mut policy: Option<VolumePolicy> = policy(engine, &volume, terms, &all, request.restore_bytes).await?;
-            if let Some(policy) = policy.as_mut() {
-                policy.explicit = explicit;
-                if !request.source_backup.is_empty() {
-                    policy.labels.extend(restore::first_deadline());
-                }
+            let mut policy: VolumePolicy = policy(&volume, terms, &all, request.restore_bytes)?;
+            policy.explicit = explicit;
+            if !request.source_backup.is_empty() {
+                policy.labels.extend(restore::first_deadline());
             }
-            let group: GroupId = Box::pin(record(engine, &volume, policy.as_ref(), id, request.actor())).await?;
-            if policy.is_none() && feature_gates::are_known(engine, &engine.meta.view(), Feature::Placement) {
-                compat::record_placement(engine, group, &volume.pool, volume.replicas, request.restore_bytes).await?;
-            }
+            let group: GroupId = Box::pin(record(engine, &volume, &policy, id, request.actor())).await?;
             (group, volume.is_strict, volume.writable_bytes)
         }
     };
@@ -127,7 +116,7 @@ async fn plan_any<'a>(
     request: &api::CreateVolumeRequest,
 ) -> Result<(Creation, Option<Turn<'a>>), Status> {
     if !request.source_backup.is_empty() {
-        let source: Source = restore::source(engine, request).await?;
+        let source: Source = restore::source(request)?;
         let turn: Turn<'a> = admission::turn(engine).await?;
         Ok((plan(engine, request, Some((source, &turn))).await?, Some(turn)))
     } else if !request.source_volume.is_empty() {
@@ -145,7 +134,7 @@ async fn plan_any<'a>(
 async fn record(
     engine: &Arc<Engine>,
     volume: &NewVolume,
-    policy: Option<&VolumePolicy>,
+    policy: &VolumePolicy,
     id: Option<RequestId>,
     actor: api::Actor,
 ) -> Result<GroupId, Status> {
@@ -170,7 +159,7 @@ async fn try_out(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
     volume: &NewVolume,
-    policy: Option<&VolumePolicy>,
+    policy: &VolumePolicy,
     actor: api::Actor,
 ) -> Result<(), Status> {
     drop(admit_size(engine, volume, actor).await?);
@@ -206,23 +195,17 @@ async fn keep_source(
         ..Default::default()
     };
     let mut turn: Turn<'_> = admission::turn(engine).await?;
-    turn.catalogue = points::as_if_kept(engine, &turn.catalogue, &point)?.into();
+    turn.catalogue = points::as_if_kept(&turn.catalogue, &point)?.into();
     if let Creation::New(volume) = clones::plan(engine, &turn, request).await? {
-        let policy: Option<VolumePolicy> = policy(engine, &volume, terms, spec, 0).await?;
-        try_out(engine, &turn.catalogue, &volume, policy.as_ref(), request.actor()).await?;
+        let policy: VolumePolicy = policy(&volume, terms, spec, 0)?;
+        try_out(engine, &turn.catalogue, &volume, &policy, request.actor()).await?;
     }
     drop(turn);
     points::keep(engine, point).await.map(drop)
 }
 
-/// The policy that a volume is created with, in one command. `None` while an engine lacks that command, if the volume can do without.
-async fn policy(
-    engine: &Engine,
-    volume: &NewVolume,
-    terms: Terms,
-    spec: &VolumeSpec,
-    restore_bytes: u64,
-) -> Result<Option<VolumePolicy>, Status> {
+/// The policy that a volume is created with, in one command.
+fn policy(volume: &NewVolume, terms: Terms, spec: &VolumeSpec, restore_bytes: u64) -> Result<VolumePolicy, Status> {
     let mut policy: VolumePolicy = VolumePolicy {
         terms,
         ..VolumePolicy::default()
@@ -234,20 +217,7 @@ async fn policy(
     Update::new(GroupId::default(), &policy.terms, &chosen)
         .apply_to(&mut policy)
         .map_err(refuse)?;
-    let needed: Feature = if volume.replicas == WITNESS_COUNT {
-        Feature::Witness
-    } else if policy.labels.len() > LABELS_MAX {
-        Feature::Spec
-    } else {
-        Feature::Tenancy
-    };
-    if !feature_gates::are_known(engine, &engine.meta.view(), needed) {
-        if policy == VolumePolicy::default() && needed != Feature::Witness {
-            return Ok(None);
-        }
-        feature_gates::catalogue_with(engine, needed).await?;
-    }
-    Ok(Some(VolumePolicy {
+    Ok(VolumePolicy {
         settled_pool: Some(volume.pool.clone()),
         replicas: u32::try_from(volume.replicas).ok(),
         restore_bytes,
@@ -257,7 +227,7 @@ async fn policy(
             ..Tier::default()
         },
         ..policy
-    }))
+    })
 }
 
 /// Where a volume that is no clone is to be made, or the one that is the same.
@@ -416,7 +386,6 @@ async fn wrap_for_next(
 ) -> Result<PlannedEncryption, Status> {
     let volume: GroupId = next_number(catalogue);
     let key = key.wrap(engine, encryption::owner(catalogue, volume)?).await?;
-    encryption::check_service(engine, &key).await?;
     Ok(PlannedEncryption { volume, key })
 }
 

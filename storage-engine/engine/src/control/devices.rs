@@ -264,13 +264,6 @@ async fn change_pool(
     if engine.cluster().is_some() {
         let catalogue: Arc<Catalogue> = route::current_catalogue_or_no_quorum(engine).await?;
         let seen: Observation = observe::everything(engine, &catalogue).await;
-        // Until then no volume's pool is stored, and one would follow its disk into the other pool.
-        if let Some(node) = seen.without_placement.first() {
-            return Err(Status::failed_precondition(format!(
-                "engine '{}' is of an earlier release, which does not store the pools of volumes: upgrade it first",
-                catalogue.node_name(*node)
-            )));
-        }
         admission::pool_change(&catalogue, &seen, disk, &pool).map_err(Status::failed_precondition)?;
     }
     let added = memory::Added {

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::reason::Reason;
 use cairn_catalogue::observation::Observation;
@@ -16,12 +15,12 @@ use cairn_catalogue::{Catalogue, PlacementCommand, donors};
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use crate::peers::{convert, feature_gates, observe};
+use crate::peers::{convert, observe};
 use crate::state::Engine;
 
 pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskRequest) -> Result<api::DiskRemoval, Status> {
     let disk: DiskId = convert::parse_id("disk_id", &request.disk_id)?;
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Placement).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let regions: Vec<DiskId> = convert::regions_of(&catalogue, disk);
     if !catalogue.is_given_up(disk) && catalogue.disk(disk).is_none_or(|known| !known.takes_replicas()) {
         return Err(Status::not_found(format!(

@@ -12,14 +12,14 @@ use super::admission::{Turn, turn};
 use super::encryption;
 use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
-use crate::peers::{feature_gates, lookup, observe};
+use crate::peers::{lookup, observe};
 use crate::state::Engine;
 
 /// Long enough for a reboot with an update of the firmware.
 const VALID_S_DEFAULT: u32 = 1800;
 
 async fn node_id(engine: &Engine, asked: &str) -> Result<NodeId, Status> {
-    let catalogue = feature_gates::catalogue_with_permits(engine).await?;
+    let catalogue = engine.meta.barrier().await?;
     Ok(lookup::node(&catalogue, asked)?.id)
 }
 

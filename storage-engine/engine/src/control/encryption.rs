@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::reason::Reason;
 use cairn_api::reserved::LOST_KEY;
@@ -16,7 +15,6 @@ use cairn_crypto::Owner;
 use tonic::Status;
 
 use crate::keys::{KeyError, Rewrapped, is_key_name};
-use crate::peers::feature_gates;
 use crate::peers::{convert, lookup, route, volume_state};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -63,14 +61,6 @@ pub fn owner(catalogue: &Catalogue, volume: GroupId) -> Result<Owner, Status> {
         cluster: cluster.id,
         volume,
     })
-}
-
-/// Engines of earlier releases cannot read a record that names KMS.
-pub(super) async fn check_service(engine: &Engine, key: &WrappedKey) -> Result<(), Status> {
-    if key.service == ServiceKind::Kms {
-        feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
-    }
-    Ok(())
 }
 
 /// The data key of a new volume, and the name of the master key that is to wrap it, if one is named.
@@ -130,7 +120,6 @@ pub(super) async fn rewrap(
     let Rewrapped::Anew(anew) = rewrapped else {
         return Ok(reply(false, key));
     };
-    check_service(engine, &anew).await?;
     let command = Command::RewrapVolume {
         group: volume.group,
         replaces: key.bytes.clone(),
@@ -209,7 +198,7 @@ pub(super) async fn status(engine: &Arc<Engine>, request: api::GetKeyStatusReque
     })
 }
 
-/// Why a node's restart would cost it an open volume. One that does not answer, or is of an earlier release, raises no objection.
+/// Why a node's restart would cost it an open volume. One that does not answer raises no objection.
 pub(super) async fn restart_obstacle(engine: &Engine, node: &NodeRecord) -> Option<String> {
     if node.id == engine.node() {
         return engine.keys.restart_obstacle(&engine.meta.view(), OTHERS_TIMEOUT).await;

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::freeze::{ANSWER_TIME_MAX, FREEZE_TIME_MAX};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_catalogue::limits::TOGETHER_MAX;
@@ -26,7 +25,7 @@ use super::tenants::admit_snapshots;
 use super::{clones, snapshots};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{feature_gates, requests, volume_state};
+use crate::peers::{requests, volume_state};
 use crate::reconcile::group_snapshots;
 use crate::state::Engine;
 use crate::state::attempts::SnapshotAttempt;
@@ -239,18 +238,15 @@ async fn locate(engine: Arc<Engine>, volume: VolumeRecord) -> Result<Mounted, St
     let is_own = |node: &&NodeRecord| {
         client.is_called(&node.name) || client.is_called(&format!("{FILE_SERVER_PREFIX}{}", node.name))
     };
-    let reason: &str = match catalogue.nodes.values().find(is_own).cloned() {
-        None => "its client is not a node of this cluster",
-        Some(_) if !feature_gates::are_known(&engine, &catalogue, Feature::Undo) => "not all engines are upgraded",
-        Some(node) => {
-            return Ok(Mounted {
-                volume,
-                node,
-                client,
-                token: uuid::Uuid::new_v4().as_u64_pair().1,
-            });
-        }
-    };
+    if let Some(node) = catalogue.nodes.values().find(is_own).cloned() {
+        return Ok(Mounted {
+            volume,
+            node,
+            client,
+            token: uuid::Uuid::new_v4().as_u64_pair().1,
+        });
+    }
+    let reason: &str = "its client is not a node of this cluster";
     tracing::info!(volume = volume.name, reason, "not frozen for a snapshot");
     Err(format!("volume '{}': {reason}", volume.name))
 }

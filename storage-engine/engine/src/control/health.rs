@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use super::sleep::hindrance;
-use crate::peers::{convert, data_probe, feature_gates, lookup, observe};
+use crate::peers::{convert, data_probe, lookup, observe};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -48,7 +48,7 @@ fn fenced_replicas((disk, volumes): (DiskId, BTreeSet<&str>)) -> api::FencedRepl
 
 /// The vote and the planner's findings; no other engine is asked.
 pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
-    let catalogue = feature_gates::catalogue_with_permits(engine).await?;
+    let catalogue = engine.meta.barrier().await?;
     Ok(describe(engine, &catalogue).await)
 }
 

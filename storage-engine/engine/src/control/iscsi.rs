@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{Epoch, GroupId};
 use cairn_api::iscsi::{Credential, Export, NAME_BYTES_MAX, PORTALS_MAX, Portal};
 use cairn_api::state::Operation;
@@ -19,7 +18,7 @@ use super::sectors;
 use super::sharing::{acquire, by_id, commit, fence, granted};
 use super::tunnel::Tunnelled;
 use crate::peers::portal::probe;
-use crate::peers::{feature_gates, lookup, route, standing, volume_state};
+use crate::peers::{lookup, route, standing, volume_state};
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
@@ -68,7 +67,7 @@ pub(super) async fn check_before_waking(
         return Ok(());
     };
     portals(engine, &catalogue, volume).await?;
-    let export: Box<Export> = settings(engine, &catalogue, volume, Epoch(0), request.clone()).into();
+    let export: Box<Export> = settings(&catalogue, volume, Epoch(0), request.clone()).into();
     let mut trial: Trial = Trial::new(&catalogue);
     trial.run(&TenancyCommand::Wake(volume.group).into())?;
     trial.run(&Command::Share(volume.group, SharingChange::Export(Some(export))))?;
@@ -84,7 +83,7 @@ pub(super) async fn export(
     listener: &mpsc::Sender<Tunnelled>,
     request: api::ExportVolumeRequest,
 ) -> Result<api::IscsiTarget, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Sharing).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     if request.remove {
         fence(
@@ -110,7 +109,7 @@ pub(super) async fn export(
     }
     let addresses: Vec<String> = portals.iter().map(|portal| portal.address.clone()).collect();
     let history: Epoch = history_of(engine, &catalogue, volume).await?;
-    let mut export: Export = settings(engine, &catalogue, volume, history, request);
+    let mut export: Export = settings(&catalogue, volume, history, request);
     if multipath {
         export.portals = portals;
     }
@@ -148,7 +147,7 @@ async fn history_of(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecor
 
 /// A valid iSCSI name (RFC 7143, section 4.2.7). Its end keeps an initiator that logs in again from reaching another volume, or another
 /// history of this one with its old cache.
-/// Earlier releases left underscores in, and a disk's identifier follows from the name, so only a disk with NAA type 6 loses them.
+/// The stored exports of older builds have underscores, and a disk's identifier follows from the name, so only a disk with NAA type 6 loses them.
 fn target_name(volume: Option<&str>, cluster: &str, (group, history): (GroupId, Epoch), has_naa6: bool) -> String {
     let end: String = match history.get() {
         0 => format!("{cluster:.8}-{group}"),
@@ -163,13 +162,7 @@ fn target_name(volume: Option<&str>, cluster: &str, (group, history): (GroupId, 
     name + &end
 }
 
-fn settings(
-    engine: &Engine,
-    catalogue: &Catalogue,
-    volume: &VolumeRecord,
-    history: Epoch,
-    request: api::ExportVolumeRequest,
-) -> Export {
+fn settings(catalogue: &Catalogue, volume: &VolumeRecord, history: Epoch, request: api::ExportVolumeRequest) -> Export {
     let cluster: String = catalogue
         .cluster
         .as_ref()
@@ -178,7 +171,7 @@ fn settings(
     let credential = |api::ChapCredential { user, secret }| Credential { user, secret };
     let kept: Option<&Export> = volume.sharing.iscsi.as_deref().filter(|_| request.keep);
     let mut export: Export = kept.cloned().unwrap_or_default();
-    export.has_naa6 = (volume.sharing).gets_naa6(feature_gates::are_known(engine, catalogue, Feature::Naa6));
+    export.has_naa6 = volume.sharing.gets_naa6(true);
     if !request.initiators.is_empty() {
         export.initiators = request.initiators.iter().map(|name| name.to_lowercase()).collect();
     }

@@ -68,7 +68,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::access;
 use crate::peers::changed;
 use crate::peers::exempt;
-use crate::peers::{feature_gates, node, on_leader, pools, purge, remains, report, route, survey, traffic};
+use crate::peers::{node, on_leader, pools, purge, remains, report, route, survey, traffic};
 use crate::reconcile::{init, join, openings, repairs, write_barrier};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -521,13 +521,7 @@ impl Control for ControlService {
         let (is_allowed, asked) = (!route::was_forwarded(&request), request.get_ref().clone());
         let leaders = async {
             on_leader!(&self.engine, request, explain_volume, |engine, request| async move {
-                health::explain(
-                    &engine,
-                    feature_gates::catalogue_with_permits(&engine).await?,
-                    request,
-                    None,
-                )
-                .await
+                health::explain(&engine, engine.meta.barrier().await?, request, None).await
             })
         };
         let here = |view, why| health::explain(&self.engine, view, asked, Some(why));
@@ -538,7 +532,7 @@ impl Control for ControlService {
         let (is_allowed, asked) = (!route::was_forwarded(&request), request.get_ref().clone());
         let leaders = async {
             on_leader!(&self.engine, request, what_if, |engine, request| async move {
-                health::what_if(&engine, feature_gates::catalogue_with_permits(&engine).await?, request).await
+                health::what_if(&engine, engine.meta.barrier().await?, request).await
             })
         };
         route::or_here(&self.engine, is_allowed, leaders, |view, _| {

@@ -29,7 +29,7 @@ pub(super) async fn fence(
     engine: &Arc<Engine>,
     request: api::FenceMountRequest,
 ) -> Result<api::FenceMountReply, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::MountFences).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     let last: MountFence = volume.sharing.fence_of(&request.node).cloned().unwrap_or_default();
     let generation: u64 = match last.stage() {
@@ -72,7 +72,7 @@ pub(super) async fn admit(
     request: api::AdmitMountRequest,
 ) -> Result<api::AdmitMountReply, Status> {
     let mut volume: VolumeRecord = lookup::volume(&*engine.meta.barrier().await?, &request.name)?.clone();
-    // Generation 0 needs no record, and earlier releases know no other.
+    // Generation 0 needs no record.
     if request.generation > 0 {
         let remounted: SharingChange = step(&request.node, request.generation, FenceStage::Remounted);
         volume = commit(engine, volume.group, remounted).await?;
@@ -101,7 +101,7 @@ pub(super) async fn record(
     Ok(api::RecordMountReply {})
 }
 
-/// Refuses a file server of an earlier release, if it could serve a fenced mount.
+/// Refuses a file server that does not ask [`admit`] about its mounts, if it could serve a fenced mount.
 pub(super) async fn check_server(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, NodeId};
 use cairn_api::state::Operation;
 use cairn_catalogue::placement::PlacementRequest;
@@ -16,12 +15,12 @@ use tonic::Status;
 use super::admission::{Turn, turn};
 use super::{differences, exempt, replicas, settings};
 use crate::meta::group::MetaError;
-use crate::peers::{feature_gates, lookup, pools, volume_state};
+use crate::peers::{lookup, pools, volume_state};
 use crate::state::Engine;
 
 /// Begins a move, or calls one off.
 pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest) -> Result<api::Volume, Status> {
-    let catalogue = feature_gates::catalogue_with_permits(engine).await?;
+    let catalogue = engine.meta.barrier().await?;
     differences::refuse(volume_state::admit(engine, &catalogue, &asked.name, Operation::Change).await?)?;
     let group = lookup::group(&catalogue, &asked.name)?;
     match (
@@ -30,7 +29,7 @@ pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest)
         asked.to_node.as_str(),
         asked.cancel,
     ) {
-        ("", "", "", true) => cancel(engine, &catalogue, &group).await?,
+        ("", "", "", true) => cancel(engine, &group).await?,
         (pool, "", "", false) if !pool.is_empty() => to_pool(engine, &catalogue, &group, pool, asked.actor()).await?,
         ("", from, to, false) if !from.is_empty() => to_node(engine, &catalogue, &group, from, to).await?,
         _ => {
@@ -71,8 +70,7 @@ async fn to_pool(
         let bytes = |volume: &VolumeRecord| volume.size_bytes.saturating_mul(volume.replicas_wanted() as u64);
         _admitted = super::overcommit::admit(engine, |_| Some((pool.to_owned(), bytes(group.volume?)))).await?;
     }
-    let unrecorded: Option<&VolumeRecord> = group.volume.filter(|_| policy.settled_pool.is_none());
-    if let Some(volume) = unrecorded.filter(|_| feature_gates::are_known(engine, catalogue, Feature::Placement)) {
+    if let Some(volume) = group.volume.filter(|_| policy.settled_pool.is_none()) {
         engine.meta.execute(&planner::record_of(catalogue, volume)).await?;
     }
     // Otherwise its idle time would send it back to the cold pool at once.
@@ -125,11 +123,10 @@ async fn to_node(
 }
 
 /// Cancels what is under way. No engine is asked, so it does not matter which are down.
-async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Result<(), Status> {
+async fn cancel(engine: &Engine, group: &Group<'_>) -> Result<(), Status> {
     let Some(volume) = group.volume else { return Ok(()) };
     let is_pool_move: bool = volume.policy.pool.is_some();
     if is_pool_move {
-        feature_gates::catalogue_with(engine, Feature::Placement).await?;
         engine
             .meta
             .execute(&PlacementCommand::CancelPoolMove(group.id).into())
@@ -151,11 +148,7 @@ async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Re
     }
     for own in &group.changes.moves {
         let (id, joining) = (group.id, own.joining.replica);
-        let command: Command = if feature_gates::are_known(engine, catalogue, Feature::Placement) {
-            PlacementCommand::CancelMoves { group: id, joining }.into()
-        } else {
-            MaintenanceCommand::CancelMove { group: id, joining }.into()
-        };
+        let command: Command = PlacementCommand::CancelMoves { group: id, joining }.into();
         match engine.meta.execute(&command).await {
             // That replica arrives, and the planner brings it back.
             Err(MetaError::Refused(_)) if is_pool_move => {}

@@ -50,7 +50,7 @@ pub(super) struct NewVolume {
 
 impl NewVolume {
     /// What makes its record; an encrypted one's key is wrapped.
-    pub(super) fn command(&self, encryption: Option<PlannedEncryption>, policy: Option<&VolumePolicy>) -> Command {
+    pub(super) fn command(&self, encryption: Option<PlannedEncryption>, policy: &VolumePolicy) -> Command {
         let create: Command = Command::CreateVolume {
             name: self.name.clone(),
             size_bytes: self.size_bytes,
@@ -59,10 +59,7 @@ impl NewVolume {
             encryption,
             source: self.source.clone(),
         };
-        match policy {
-            Some(policy) => TenancyCommand::Create(create, policy.clone().into()).into(),
-            None => create,
-        }
+        TenancyCommand::Create(create, policy.clone().into()).into()
     }
 }
 

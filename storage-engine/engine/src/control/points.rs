@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use cairn_api::client::ClientId;
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
 use cairn_api::ids::{LogIndex, SnapshotId};
 use cairn_api::labels::ROLLOUT;
@@ -21,7 +20,7 @@ use crate::access;
 use crate::clock::now_unix_s;
 use crate::peers::survey::{Survey, survey};
 use crate::peers::volume_state;
-use crate::peers::{feature_gates, lookup, on_leader, purge, route};
+use crate::peers::{lookup, on_leader, purge, route};
 use crate::reconcile::points::take;
 use crate::state::Engine;
 
@@ -199,7 +198,6 @@ fn gone(request: &api::CreateSnapshotRequest) -> Status {
 
 /// The volume, and the command that keeps its recovery point or its worker's snapshot.
 fn keeping<'a>(
-    engine: &Engine,
     catalogue: &'a Catalogue,
     request: &api::CreateSnapshotRequest,
 ) -> Result<(&'a VolumeRecord, Command), Status> {
@@ -213,23 +211,15 @@ fn keeping<'a>(
             volume_state::check_reserve(catalogue, volume, usize::from(known.is_none()))?;
             UndoCommand::Keep(volume.group, point.id())
         }
-        (None, Some(own))
-            if own.kept_name() == request.name && feature_gates::are_known(engine, catalogue, Feature::History) =>
-        {
-            UndoCommand::SetKept(volume.group, own.id, true)
-        }
+        (None, Some(own)) if own.kept_name() == request.name => UndoCommand::SetKept(volume.group, own.id, true),
         (None, _) => return Err(gone(request)),
     };
     Ok((volume, Command::Undo(command)))
 }
 
 /// The catalogue as [`keep`] would leave it.
-pub(super) fn as_if_kept(
-    engine: &Engine,
-    catalogue: &Catalogue,
-    request: &api::CreateSnapshotRequest,
-) -> Result<Catalogue, Status> {
-    let (volume, command): (&VolumeRecord, Command) = keeping(engine, catalogue, request)?;
+pub(super) fn as_if_kept(catalogue: &Catalogue, request: &api::CreateSnapshotRequest) -> Result<Catalogue, Status> {
+    let (volume, command): (&VolumeRecord, Command) = keeping(catalogue, request)?;
     let mut trial: Trial = Trial::new(catalogue);
     if let Outcome::Snapshot(snapshot) = trial.run(&command)? {
         // Volumes only grow, so the point is no larger.
@@ -244,8 +234,8 @@ pub(super) fn as_if_kept(
 
 /// On the meta leader.
 pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
-    let (volume, command): (&VolumeRecord, Command) = keeping(engine, &catalogue, &request)?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let (volume, command): (&VolumeRecord, Command) = keeping(&catalogue, &request)?;
     let gone: Status = gone(&request);
     purge::make_room(engine, &command).await;
     let outcome: Outcome = engine.meta.execute(&command).await?;

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{GroupId, NodeId};
 use cairn_api::reason::Reason;
 use cairn_catalogue::names::some_of;
@@ -16,7 +15,7 @@ use cairn_client::regions;
 use tonic::Status;
 
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, fates, feature_gates, lookup, node, observe, route};
+use crate::peers::{convert, fates, lookup, node, observe, route};
 use crate::state::Engine;
 
 /// On the meta leader: gives up all disks of the node.
@@ -56,7 +55,6 @@ pub(super) async fn remove(
             some_of(&texts)
         )));
     }
-    feature_gates::check_without(engine, Feature::LostDisks, node.id).await?;
     fates::note(engine, node.id, Fate::Removed).await?;
     for disk in &node.disks {
         // One that another disk replaces already needs nothing more.

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::reason::Reason;
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
@@ -26,7 +25,7 @@ use super::admission::{Turn, turn};
 use super::disk_removal::{reasons_to_keep, refuse_last_copy};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, fates, feature_gates, node, observe, route};
+use crate::peers::{convert, fates, node, observe, route};
 use crate::state::Engine;
 
 /// Volumes that a refusal names.
@@ -70,9 +69,7 @@ fn with_bin(catalogue: &Catalogue, old: DiskId, status: Status) -> Status {
 
 async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId, force: bool) -> Result<api::Replacement, Status> {
     let turn: Turn<'_> = turn(engine).await?;
-    let (departure, after) = admission::meta_departure(&turn.catalogue, &turn.seen, old, new)
-        .filter(|_| turn.seen.outdated.is_empty())
-        .unzip();
+    let (departure, after) = admission::meta_departure(&turn.catalogue, &turn.seen, old, new).unzip();
     let catalogue: Arc<Catalogue> = after.map_or_else(|| Arc::clone(&turn.catalogue), Arc::new);
     let pairs = convert::regions_of(&catalogue, old)
         .into_iter()
@@ -132,7 +129,6 @@ async fn cancel(engine: &Engine, old: DiskId) -> Result<Option<api::Replacement>
         .map(|known| convert::replacement(&catalogue, known));
     let summed: Option<api::Replacement> = regions::replacements(replaced).pop();
     if summed.is_some() {
-        feature_gates::catalogue_with(engine, Feature::Placement).await?;
         engine
             .meta
             .execute(&PlacementCommand::cancel_replacement(&catalogue, old).into())
@@ -254,7 +250,6 @@ async fn check(
              (`cairn disk list`)"
         ))
     })?;
-    check_release(engine, catalogue, old, new)?;
     let source = ask_disk(engine, catalogue, old).await;
     let survey = survey::survey(engine, catalogue, None).await;
     let living = catalogue.volumes.values().filter(|volume| !volume.deleting);
@@ -298,27 +293,6 @@ async fn check(
         )));
     }
     Ok(())
-}
-
-/// A member of the meta group must know every command in its log.
-fn check_release(engine: &Engine, catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(), Status> {
-    let holds_meta: bool = catalogue.groups_on(old).next() == Some(GroupId::META);
-    let needed: Feature = if catalogue.has_stored_counts() {
-        Feature::Placement
-    } else {
-        Feature::Drains
-    };
-    let has_new = |node: &&cairn_catalogue::NodeRecord| node.disks.iter().any(|disk| disk.id == new);
-    match feature_gates::older_than(engine, catalogue, needed)
-        .find(has_new)
-        .filter(|_| holds_meta)
-    {
-        Some(node) => Err(Status::failed_precondition(format!(
-            "engine '{}' is of an earlier release, and may not be able to read the catalogue's log: upgrade it first",
-            node.name
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// A group without a majority changes no members, and may have lost what it acknowledged.

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, NodeId, ReplicaId};
 use cairn_api::state::Operation;
 use cairn_catalogue::limits::check_replicas;
@@ -20,7 +19,7 @@ use super::admission::{Turn, turn};
 use super::{differences, exempt, overcommit, settings};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
-use crate::peers::{feature_gates, lookup, pools, survey, volume_state};
+use crate::peers::{lookup, pools, survey, volume_state};
 use crate::state::Engine;
 
 /// On the meta leader: plans it. The engines carry it out, and I/O goes on.
@@ -32,7 +31,6 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     let had: usize = volume.replicas_wanted();
     if had != wanted {
         differences::refuse(volume)?;
-        feature_gates::check(engine, Feature::ReplicaCounts).await?;
         let group: Group<'_> = lookup::group(&catalogue, &request.name)?;
         let shape: Shape = Shape::of(&group.members);
         if shape == Shape::wanted(wanted) && group.changes.moves.iter().any(|own| group.is_addition(own)) {
@@ -55,7 +53,6 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
 
 /// Stores a count that the replicas which are being added would exceed, and cancels those. If they vote already, the planner removes them.
 pub(super) async fn cancel_additions(engine: &Engine, group: &Group<'_>, count: usize) -> Result<(), Status> {
-    feature_gates::catalogue_with(engine, Feature::Placement).await?;
     let to: u32 = u32::try_from(count).unwrap_or(u32::MAX);
     let lower = PlacementCommand::SetCount {
         group: group.id,
@@ -87,8 +84,6 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
     if wanted != members {
         require_quorum(seen, &group, name)?;
     }
-    let is_stored: bool =
-        volume.policy.replicas.is_some() || feature_gates::are_known(engine, catalogue, Feature::Placement);
     let (mut coming, mut going): (Vec<(NodeId, DiskId)>, Vec<ReplicaId>) = Default::default();
     let grows: bool = wanted > planned.max(members).max(volume.replicas_wanted());
     if grows {
@@ -100,11 +95,8 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
             ..PlacementRequest::new(wanted - planned, catalogue.pool_of(volume))
         };
         pools::check_nodes(catalogue, seen, &wish)?;
-        let refused = |why: &str| cannot_get(name, wanted, why);
-        coming = admission::more_replicas(catalogue, seen, &group, wanted - planned).map_err(|why| refused(&why))?;
-        if coming.is_empty() && !is_stored {
-            return Err(refused(admission::NOT_DROPPED_YET));
-        }
+        coming = admission::more_replicas(catalogue, seen, &group, wanted - planned)
+            .map_err(|why| cannot_get(name, wanted, &why))?;
     } else if wanted < planned {
         going = least_useful(engine, catalogue, volume, planned - wanted).await;
     }
@@ -112,26 +104,17 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
         .size_bytes
         .saturating_mul(if grows { wanted - planned } else { 0 } as u64);
     let _admitted = overcommit::admit(engine, |view| Some((view.pool_of(volume).to_owned(), more))).await?;
-    let command: Command = if is_stored {
-        if group.changes.is_under_way() {
-            (coming, going) = Default::default();
-        }
-        let to: u32 = u32::try_from(wanted).unwrap_or(u32::MAX);
-        PlacementCommand::SetCount {
-            group: group.id,
-            from: None,
-            to,
-            coming,
-            going,
-        }
-        .into()
-    } else {
-        Command::SetReplicas {
-            group: group.id,
-            coming,
-            going,
-        }
-    };
+    if group.changes.is_under_way() {
+        (coming, going) = Default::default();
+    }
+    let command: Command = PlacementCommand::SetCount {
+        group: group.id,
+        from: None,
+        to: u32::try_from(wanted).unwrap_or(u32::MAX),
+        coming,
+        going,
+    }
+    .into();
     exempt::execute(engine, &command, actor).await?;
     Ok(())
 }
@@ -152,7 +135,6 @@ fn require_quorum(seen: &Observation, group: &Group<'_>, name: &str) -> Result<(
 
 /// To or from two replicas. That may take several steps, of which the planner takes all but the first.
 async fn change_with_witness(engine: &Arc<Engine>, request: &api::SetReplicasRequest) -> Result<(), Status> {
-    feature_gates::catalogue_with(engine, Feature::Witness).await?;
     let turn: Turn<'_> = turn(engine).await?;
     let (catalogue, seen, name, wanted) = (&*turn.catalogue, &turn.seen, &request.name, request.replicas as usize);
     let (volume, group): (&VolumeRecord, Group<'_>) =

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_catalogue::{Catalogue, Source, VolumeRecord};
@@ -25,7 +24,7 @@ use super::encryption;
 use crate::clock::now_unix_s;
 use crate::disks::{AskError, DiskThread, ask};
 use crate::keys::Keyring;
-use crate::peers::{feature_gates, route, survey};
+use crate::peers::{route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -49,7 +48,7 @@ pub(super) fn first_deadline() -> BTreeMap<String, String> {
 }
 
 /// What a volume is restored from.
-pub(super) async fn source(engine: &Engine, request: &api::CreateVolumeRequest) -> Result<Source, Status> {
+pub(super) fn source(request: &api::CreateVolumeRequest) -> Result<Source, Status> {
     let (name, backup): (&String, &String) = (&request.source_snapshot, &request.source_backup);
     let is_plain =
         |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -58,7 +57,6 @@ pub(super) async fn source(engine: &Engine, request: &api::CreateVolumeRequest) 
             "source_backup goes with source_snapshot and without source_volume; each has 1 to {TEXT_BYTES_MAX} visible ASCII characters"
         )));
     }
-    feature_gates::catalogue_with(engine, Feature::Restores).await?;
     Ok(Source {
         backup: Some((name.clone(), backup.clone())),
         ..Source::default()

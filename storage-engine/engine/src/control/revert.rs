@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::history::{Point, Revert};
 use cairn_api::ids::{Epoch, GroupId, SnapshotId};
 use cairn_api::state::Operation;
@@ -29,7 +28,7 @@ use super::volume_leader::{self, Found, Leader};
 use super::{attach, exempt, points, sharing, snapshots};
 use crate::clock::now_unix_s;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{feature_gates, lookup, observe, on_leader, route, standing, volume_state};
+use crate::peers::{lookup, observe, on_leader, route, standing, volume_state};
 use crate::state::Engine;
 
 /// How long one page of a plan is worked on.
@@ -56,7 +55,6 @@ pub(super) async fn plan(
     // A worker may delete its snapshot at any time, so that is kept like a point.
     if let Some(own) = leader.catalogue.snapshots.get(&(leader.volume.group, to))
         && own.owner().is_worker()
-        && feature_gates::are_known(engine, &leader.catalogue, Feature::History)
     {
         (plan.to, plan.is_point) = (own.kept_name(), !own.is_kept);
     }
@@ -134,7 +132,7 @@ pub(super) async fn admit_all(
     engine: &Arc<Engine>,
     request: api::AdmitRevertsRequest,
 ) -> Result<api::AdmitRevertsReply, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let (mut reverts, mut writes): (Vec<_>, Vec<_>) = Default::default();
     for plan in &request.plans {
         let found: Option<&VolumeRecord> = catalogue.volumes.get(&GroupId(plan.volume_id));
@@ -176,7 +174,7 @@ async fn admit_repetition(
     if !matches!(undo.kind, SnapshotKind::BeforeRevert(target) if target != undo.id) {
         return Err(taken("already exists"));
     }
-    if undo.phase != SnapshotPhase::Ready || !feature_gates::are_known(engine, catalogue, Feature::History) {
+    if undo.phase != SnapshotPhase::Ready {
         return Ok(());
     }
     let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
@@ -195,7 +193,7 @@ pub(super) async fn revert(
     engine: &Arc<Engine>,
     request: api::RevertVolumeRequest,
 ) -> Result<api::RevertProgress, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Undo).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.volume)?;
     if ![0, volume.group.get()].contains(&request.volume_id) {
         return Err(Status::not_found(
@@ -219,10 +217,8 @@ pub(super) async fn revert(
             .map_err(Status::failed_precondition)?;
         drop(turn);
         let detached: Epoch = require_detached(engine, &catalogue, volume).await?;
-        if feature_gates::are_known(engine, &catalogue, Feature::History) {
-            // The revert attaches the volume, and detaches it again.
-            reverted_epoch = detached.next().next().get();
-        }
+        // The revert attaches the volume, and detaches it again.
+        reverted_epoch = detached.next().next().get();
     }
     if request.to.is_empty() {
         return Ok(api::RevertProgress::default());

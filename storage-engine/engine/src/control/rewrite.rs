@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use cairn_api::features::Feature;
 use cairn_api::history::POINTS_S;
 use cairn_api::state::Access;
 use cairn_catalogue::{Catalogue, Command, Gap, Protection, Rewrite, SharingChange, UndoCommand, VolumeRecord};
@@ -15,7 +14,7 @@ use tonic::Status;
 
 use super::sharing;
 use crate::clock::now_unix_s;
-use crate::peers::{feature_gates, lookup, standing, volume_state};
+use crate::peers::{lookup, standing, volume_state};
 use crate::state::Engine;
 
 /// Enough for several failovers in a day.
@@ -41,17 +40,15 @@ pub(super) async fn begin(engine: &Arc<Engine>, name: &str) -> Result<(), Status
     } else if volume.sharing.is_active() {
         sharing::commit(engine, volume.group, SharingChange::Detach(None)).await?;
     }
-    if feature_gates::are_known(engine, &catalogue, Feature::History) {
-        let change: Protection = Protection {
-            rewrite: Some(record(&catalogue, volume, now_unix_s())),
-            ..Protection::default()
-        };
-        let _turn = engine.planning.lock_admission().await;
-        engine
-            .meta
-            .execute(&Command::Undo(UndoCommand::Protect(volume.group, change)))
-            .await?;
-    }
+    let change: Protection = Protection {
+        rewrite: Some(record(&catalogue, volume, now_unix_s())),
+        ..Protection::default()
+    };
+    let _turn = engine.planning.lock_admission().await;
+    engine
+        .meta
+        .execute(&Command::Undo(UndoCommand::Protect(volume.group, change)))
+        .await?;
     Ok(())
 }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::history::Revert;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::state::Operation;
@@ -24,7 +23,7 @@ use super::salvaged_copy;
 use crate::disks::ask;
 use crate::peers::remains::{self, Left};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, feature_gates, lookup, route, volume_state};
+use crate::peers::{convert, lookup, route, volume_state};
 use crate::state::Engine;
 
 /// How long the survivor's disk, or the new meta group, may take.
@@ -53,8 +52,6 @@ pub(super) async fn volume(
         consequences,
         done: request.confirmed,
     };
-    feature_gates::check(engine, Feature::Salvage).await?;
-    salvaged_copy::admit(engine, volume)?;
     if !request.confirmed {
         return Ok(reply);
     }
@@ -206,16 +203,10 @@ fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: Node
     ))
 }
 
-/// Deletes snapshots that the survivor lacks, also those that clones need. While an engine is too old to mark such a clone, its snapshot
-/// is at least hidden.
+/// Deletes snapshots that the survivor lacks, also those that clones need.
 async fn lose_snapshots(engine: &Arc<Engine>, group: GroupId, lost: Vec<SnapshotId>) -> Result<(), Status> {
-    let marks_clones: bool = feature_gates::are_known(engine, &engine.meta.view(), Feature::SalvageWithClones);
     for snapshot in lost {
-        let command: SnapshotCommand = if marks_clones {
-            SnapshotCommand::Lose { group, snapshot }
-        } else {
-            SnapshotCommand::Delete { group, snapshot }
-        };
+        let command: SnapshotCommand = SnapshotCommand::Lose { group, snapshot };
         engine.meta.execute(&Command::Snapshot(command)).await?;
     }
     Ok(())

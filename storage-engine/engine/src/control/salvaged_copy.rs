@@ -8,15 +8,13 @@ use std::sync::Arc;
 
 use cairn_api::client::is_worker;
 use cairn_api::control::Actor;
-use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED, copy_salvaged};
-use cairn_catalogue::{Catalogue, LABELS_MAX, Update, VolumeRecord};
+use cairn_catalogue::{Catalogue, Update, VolumeRecord};
 use cairn_core::event::Member;
 use tonic::{Code, Status};
 
 use super::update;
-use crate::peers::feature_gates;
 use crate::peers::survey::{self, Survey};
 use crate::state::Engine;
 
@@ -30,19 +28,6 @@ fn was_copied(volume: &VolumeRecord) -> bool {
 fn clearing(volume: &VolumeRecord) -> BTreeMap<String, String> {
     let keys = volume.policy.labels.keys().filter(|key| key.starts_with(COPY_SALVAGED));
     keys.map(|key| (key.clone(), String::new())).collect()
-}
-
-/// Refuses a salvage that could not be labelled, during an upgrade. Workers would take half a round for the volume's own content.
-pub(super) fn admit(engine: &Engine, volume: &VolumeRecord) -> Result<(), Status> {
-    let is_full: bool = volume.policy.labels.len() - clearing(volume).len() >= LABELS_MAX
-        && !feature_gates::are_known(engine, &engine.meta.view(), Feature::Spec);
-    if was_copied(volume) && !volume.hidden && is_full {
-        return Err(Status::failed_precondition(format!(
-            "volume '{0}' has {LABELS_MAX} labels, which is the limit, and its salvage needs one for its copy: remove one with `cairn volume set {0} --label KEY=`",
-            volume.name
-        )));
-    }
-    Ok(())
 }
 
 /// Labels a volume that is in a copy, or has been, with the generation that its salvage begins.

@@ -99,10 +99,7 @@ pub(super) fn check(request: &api::AttachVolumeRequest) -> Result<(), Status> {
 /// On the meta leader: a `ShareVolume` that has passed [`check`].
 pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeRequest) -> Result<api::Attachment, Status> {
     let (generation, instead_of): (u64, u64) = (request.generation, request.instead_of);
-    let catalogue: Arc<Catalogue> = match instead_of {
-        0 => feature_gates::catalogue_with(engine, Feature::Sharing).await?,
-        _ => engine.meta.barrier().await?,
-    };
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let before: &VolumeRecord = volume_state::admit(engine, &catalogue, &request.name, Operation::Share).await?;
     let own: Option<&Sharer> = before.sharing.clients().find(|own| own.name == request.client);
     if let Some(own) = own.filter(|own| instead_of == 0 && own.generation > generation) {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use cairn_api::client::ClientId;
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, Epoch, GroupId, NodeId};
 use cairn_api::state::Operation;
 use cairn_catalogue::SnapshotPhase;
@@ -22,7 +21,7 @@ use super::{bin, create, restore, settings};
 use crate::peers::attachment::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
-use crate::peers::{feature_gates, lookup, on_leader, pools, route, standing, volume_state};
+use crate::peers::{lookup, on_leader, pools, route, standing, volume_state};
 use crate::reconcile::tiers::end_attempts;
 use crate::state::Engine;
 use crate::state::channels::Client;
@@ -195,7 +194,6 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
         "" if request.backups.is_empty() => due(engine, &catalogue).await,
         "" => Vec::new(),
         name => {
-            feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
             vec![
                 order(
                     engine,
@@ -221,7 +219,7 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
 
 pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequest) -> Result<api::Volume, Status> {
     let _turn = engine.planning.lock_sleeping().await;
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let asked: api::SleepOrder = request.order.unwrap_or_default();
     let (volume, path): (&VolumeRecord, String) = (
         lookup::volume(&catalogue, &asked.volume)?,
@@ -271,7 +269,7 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
                 restore_bytes: request.restore_bytes,
                 encryption: None,
                 places: Vec::new(),
-                keeps_provenance: feature_gates::are_known(engine, &catalogue, Feature::History),
+                keeps_provenance: true,
             },
         )
         .await
@@ -349,15 +347,13 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
 
 /// Sets the workers' deadline first, so that the wake never looks stalled. A refused label does not prevent the wake.
 async fn begin_waking(engine: &Arc<Engine>, group: GroupId) -> Result<(), Status> {
-    if feature_gates::are_known(engine, &engine.meta.view(), Feature::Spec) {
-        let deadline: Update = Update {
-            group,
-            labels: restore::first_deadline(),
-            ..Update::default()
-        };
-        if let Err(error) = engine.meta.execute(&deadline.into()).await {
-            tracing::warn!(%group, %error, "a wake counts as stalled until a worker reports progress");
-        }
+    let deadline: Update = Update {
+        group,
+        labels: restore::first_deadline(),
+        ..Update::default()
+    };
+    if let Err(error) = engine.meta.execute(&deadline.into()).await {
+        tracing::warn!(%group, %error, "a wake counts as stalled until a worker reports progress");
     }
     engine.meta.execute(&TenancyCommand::Wake(group).into()).await?;
     Ok(())

@@ -225,7 +225,7 @@ fn refuse_loss(record: &SnapshotRecord, is_second_name: bool, binned: Option<Bin
     }
     if binned.is_none() && !record.is_kept && record.phase == SnapshotPhase::Ready {
         return Err(bin::irreversible(
-            "the bin cannot take it until all engines are upgraded",
+            "the bin cannot take it while its volume is being created or deleted",
         ));
     }
     Ok(())

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::quota::{BACKUP_SPACE, SNAPSHOT_SPACE, exceeded};
 use cairn_api::reason::Reason;
 use cairn_api::reserved::Owner;
@@ -14,24 +13,14 @@ use cairn_catalogue::{Catalogue, Quota, TenancyCommand, VolumeKey, VolumeRecord}
 use tonic::Status;
 
 use crate::peers::convert::recode;
+use crate::peers::snapshot_space;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{feature_gates, snapshot_space};
 use crate::state::Engine;
 
 pub(super) async fn set_quota(
     engine: &Arc<Engine>,
     request: api::SetQuotaRequest,
 ) -> Result<api::SetQuotaReply, Status> {
-    let names_pools: bool = request.quota.as_ref().is_some_and(|own| own.allowed_pools.is_some());
-    feature_gates::catalogue_with(
-        engine,
-        if names_pools {
-            Feature::AllowedPools
-        } else {
-            Feature::Tenancy
-        },
-    )
-    .await?;
     let quota: Option<Quota> = request.quota.map(|own| Quota {
         allowed_pools: own.allowed_pools.as_ref().map(recode),
         limits: own.limits.into_iter().collect(),

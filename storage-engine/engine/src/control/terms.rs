@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_catalogue::commands::terms::check;
 use cairn_catalogue::{Catalogue, Terms, VolumeRecord};
@@ -11,7 +10,7 @@ use tonic::Status;
 
 use crate::config::Config;
 use crate::peers::route::refuse;
-use crate::peers::{convert, feature_gates, pools};
+use crate::peers::{convert, pools};
 use crate::state::Engine;
 
 pub(super) fn check_new(config: &Config, catalogue: &Catalogue, old: &Terms, new: &Terms) -> Result<(), Status> {
@@ -42,18 +41,6 @@ pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateV
     };
     check_new(&engine.config, &catalogue, &inherited, &terms)?;
     let quota = catalogue.accounts.quotas.get(&terms.tenant);
-    if !feature_gates::are_known(engine, &catalogue, Feature::Tenancy) {
-        // Every claim names its tenant, and must not wait for the end of an upgrade. The operator adds it afterwards.
-        if quota.is_none()
-            && (Terms {
-                tenant: String::new(),
-                ..terms.clone()
-            }) == Terms::default()
-        {
-            return Ok(Terms::default());
-        }
-        feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
-    }
     let mut nodes = source
         .iter()
         .flat_map(|source| &source.replicas)
@@ -74,7 +61,7 @@ pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateV
     Ok(terms)
 }
 
-/// Refuses a creation that has found a volume with other terms. One without any may be from before an upgrade.
+/// Refuses a creation that has found a volume with other terms. One without any may have been stored by an older build.
 pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &Terms) -> Result<(), Status> {
     match catalogue.volumes.get(&group) {
         Some(volume)

@@ -4,19 +4,16 @@ use std::sync::Arc;
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control::{self as api, Actor};
-use cairn_api::features::Feature;
 use cairn_api::spec::{Mutability, SETTINGS, Storage, VolumeSpec};
 use cairn_api::state::Operation;
 use cairn_catalogue::planner::{admission, record_of};
-use cairn_catalogue::{Catalogue, Command, TenancyCommand, Update, VolumeRecord, decide};
+use cairn_catalogue::{Catalogue, Command, TenancyCommand, Update, VolumeRecord};
 use tonic::Status;
 
 use super::admission::{Turn, turn};
 use super::{exempt, inheritance, settings, terms};
-use crate::meta::group::MetaError;
-use crate::peers::route::refuse;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, feature_gates, volume_state};
+use crate::peers::{convert, volume_state};
 use crate::state::Engine;
 
 /// Serves `UpdateVolume`.
@@ -46,7 +43,6 @@ pub(super) async fn serve(engine: &Arc<Engine>, request: api::UpdateVolumeReques
 
 /// Serves `SetTerms`, which is an update of the parts that it names.
 pub(super) async fn set_terms(engine: &Arc<Engine>, request: api::SetTermsRequest) -> Result<api::Volume, Status> {
-    feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     let mut names: Vec<&str> = Vec::new();
     for part in &request.parts {
         names.extend_from_slice(match part.as_str() {
@@ -81,18 +77,14 @@ async fn apply(
     change: &VolumeSpec,
     standby_token: Option<u64>,
 ) -> Result<api::Volume, Status> {
-    let catalogue: Arc<Catalogue> = feature_gates::catalogue_with_permits(engine).await?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = volume_state::admit(engine, &catalogue, name, Operation::Change).await?;
     if standby_token.is_some() {
         inheritance::check_standby(&engine.config, &catalogue, volume, change)?;
     }
     let update: Update = Update::new(volume.group, &volume.policy.terms, change);
     let mut zone_turn: Option<Turn<'_>> = None;
-    if update.bin_s.is_some() || update.points.is_some() {
-        feature_gates::catalogue_with(engine, Feature::Undo).await?;
-    }
     if let Some((old, new)) = &update.terms {
-        feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
         terms::check_new(&engine.config, &catalogue, old, new)?;
         if volume.policy.settled_pool.is_none() || volume.policy.replicas.is_none() {
             engine.meta.execute(&record_of(&catalogue, volume)).await?;
@@ -134,44 +126,10 @@ async fn confirm_worker(
     Ok(Actor::Cairn)
 }
 
-/// Commits an update as one command. That is an older one where it suffices, so that the log stays readable for the previous release.
-///
-/// While an engine lacks [`Feature::Spec`], the update is decided whole, and then committed in steps.
+/// Commits an update as one command.
 pub(super) async fn commit(engine: &Engine, update: &Update, actor: Actor) -> Result<(), Status> {
     let mut update: Update = update.clone();
     update.limits.is_explicit = settings::records_explicit_limits(engine);
-    let (view, whole): (Arc<Catalogue>, Command) = (engine.meta.view(), update.clone().into());
-    match (
-        update.steps().as_deref(),
-        feature_gates::are_known(engine, &view, Feature::Spec),
-    ) {
-        (Some(steps), false) => {
-            decide(&view, &whole).map_err(refuse)?;
-            for step in steps {
-                engine.meta.execute(step).await?;
-            }
-            return Ok(());
-        }
-        // A worker repeats what was left undone, and a round that nobody has asked for must not end a rollback.
-        (Some([first, rest @ ..]), true) if actor == Actor::Cairn => {
-            match exempt::execute(engine, first, actor).await {
-                // It may have more labels than the older command allows.
-                Err(MetaError::Refused(_)) => {}
-                verdict => {
-                    verdict?;
-                    for step in rest {
-                        exempt::execute(engine, step, actor).await?;
-                    }
-                    return Ok(());
-                }
-            }
-        }
-        (Some([only]), true) => match engine.meta.execute(only).await {
-            Err(MetaError::Refused(_)) => {}
-            verdict => return Ok(verdict.map(drop)?),
-        },
-        (None, false) => drop(feature_gates::catalogue_with(engine, Feature::Spec).await?),
-        (_, true) => {}
-    }
-    Ok(exempt::execute(engine, &whole, actor).await.map(drop)?)
+    exempt::execute(engine, &update.into(), actor).await?;
+    Ok(())
 }

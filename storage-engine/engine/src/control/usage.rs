@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::commands::terms::check_tenant;
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Accounts, BackupReport, BackupSpace, Catalogue, Month, TenancyCommand, UsageRow};
 use tonic::Status;
 
-use crate::peers::feature_gates;
 use crate::state::Engine;
 
 const PAGE_ROWS: u32 = 500;
@@ -66,7 +64,6 @@ pub(super) async fn report_backups(
     engine: &Arc<Engine>,
     request: api::ReportBackupsRequest,
 ) -> Result<api::ReportBackupsReply, Status> {
-    feature_gates::catalogue_with(engine, Feature::Tenancy).await?;
     let space = |own: api::BackupSpace| {
         (
             format!("{}/{}", own.volume, own.volume_id),

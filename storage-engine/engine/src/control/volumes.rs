@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::labels::{CLAIM, ORPHANED};
 use cairn_api::reason::Reason;
 use cairn_api::state::{Operation, Role, Verdict};
@@ -17,7 +16,7 @@ use tonic::{Request, Status};
 use super::{attach, bin};
 use crate::access;
 use crate::peers::attachment::client_name;
-use crate::peers::{feature_gates, lookup, route, shared_key, standing, survey, volume_state};
+use crate::peers::{lookup, route, shared_key, standing, survey, volume_state};
 use crate::state::Engine;
 
 /// How long a deletion waits for the replicas to be dropped; the rest happens behind the scenes.
@@ -110,11 +109,8 @@ pub(super) async fn delete(
         bin::stay(engine, &catalogue, &volume, false).filter(|_| !request.now)
     };
     if !volume.deleting {
-        if request.keep_snapshots && catalogue.has_visible_snapshots(volume.group) {
-            feature_gates::check(engine, Feature::ReplicaCounts).await?;
-        }
         if request.check_loss {
-            refuse_loss(engine, &volume, &request, binned)?;
+            refuse_bound(&volume, &request)?;
         }
         if !request.force {
             refuse_if_attached(engine, &catalogue, &volume).await?;
@@ -158,13 +154,8 @@ pub(super) async fn delete(
     })
 }
 
-/// A PVC does not lose its volume, and no data is deleted for good, unless the request or a setting says so.
-fn refuse_loss(
-    engine: &Engine,
-    volume: &VolumeRecord,
-    request: &api::DeleteVolumeRequest,
-    binned: Option<Binned>,
-) -> Result<(), Status> {
+/// A PVC does not lose its volume, unless the request says so.
+fn refuse_bound(volume: &VolumeRecord, request: &api::DeleteVolumeRequest) -> Result<(), Status> {
     let (name, labels) = (&volume.name, &volume.policy.labels);
     if let Some(claim) = labels
         .get(CLAIM)
@@ -173,12 +164,6 @@ fn refuse_loss(
         return Err(Reason::NeedsForce.refusal(format!(
             "volume '{name}' is bound to the PVC {}, whose pods could not start without it: delete the PVC, or the volume with --force",
             claim.escape_debug()
-        )));
-    }
-    // Nobody has been let into a volume that is still being created.
-    if binned.is_none() && !request.now && volume.has_majority() && bin::retention_s(engine, volume) > 0 {
-        return Err(bin::irreversible(&format!(
-            "the bin cannot take volume '{name}' until all engines are upgraded"
         )));
     }
     Ok(())

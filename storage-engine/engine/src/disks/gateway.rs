@@ -1,7 +1,7 @@
 //! The gateway of a diskless engine: a core on a small file in `data_dir`, through which its clients use volumes on other nodes. No volume
 //! is placed on the file, but it may hold a replica of the meta group.
 //!
-//! The catalogue lists it as a disk of size zero, so engines of earlier versions place no volumes on it either.
+//! The catalogue lists it as a disk of size zero, so no volumes are placed on it.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

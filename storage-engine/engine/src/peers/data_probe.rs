@@ -5,7 +5,6 @@
 
 use std::io::{self, ErrorKind};
 
-use cairn_api::features::Feature;
 use cairn_api::ids::NodeId;
 use cairn_catalogue::NodeRecord;
 use cairn_catalogue::vote::ROUND;
@@ -27,7 +26,7 @@ fn message(node: NodeId) -> Vec<u8> {
 pub(crate) async fn reaches(node: &NodeRecord) -> bool {
     let [control, data]: [Option<&str>; 2] =
         [&node.control_address, &node.data_address].map(|address| Some(address.rsplit_once(':')?.0));
-    if control == data || !Feature::Tenancy.is_in(node.rules) {
+    if control == data {
         return true;
     }
     let exchange = async {
@@ -60,7 +59,6 @@ pub(crate) async fn answer(own: NodeId, mut stream: TcpStream) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::features::RULES;
     use cairn_catalogue::samples::record;
     use tokio::net::TcpSocket;
 
@@ -73,7 +71,6 @@ mod tests {
         let node: NodeRecord = NodeRecord {
             control_address: "control.invalid:1".to_owned(),
             data_address: socket.local_addr().unwrap().to_string(),
-            rules: RULES,
             ..record(1)
         };
         assert!(!reaches(&node).await);

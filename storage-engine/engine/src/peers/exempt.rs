@@ -1,23 +1,20 @@
 //! Commits the steps of Cairn's own procedures, which no tenant's quota refuses.
 
 use cairn_api::control::Actor;
-use cairn_api::features::Feature;
 use cairn_catalogue::{Command, Outcome, Refusal};
 
-use super::{feature_gates, purge};
+use super::purge;
 use crate::meta::group::MetaError;
 use crate::state::Engine;
 
-/// The exemption enters the log only when it is needed, because earlier releases cannot read it.
+/// The exemption enters the log only for a step that a quota would refuse.
 pub(crate) async fn execute(engine: &Engine, command: &Command, actor: Actor) -> Result<Outcome, MetaError> {
     match actor {
         Actor::Cairn => purge::make_room(engine, &Command::Exempt(command.clone().into())).await,
         _ => purge::make_room(engine, command).await,
     }
     match engine.meta.execute(command).await {
-        Err(MetaError::Refused(Refusal::Quota(_)))
-            if actor == Actor::Cairn && feature_gates::are_known(engine, &engine.meta.view(), Feature::Spec) =>
-        {
+        Err(MetaError::Refused(Refusal::Quota(_))) if actor == Actor::Cairn => {
             engine.meta.execute(&Command::Exempt(command.clone().into())).await
         }
         verdict => verdict,

@@ -2,27 +2,21 @@
 
 use std::sync::Arc;
 
-use cairn_api::features::Feature;
-use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::{Catalogue, Fate, NodeRecord, PlacementCommand};
 use tonic::Status;
 
-use super::feature_gates;
 use crate::state::Engine;
 
-/// Notes `fate`, or that the node is retired if it was retiring. During an upgrade nothing is noted, and the node leaves as in the
-/// earlier release.
+/// Notes `fate`, or that the node is retired if it was retiring.
 pub(crate) async fn note(engine: &Engine, node: NodeId, fate: Fate) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let retires: bool = view.is_retired(node) || view.nodes.get(&node).is_some_and(|node| node.drain.retires());
-    let is_on_meta: bool = view.group(GroupId::META).is_some_and(|meta| meta.is_on(node));
-    if feature_gates::older_than(engine, &view, Feature::Placement).all(|older| older.id == node && !is_on_meta) {
-        let fate: Fate = if retires { Fate::Retired } else { fate };
-        engine
-            .meta
-            .execute(&PlacementCommand::SetFate { node, fate }.into())
-            .await?;
-    }
+    let fate: Fate = if retires { Fate::Retired } else { fate };
+    engine
+        .meta
+        .execute(&PlacementCommand::SetFate { node, fate }.into())
+        .await?;
     Ok(())
 }
 

@@ -159,17 +159,7 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
         isolated: Some(engine.planning.isolated())
             .filter(|all| all.len() * 2 < catalogue.nodes.len())
             .unwrap_or_default(),
-        outdated: feature_gates::outdated(engine, catalogue).map(|node| node.id).collect(),
-        without_placement: feature_gates::older_than(engine, catalogue, Feature::Placement)
-            .map(|node| node.id)
-            .collect(),
-        without_witness: feature_gates::older_than(engine, catalogue, Feature::Witness)
-            .map(|node| node.id)
-            .collect(),
         without_optional_moves: feature_gates::older_than(engine, catalogue, Feature::BinOnDemand)
-            .map(|node| node.id)
-            .collect(),
-        without_regrowth: feature_gates::older_than(engine, catalogue, Feature::SalvageWithClones)
             .map(|node| node.id)
             .collect(),
         ..Observation::default()

@@ -64,18 +64,12 @@ pub(crate) fn check_nodes(
 /// nodes that do not: those are made when their engines are back.
 pub(crate) fn place_new(
     catalogue: &Catalogue,
-    mut seen: Observation,
+    seen: Observation,
     wish: PlacementRequest<'_>,
     must_be_near: bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Status> {
     let pool = if wish.pool.is_empty() { DEFAULT_POOL } else { wish.pool };
     check(catalogue, pool)?;
-    let is_too_old = |report: &&mut NodeReport| {
-        wish.has_witness && report.disks.is_ok() && seen.without_witness.contains(&report.node)
-    };
-    for report in seen.nodes.iter_mut().filter(is_too_old) {
-        report.disks = Err("its engine knows no witnesses: upgrade it".to_owned());
-    }
     let places = place_with_silent(catalogue, seen, &PlacementRequest { pool, ..wish })
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     if must_be_near

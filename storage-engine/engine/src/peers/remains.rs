@@ -12,10 +12,9 @@ use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tokio::task::JoinSet;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{convert, survey};
-use crate::compat;
 use crate::disks::{DiskState, ask};
 use crate::meta::group::Meta;
 use crate::state::Engine;
@@ -138,17 +137,15 @@ pub(crate) async fn gather(
     }
     let mut left: Left = Left::default();
     for (node, reply) in asked.join_all().await {
-        let refuse =
-            |code: Code, why: &str| Err(Status::new(code, format!("the engine of node '{}' {why}", node.name)));
         let reply: api::GetRemainsReply = match reply {
             Ok(reply) if reply.node_id != node.id.to_string() => continue,
             Ok(reply) if reply.is_starting => {
-                return refuse(Code::Unavailable, "is still reading its disks, or one of them is busy");
+                return Err(Status::unavailable(format!(
+                    "the engine of node '{}' is still reading its disks, or one of them is busy",
+                    node.name
+                )));
             }
             Ok(reply) => reply,
-            Err(status) if compat::lacks_salvage(&status) => {
-                return refuse(Code::FailedPrecondition, "is too old to take part: upgrade it first");
-            }
             Err(_) => continue,
         };
         let theirs: Option<Catalogue> = own_cluster(engine, &reply);

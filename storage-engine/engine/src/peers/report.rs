@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::NodeId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_catalogue::vote::Silences;
@@ -15,8 +14,7 @@ use cairn_catalogue::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{convert, feature_gates, route};
-use crate::compat;
+use super::convert;
 use crate::state::Engine;
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -61,30 +59,14 @@ pub(crate) async fn step(
     step: MoveStep,
     revision: LogIndex,
 ) -> Result<(), String> {
-    let send = |step: MoveStep| {
-        advance_swap(
-            engine,
-            Request::new(api::AdvanceSwapRequest {
-                volume_id: group.get(),
-                replica_id: replica.get(),
-                step: step.name().to_owned(),
-                revision: revision.get(),
-            }),
-        )
+    let request = api::AdvanceSwapRequest {
+        volume_id: group.get(),
+        replica_id: replica.get(),
+        step: step.name().to_owned(),
+        revision: revision.get(),
     };
-    let reply: Reply<api::AdvanceSwapReply> = match send(step).await {
-        Err(status) if compat::lacks_step(step, &status) => {
-            let current: Arc<Catalogue> = route::current_catalogue(engine)
-                .await
-                .map_err(|status| status.message().to_owned())?;
-            if !compat::is_joining(&current, group, replica) {
-                return Ok(());
-            }
-            send(MoveStep::Settled).await
-        }
-        reply => reply,
-    };
-    reply
+    advance_swap(engine, Request::new(request))
+        .await
         .map(drop)
         .map_err(|status| format!("not reported: {}", status.message()))
 }
@@ -126,16 +108,9 @@ pub(crate) async fn advance_swap(
         request,
         advance_swap,
         |engine, request: api::AdvanceSwapRequest| async move {
-            let mut step: MoveStep = MoveStep::from_name(&request.step)
+            let step: MoveStep = MoveStep::from_name(&request.step)
                 .ok_or_else(|| Status::invalid_argument(format!("unknown step '{}'", request.step)))?;
             let (group, joining): (GroupId, ReplicaId) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
-            if step == MoveStep::Joined && !feature_gates::are_known(&engine, &engine.meta.view(), Feature::JoinedStep)
-            {
-                if !compat::is_joining(&*engine.meta.barrier().await?, group, joining) {
-                    return Ok(api::AdvanceSwapReply {});
-                }
-                step = MoveStep::Settled;
-            }
             let command = Command::AdvanceMove {
                 group,
                 joining,

@@ -15,7 +15,6 @@ use tonic::{Code, Request, Response, Status};
 
 use super::hops::{self, HOPS};
 use super::{catalogue_watch, quorum};
-use crate::compat::{self, KNOWN_REVISION};
 use crate::config::address;
 use crate::meta::group::Meta;
 use crate::meta::group::MetaError;
@@ -283,9 +282,9 @@ pub async fn probe(engine: Arc<Engine>, address: String) -> Result<api::NodeInfo
     }
 }
 
-/// Takes out what only engines may say: how often something was passed on, what is known already, and whom to ask.
+/// Takes out what only engines may say: how often something was passed on, and whom to ask.
 pub(crate) fn forget_engines_words(headers: &mut HeaderMap) {
-    for word in [HOPS, KNOWN_REVISION, ASKER] {
+    for word in [HOPS, ASKER] {
         headers.remove(word);
     }
 }
@@ -332,22 +331,7 @@ pub(crate) async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> 
 
 /// The catalogue from the engine at `address`, which asks the leader if it may be asked `hops` times further.
 pub async fn fetch(engine: &Arc<Engine>, address: &str, hops: u32) -> Result<Arc<Catalogue>, Status> {
-    match watch(engine, address, hops, false).await {
-        Err(status) if compat::lacks_catalogue_watch(&status) => {
-            let decode = |reply: &api::Catalogue| {
-                let theirs: Catalogue = super::convert::catalogue_from(reply)?;
-                check_lineage(&engine.meta, &theirs).map(|()| theirs)
-            };
-            compat::fetch_whole(
-                engine,
-                address,
-                hops::request(api::GetCatalogueRequest {}, hops),
-                decode,
-            )
-            .await
-        }
-        result => result,
-    }
+    watch(engine, address, hops, false).await
 }
 
 async fn watch(engine: &Engine, address: &str, hops: u32, waits: bool) -> Result<Arc<Catalogue>, Status> {
@@ -379,30 +363,13 @@ fn check_lineage(meta: &Meta, theirs: &Catalogue) -> Result<(), Status> {
     Ok(())
 }
 
-/// Answers another engine's, or a person's, request for the catalogue.
+/// Answers a client's request for the catalogue. Engines use `WatchCatalogue`.
 pub(crate) async fn serve_catalogue(
     engine: &Arc<Engine>,
     request: &Request<api::GetCatalogueRequest>,
 ) -> Result<api::Catalogue, Status> {
-    let hops = hops::count(request.metadata());
-    let catalogue = current_catalogue_after(engine, hops).await?;
-    let known = request
-        .metadata()
-        .get(KNOWN_REVISION)
-        .and_then(|value| value.to_str().ok());
-    let revision = catalogue.applied.get();
-    if known.and_then(|text| text.parse().ok()) == Some(revision) {
-        return Ok(api::Catalogue {
-            revision,
-            ..api::Catalogue::default()
-        });
-    }
-    // Only engines count hops.
-    Ok(if hops > 0 {
-        super::convert::catalogue_record(&catalogue_watch::without_usage(&catalogue))
-    } else {
-        super::convert::catalogue(&catalogue)
-    })
+    let catalogue: Arc<Catalogue> = current_catalogue_after(engine, hops::count(request.metadata())).await?;
+    Ok(super::convert::catalogue(&catalogue))
 }
 
 /// A catalogue, and whose it is.

@@ -328,8 +328,6 @@ pub(crate) async fn survey_snapshots_of(
     let ids: BTreeMap<NodeId, Vec<u64>> = ids_by_node(volumes);
     let question = |node: NodeId| {
         Some(api::ListLocalReplicasRequest {
-            // Earlier releases know only this field, and answer with all replicas without it.
-            volume_id: if let [only] = volumes { only.group.get() } else { 0 },
             volume_ids: ids.get(&node)?.clone(),
             with_snapshots: true,
             ..Default::default()

@@ -1,5 +1,5 @@
 //! Tells each of this engine's cores the cluster's limit on rebuilds, which nodes share its zone, which volumes are exported, what
-//! those with a witness may do, which replicas differ, and whether an upgrade may still be rolled back.
+//! those with a witness may do, which replicas differ, and which engines lack a feature.
 //!
 //! A core keeps these in memory only, so a disk's new thread is told again.
 
@@ -60,7 +60,6 @@ impl Task for CoreSettings {
             Command::LimitRebuilds(limit(view.rebuilds())),
             Command::SetZone(zone_of(&view, engine.node())),
             Command::SetIscsiVolumes(exported.map(|volume| volume.group).collect()),
-            Command::KeepSpareSegments(!feature_gates::are_known(engine, &view, Feature::BurstPool)),
         ];
         commands.extend_from_slice(&self.of_witnesses.1);
         if commands != self.commands {

@@ -19,7 +19,6 @@ use tonic::{Request, Response, Status};
 
 use super::watch::Task;
 use super::{repairs, replicas};
-use crate::compat;
 use crate::disks::DiskSet;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, on_leader, purge};
@@ -56,7 +55,7 @@ impl Task for DonorDriver {
         }
         let volumes: Vec<&VolumeRecord> = local.iter().map(|(_, volume, _)| *volume).collect();
         let seen: Survey = survey::survey_volumes(engine, &view, &volumes, |_, holds| holds).await;
-        let obstacles: BTreeSet<ReplicaId> = obstacles(engine, kept).await;
+        let obstacles: BTreeSet<ReplicaId> = obstacles(engine).await;
         for (disk, volume, status) in local {
             let found: Instant = *self.found.entry(status.replica).or_insert_with(Instant::now);
             let retention_s: u64 = volume.policy.protection.bin_s.unwrap_or(engine.config.bin_retention_s);
@@ -123,7 +122,6 @@ impl DonorDriver {
                 }
                 reply.verified
             }
-            Err(status) if compat::lacks_donors(&status) => verifies,
             Err(status) => {
                 tracing::debug!(replica = %donor, %status, "the volume's leader has not taken a donor");
                 false
@@ -201,8 +199,8 @@ async fn is_space_wanted(engine: &Engine, disk: DiskId) -> bool {
     wanted_at.is_some_and(|at| at.elapsed() < WANTED_FOR)
 }
 
-/// The donors whose disks the planner needs, out of `all`.
-async fn obstacles(engine: &Arc<Engine>, all: BTreeSet<ReplicaId>) -> BTreeSet<ReplicaId> {
+/// The donors whose disks the planner needs.
+async fn obstacles(engine: &Arc<Engine>) -> BTreeSet<ReplicaId> {
     let request: Request<api::GetHealthRequest> = Request::new(api::GetHealthRequest::default());
     let asked = async {
         on_leader!(engine, request, get_health, |engine, _request| async move {
@@ -216,7 +214,8 @@ async fn obstacles(engine: &Arc<Engine>, all: BTreeSet<ReplicaId>) -> BTreeSet<R
     let Ok(Ok(health)) = timeout(TIMEOUT, asked).await else {
         return BTreeSet::new();
     };
-    compat::obstacles_or(health.into_inner().obstacles, all)
+    let listed: api::ReplicaIds = health.into_inner().obstacles.unwrap_or_default();
+    listed.ids.into_iter().map(ReplicaId).collect()
 }
 
 async fn send(

@@ -12,7 +12,6 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tonic::Request;
 
 use super::own_report::OwnReport;
-use crate::compat;
 use crate::peers::{data_probe, remains, report};
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
@@ -81,11 +80,9 @@ async fn answers(engine: &Arc<Engine>, node: NodeId, address: &str) -> bool {
         salvages: remains::salvages(&engine.meta),
         control_address: engine.addresses.control.clone(),
     };
-    match client.ping(request).await {
-        Ok(reply) => {
-            remains::hear_of(engine, address, reply.get_ref().salvages);
-            reply.get_ref().node_id == node.to_string()
-        }
-        Err(status) => compat::lacks_ping(&status),
-    }
+    let Ok(reply) = client.ping(request).await else {
+        return false;
+    };
+    remains::hear_of(engine, address, reply.get_ref().salvages);
+    reply.get_ref().node_id == node.to_string()
 }

@@ -51,7 +51,6 @@ pub(super) async fn run(engine: &Arc<Engine>) {
         if has_begun
             && engine.meta.is_leader()
             && let Some(sample) = due(view.accounts.sampled_unix_s(), now_s, interval_s)
-            && feature_gates::are_known(engine, &view, Feature::Tenancy)
             && let Err(status) = take(engine, sample).await
         {
             tracing::debug!(%status, "usage was not sampled");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_api::features::Feature;
-use cairn_api::ids::{GroupId, LogIndex, NodeId};
+use cairn_api::ids::{GroupId, LogIndex};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::{Findings, Planner, Proposal};
 use cairn_catalogue::{Catalogue, Command, Domain, Fate, NodeRecord, UndoCommand};
@@ -108,7 +108,7 @@ async fn look(engine: &Arc<Engine>, replicas: &mut KnownReplicas) -> Result<(), 
     Ok(())
 }
 
-/// What this engine's catalogue lacks of nodes, because they registered while it was of an earlier release.
+/// Brings the nodes' versions, zones and racks up to date. A stored catalogue of an older build may lack them.
 fn completed_records(view: &Catalogue, told: &[Answer]) -> Vec<Proposal> {
     let completed = |(node, info): &Answer| {
         let (known, info) = (view.nodes.get(node)?, info.as_ref().ok()?);
@@ -138,12 +138,7 @@ async fn propose(engine: &Arc<Engine>, proposals: Vec<Proposal>) {
 async fn execute(engine: &Arc<Engine>, command: &Command, reason: &str) -> Result<(), Status> {
     match command {
         Command::Undo(UndoCommand::Shed(group, replica)) => return purge::shed(engine, *group, *replica, reason).await,
-        Command::GiveUpDisk(disk) => {
-            let lost: NodeId = engine.meta.view().node_of(*disk).map_or(NodeId::NIL, |node| node.id);
-            feature_gates::check_without(engine, Feature::LostDisks, lost).await?;
-            fates::note_if_last(engine, *disk, Fate::Lost).await?;
-        }
-        Command::MoveReplica { .. } => feature_gates::check(engine, Feature::LostDisks).await?,
+        Command::GiveUpDisk(disk) => fates::note_if_last(engine, *disk, Fate::Lost).await?,
         _ => {}
     }
     engine.meta.execute(command).await?;

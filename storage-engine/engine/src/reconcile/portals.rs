@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::features::Feature;
 use cairn_catalogue::{Catalogue, Command, SharingChange, VolumeKey};
 
-use crate::peers::{feature_gates, portal};
+use crate::peers::portal;
 use crate::state::Engine;
 
 const PAUSE: Duration = Duration::from_secs(5);
@@ -31,7 +30,7 @@ async fn pass(engine: &Engine) {
         })
     };
     let nodes: BTreeSet<&str> = portals().map(|(_, portal)| portal.node.as_str()).collect();
-    if nodes.is_empty() || !feature_gates::are_known(engine, &view, Feature::PortalMoves) {
+    if nodes.is_empty() {
         return;
     }
     let addresses: BTreeMap<String, String> = portal::addresses(engine, &view, nodes).await;

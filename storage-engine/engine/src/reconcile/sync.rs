@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_catalogue::VolumeKey;
@@ -21,7 +20,7 @@ use super::replicas::LocalReplicas;
 use super::{clones, expand, failure_detector, init, leaderships, members, planner, sampling, snapshots, tell, watch};
 use crate::meta::group::Meta;
 use crate::meta::group::MetaLeader;
-use crate::peers::{convert, feature_gates, report, route, survey};
+use crate::peers::{convert, report, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -272,8 +271,8 @@ impl Task {
         }
     }
 
-    /// Tells the leader of this node's addresses and disks, where the catalogue has something else. A leader that came from an
-    /// earlier version may not know the disks' pools, so each new one is told once.
+    /// Tells the leader of this node's addresses and disks, where the catalogue has something else. A catalogue that an older
+    /// build stored may lack the disks' pools, so each new leader is told once.
     async fn register(&mut self, engine: &Arc<Engine>) {
         let own = engine.own_record();
         // Nobody is told of an engine that may not open its disks: it may be a copy of the one that is meant.
@@ -289,19 +288,15 @@ impl Task {
         if is_registered(engine) && (is_leaderless || self.registered.as_ref() == Some(&told)) {
             return;
         }
-        let result = match needs_new_rules(&own) {
-            true => feature_gates::check(engine, Feature::DottedNames).await,
-            false => Ok(()),
-        };
         let spec = convert::node_spec(&own, false);
         let message = api::RegisterNodeRequest {
             spec: Some(spec),
             readmit: false,
         };
-        let result = match result {
-            Ok(()) if is_leaderless => register_elsewhere(engine, &message).await,
-            Ok(()) => report::register_node(engine, Request::new(message)).await.map(|_| ()),
-            refused => refused,
+        let result = if is_leaderless {
+            register_elsewhere(engine, &message).await
+        } else {
+            report::register_node(engine, Request::new(message)).await.map(drop)
         };
         match result {
             Ok(()) => self.registered = Some(told),
@@ -421,9 +416,4 @@ async fn register_elsewhere(engine: &Arc<Engine>, message: &api::RegisterNodeReq
         }
     }
     Err(last)
-}
-
-/// Whether engines of earlier versions would refuse the record, or take it for something else.
-fn needs_new_rules(own: &NodeRecord) -> bool {
-    own.name.contains('.') || own.name.len() > 63 || own.disks.iter().any(|disk| !disk.takes_replicas())
 }

@@ -62,16 +62,23 @@ mod tests {
     fn what_an_engine_has_said_counts_while_it_is_away() {
         let known = KnownRules::default();
         let [a, b] = [1, 2].map(cairn_catalogue::samples::record);
-        assert!(!known.has(&a, Feature::DottedNames));
+        let feature: Feature = Feature::Standing;
+        assert!(!known.has(&a, feature));
         let info = |rules| api::NodeInfo {
             node_id: a.id.to_string(),
             rules,
             ..api::NodeInfo::default()
         };
-        known.note(&info(1));
-        assert!(known.has(&a, Feature::DottedNames) && !known.has(&a, Feature::ReplicaCounts));
-        known.note(&info(2));
-        assert!(known.has(&a, Feature::ReplicaCounts) && !known.has(&b, Feature::DottedNames));
-        assert!(known.has(&NodeRecord { rules: 4, ..b }, Feature::Drains));
+        known.note(&info(feature.since() - 1));
+        assert!(!known.has(&a, feature));
+        known.note(&info(feature.since()));
+        assert!(known.has(&a, feature) && !known.has(&b, feature));
+        assert!(known.has(
+            &NodeRecord {
+                rules: feature.since(),
+                ..b
+            },
+            feature
+        ));
     }
 }

@@ -157,8 +157,5 @@ async fn people_are_not_told_wrapped_keys() {
     let catalogue = bench.client(0).get_catalogue(request).await.unwrap().into_inner();
     let volume = &catalogue.volumes[0];
     assert!(volume.encryption.as_ref().is_some_and(|shown| !shown.erased));
-    assert!(
-        catalogue.record.is_empty(),
-        "the record is for engines, which ask for it"
-    );
+    assert!(catalogue.record.is_empty(), "the record is for engines only");
 }

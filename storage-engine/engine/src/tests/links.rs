@@ -71,7 +71,7 @@ async fn only_the_engine_that_has_a_disk_speaks_for_it() {
     let stranger = issue(&elsewhere, "prod/engine/n1", &bench.certificates(0).join("stranger"));
     assert_eq!(dial(address, &stranger, &own).await, None, "of another cluster");
 
-    // An engine of an earlier release is let in from here; one that could speak TLS has to.
+    // An engine without a certificate is let in from here; one that could speak TLS has to.
     let plainly = async |hello: &Hello| answer(TcpStream::connect(address).await.unwrap(), hello).await;
     assert_eq!(plainly(&own).await, Some(HelloCode::Accepted));
     let fallen_back = Hello {
