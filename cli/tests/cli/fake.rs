@@ -409,6 +409,13 @@ impl Control for Service {
     async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> Answer<Volume> {
         let mut state = self.enter()?;
         let mut request = request.into_inner();
+        if let Some(settings) = request.settings.take() {
+            request = CreateVolumeRequest {
+                source_volume: request.source_volume,
+                source_snapshot: request.source_snapshot,
+                ..VolumeSpec::read_known(&settings.named).creation_with_fields(&request.name)
+            };
+        }
         if let Some(code) = state.creation_errors.pop() {
             return Err(Status::new(code, "as the test wants"));
         }

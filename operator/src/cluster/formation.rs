@@ -121,7 +121,7 @@ mod tests {
     fn engine(name: &str, cluster_id: &str, has_disk: bool) -> (String, NodeInfo) {
         let disk = Disk {
             disk_id: format!("disk-{name}"),
-            state: "ok".to_owned(),
+            reported_condition: cairn_api::control::DiskCondition::Ok.into(),
             // What an engine without disks has is in no pool.
             pool: if has_disk { "default" } else { "" }.to_owned(),
             ..Disk::default()

@@ -53,7 +53,7 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
             with_what_fits(&engine.config, &catalogue, spec, &inherited)
         }
     };
-    let fields: api::CreateVolumeRequest = all.creation(&request.name, &VolumeSpec::default());
+    let fields: api::CreateVolumeRequest = all.creation_with_fields(&request.name);
     let was: api::CreateVolumeRequest = std::mem::take(request);
     *request = api::CreateVolumeRequest {
         source_volume: was.source_volume,
@@ -65,7 +65,6 @@ pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequ
         force: was.force,
         near: was.near,
         near_only: was.near_only,
-        terms: Some(all.terms()),
         ..fields
     };
     Ok(Resolved { named, all })
