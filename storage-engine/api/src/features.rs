@@ -8,6 +8,20 @@ pub const RULES: u32 = 14;
 /// The version of the rules in the previous release, 0.1.0. An engine with a lower one is refused, so only later features need a gate.
 pub const OLDEST_RULES: u32 = 13;
 
+/// What is wrong with an engine below [`OLDEST_RULES`].
+pub const TOO_OLD: &str = "is older than release 0.1.0: upgrade it to 0.1.0 first";
+
+/// Refuses an engine that is older than the previous release.
+///
+/// # Errors
+/// A sentence with its name and the remedy.
+pub fn require_supported(name: &str, rules: u32) -> Result<(), String> {
+    if rules >= OLDEST_RULES {
+        return Ok(());
+    }
+    Err(format!("engine '{name}' {TOO_OLD}"))
+}
+
 /// Whether a call was refused because an engine lacks it or its feature. Every release answers so for those of the next.
 #[cfg(feature = "grpc")]
 pub const fn is_unsupported(code: tonic::Code) -> bool {

@@ -1,6 +1,7 @@
 //! Adds engines to a running cluster: tells each new engine which cluster to join, and waits until the cluster has registered it.
 
 use cairn_api::control::{self, NodeInfo};
+use cairn_api::features::require_supported;
 use tonic::Response;
 
 use crate::engines::{Client, Engines};
@@ -68,6 +69,7 @@ pub async fn tell(
                 .map(Response::into_inner)
         })
         .await?;
+    refuse_old(&node)?;
     if !node.cluster_id.is_empty() && node.cluster_id != cluster.cluster_id {
         return Err(Failure::new(
             Kind::Conflict,
@@ -91,6 +93,11 @@ pub async fn tell(
         Retry::UntilTimeout => engines.only(address).call(&doing, join).await?,
     }
     Ok(node)
+}
+
+/// Refuses an engine that is too old, before it claims its disks for a cluster that would not register it.
+pub(crate) fn refuse_old(node: &NodeInfo) -> Result<(), Failure> {
+    require_supported(&node.name, node.rules).map_err(|why| Failure::new(Kind::Precondition, why, ""))
 }
 
 /// Tells a reinstalled engine to take its identity from its disks, for a cluster that cannot be asked.

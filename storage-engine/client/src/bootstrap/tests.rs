@@ -34,6 +34,7 @@ fn answer(name: &str, cluster_id: &str) -> Answer {
         control_address: format!("{name}:7400"),
         data_address: format!("{name}:7401"),
         disks: vec![disk],
+        rules: cairn_api::features::RULES,
         ..NodeInfo::default()
     };
     Answer {
@@ -60,6 +61,14 @@ fn plan_of(answers: &[Answer], name: Option<&str>) -> Result<Plan, Failure> {
 
 fn refusal(answers: &[Answer], name: Option<&str>) -> Failure {
     plan_of(answers, name).unwrap_err()
+}
+
+#[test]
+fn an_engine_from_before_the_previous_release_is_refused_by_name() {
+    let mut old = answer("b", "");
+    old.node.rules = cairn_api::features::OLDEST_RULES - 1;
+    let refused = refusal(&[answer("a", ""), old], None);
+    assert!(refused.what.starts_with("engine 'b' is older than"), "{refused:?}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control as api;
+use cairn_api::features::require_supported;
 use cairn_api::ids::{DiskId, NodeId, REGIONS_MAX, ReplicaId};
 use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
 use cairn_api::status::{MemberRole, VolumeHealth};
@@ -20,7 +21,6 @@ use cairn_core::membership::generation_of;
 use tonic::Status;
 
 use crate::config::address;
-use crate::state::feature_gates::require_supported;
 
 /// Converts a message that the control API and the catalogue define with the same fields.
 pub(crate) fn recode<To: prost::Message + Default>(from: &impl prost::Message) -> To {

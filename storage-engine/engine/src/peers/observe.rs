@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::{Feature, OLDEST_RULES};
+use cairn_api::features::{Feature, OLDEST_RULES, TOO_OLD};
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::{Catalogue, Group, NodeRecord};
@@ -13,7 +13,6 @@ use cairn_catalogue::{Catalogue, Group, NodeRecord};
 use super::quorum;
 use super::{convert, feature_gates, node, route, survey};
 use crate::state::Engine;
-use crate::state::feature_gates::TOO_OLD;
 use crate::tasks::spawn_boxed;
 
 /// What is wrong with a node whose engine cannot be asked.
@@ -227,7 +226,7 @@ mod tests {
             rack: record.configured.rack.clone(),
             disks: vec![api::Disk {
                 disk_id: disk(4).to_string(),
-                state: "ok".to_owned(),
+                reported_condition: api::DiskCondition::Ok.into(),
                 ..Default::default()
             }],
             ..Default::default()

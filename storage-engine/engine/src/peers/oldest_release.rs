@@ -18,14 +18,14 @@
 use std::sync::{Arc, Weak};
 
 use cairn_api::control as api;
-use cairn_api::features::OLDEST_RULES;
+use cairn_api::features::{OLDEST_RULES, require_supported};
 use cairn_api::ids::NodeId;
 use cairn_catalogue::{Catalogue, NodeRecord};
 use futures::future::join_all;
 
 use super::{feature_gates, route};
 use crate::state::Engine;
-use crate::state::feature_gates::{KnownRules, require_supported};
+use crate::state::feature_gates::KnownRules;
 
 /// Has [`check`] precede each of this engine's commits.
 pub(crate) fn guard_commits(engine: &Arc<Engine>) {

@@ -4,19 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use cairn_api::control as api;
-use cairn_api::features::{Feature, OLDEST_RULES};
+use cairn_api::features::Feature;
 use cairn_catalogue::NodeRecord;
-
-/// Refuses an engine that is older than the oldest release which this one works with ([`crate::peers::oldest_release`]).
-pub(crate) fn require_supported(name: &str, rules: u32) -> Result<(), String> {
-    if rules >= OLDEST_RULES {
-        return Ok(());
-    }
-    Err(format!("engine '{name}' {TOO_OLD}"))
-}
-
-/// What is wrong with such an engine.
-pub(crate) const TOO_OLD: &str = "is older than release 0.1.0: upgrade it to 0.1.0 first";
 
 /// The versions of the other engines.
 #[derive(Debug, Default)]
