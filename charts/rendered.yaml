@@ -9,7 +9,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: engine
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   hard: {pods: 1M}
@@ -26,7 +26,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 ---
 # Source: cairn/templates/csi/account.yaml
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi-controller
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 ---
 # Source: cairn/templates/operator/account.yaml
@@ -50,7 +50,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 ---
 # Source: cairn/templates/operator/engines.yaml
@@ -62,7 +62,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: engine
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 ---
@@ -75,7 +75,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi-node
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 ---
@@ -93,7 +93,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 ---
 # Source: cairn/templates/operator/deployment.yaml
@@ -106,7 +106,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 data:
   wishes.json: "[{\"apiVersion\":\"cairn.storage/v1alpha1\",\"kind\":\"StorageCluster\",\"metadata\":{\"name\":\"cairn\"},\"spec\":{}}]"
@@ -120,7 +120,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 provisioner: csi.cairn.storage
 reclaimPolicy: Delete
@@ -140,7 +140,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
   - apiGroups: [cairn.storage]
@@ -175,7 +175,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi-controller
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
   - apiGroups: [""]
@@ -221,7 +221,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
   - apiGroups: [cairn.storage]
@@ -317,7 +317,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -335,7 +335,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -353,7 +353,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
   - apiGroups: [apps]
@@ -381,7 +381,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cairn-backup}
 subjects:
@@ -396,7 +396,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi-controller
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cairn-csi-controller}
 subjects:
@@ -411,7 +411,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cairn-operator}
 subjects:
@@ -426,7 +426,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
   - apiGroups: [""]
@@ -443,7 +443,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi-controller
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
   - apiGroups: [coordination.k8s.io]
@@ -461,7 +461,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
   - apiGroups: [coordination.k8s.io]
@@ -477,7 +477,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
   # The diagnosis says when their pods are not ready.
@@ -547,7 +547,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: cairn-backup}
 subjects:
@@ -562,7 +562,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi-controller
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: cairn-csi-controller}
 subjects:
@@ -578,7 +578,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: cairn-operator}
 subjects:
@@ -593,7 +593,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: cairn-operator}
 subjects:
@@ -608,7 +608,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi-node
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -624,7 +624,7 @@ spec:
         app.kubernetes.io/instance: cairn
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: cairn
-        app.kubernetes.io/version: 0.1.0
+        app.kubernetes.io/version: 0.2.0
     spec:
       # Some clusters allow privileged pods to certain accounts only.
       serviceAccountName: cairn-csi-node
@@ -642,7 +642,7 @@ spec:
       hostPID: true
       containers:
         - name: driver
-          image: localhost/cairn:0.1.0
+          image: localhost/cairn:0.2.0
           imagePullPolicy: IfNotPresent
           command:
             - /usr/local/bin/cairn-csi
@@ -682,7 +682,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -696,7 +696,7 @@ spec:
         app.kubernetes.io/instance: cairn
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: cairn
-        app.kubernetes.io/version: 0.1.0
+        app.kubernetes.io/version: 0.2.0
     spec:
       serviceAccountName: cairn-backup
       
@@ -717,7 +717,7 @@ spec:
       securityContext: {fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
       containers:
         - name: backup
-          image: localhost/cairn:0.1.0
+          image: localhost/cairn:0.2.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/cairn-operator, backups]
           env:
@@ -765,7 +765,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi-controller
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 2
@@ -780,7 +780,7 @@ spec:
         app.kubernetes.io/instance: cairn
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: cairn
-        app.kubernetes.io/version: 0.1.0
+        app.kubernetes.io/version: 0.2.0
     spec:
       serviceAccountName: cairn-csi-controller
       
@@ -802,7 +802,7 @@ spec:
       securityContext: {fsGroup: 65532}
       containers:
         - name: driver
-          image: localhost/cairn:0.1.0
+          image: localhost/cairn:0.2.0
           imagePullPolicy: IfNotPresent
           command:
             - /usr/local/bin/cairn-csi
@@ -831,7 +831,7 @@ spec:
             - {name: identity, mountPath: /etc/cairn-tls, readOnly: true}
             - {name: targets, mountPath: /etc/cairn-backup-targets, readOnly: true}
         - name: csi-provisioner
-          image: localhost/cairn:0.1.0
+          image: localhost/cairn:0.2.0
           imagePullPolicy: IfNotPresent
           command:
             - /usr/local/bin/csi-provisioner
@@ -868,7 +868,7 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: csi-resizer
-          image: localhost/cairn:0.1.0
+          image: localhost/cairn:0.2.0
           imagePullPolicy: IfNotPresent
           command:
             - /usr/local/bin/csi-resizer
@@ -919,7 +919,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 2
@@ -935,7 +935,7 @@ spec:
         app.kubernetes.io/instance: cairn
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: cairn
-        app.kubernetes.io/version: 0.1.0
+        app.kubernetes.io/version: 0.2.0
       annotations:
         cairn.storage/wishes: c79aa848bc32a93e
     spec:
@@ -959,7 +959,7 @@ spec:
         - {key: cairn.storage/fenced, operator: Exists, effect: NoSchedule}
       containers:
         - name: operator
-          image: localhost/cairn:0.1.0
+          image: localhost/cairn:0.2.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/cairn-operator, run]
           env:
@@ -968,7 +968,7 @@ spec:
             - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: CAIRN_POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: CAIRN_DEPLOYMENT, value: cairn-operator}
-            - {name: CAIRN_IMAGE, value: "localhost/cairn:0.1.0"}
+            - {name: CAIRN_IMAGE, value: "localhost/cairn:0.2.0"}
             - {name: CAIRN_WISHES, value: /etc/cairn/wishes.json}
             - {name: RUST_LOG, value: info}
           securityContext:
@@ -1013,7 +1013,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   # The engines track attachments, and fence the previous node: no VolumeAttachment can be stuck.
@@ -1036,7 +1036,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   paramKind: {apiVersion: v1, kind: Pod}
@@ -1066,7 +1066,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Fail
@@ -1091,7 +1091,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Fail
@@ -1148,7 +1148,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: cairn-guards
@@ -1168,7 +1168,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: cairn-mirror-pods
@@ -1183,7 +1183,7 @@ metadata:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: operator
     app.kubernetes.io/instance: cairn
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: cairn-pod-status

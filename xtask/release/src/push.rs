@@ -54,7 +54,7 @@ pub(crate) fn parse_destination(text: &str) -> Result<String> {
     let (name, tag): (&str, &str) = rest.rsplit_once(':').unwrap_or_default();
     ensure!(
         name.split('/').all(|part| is_word(part, "._-")) && is_word(tag, "._-"),
-        "it must have the form HOST/NAME:TAG, such as registry.example.com/storage/cairn:0.1.0"
+        "it must have the form HOST/NAME:TAG, such as registry.example.com/storage/cairn:0.2.0"
     );
     ensure!(
         name == name.to_ascii_lowercase(),
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_destination_has_three_parts() {
         for good in [
-            "registry.example.com:5000/storage/cairn:0.1.0",
+            "registry.example.com:5000/storage/cairn:0.2.0",
             "localhost/cairn:1",
             "host:5000/cairn:V1",
         ] {

@@ -74,7 +74,7 @@ const SNAPSHOT_CRDS: &str = "usr/share/cairn/snapshot-crds";
 #[command(
     after_help = "Examples:\n  cargo xtask image --output cairn.tar\n  ctr --namespace k8s.io images import cairn.tar\n  \
     kind load image-archive cairn.tar\n  k3s ctr images import cairn.tar\n  \
-    cargo xtask image --push registry.example.com/storage/cairn:0.1.0"
+    cargo xtask image --push registry.example.com/storage/cairn:0.2.0"
 )]
 pub struct Options {
     /// The archive to write, in OCI layout. [default: cairn-image.tar in the target directory]
