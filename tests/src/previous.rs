@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use crate::binaries::{Binaries, caches};
 
-/// The commit of the previous release. Change it after each release.
+/// The commit of the previous release. After each release, change it and `cairn_api::features::OLDEST_RULES`.
 pub const COMMIT: &str = "b09c0de9a17c8c1987202285fe0bdaefbd524dea";
 /// Names the folder of its programs, for tests that run with or without them.
 pub const DIR_VARIABLE: &str = "CAIRN_PREVIOUS_BIN_DIR";

@@ -1,12 +1,13 @@
-//! Backward compatibility: clusters stored by earlier releases open intact, and their public interfaces still exist.
+//! Backward compatibility: clusters stored by earlier releases open intact, and the documented names still exist.
 //!
 //! `tests/released` has a folder for each release:
 //! - `killed.tar.xz`, `stopped.tar.xz`: the directory of a cluster that its `cairn dev` made, after a kill and after an orderly end;
 //! - `full.tar.xz`, if there is one: the same, killed after writes until ENOSPC. Its volume `aged` was written at random, and each block
 //!   holds its offset;
 //! - `states.tar.xz`, if there is one: two clusters and their bucket, see [`states`];
-//! - `exports.txt`: the SHA-256 of each of its exports;
-//! - `surface.txt`: commands, flags, JSON fields, metrics, fields of the control API, and settings.
+//! - `exports.txt`: the SHA-256 of each of its exports.
+//!
+//! Only the previous release has a list of its documented names, see [`surface`].
 #![forbid(unsafe_code)]
 
 mod chart;

@@ -1,5 +1,8 @@
-//! What programs may have been written against: one line for each command, flag, JSON field, metric, call and field of the control API, and
-//! setting. None of a release's list may be missing.
+//! The names that the manual shows, and that programs may have been written against: one line for each command, flag, JSON field, metric,
+//! setting, field of a custom resource, value and object of the chart, and parameter of a storage class.
+//!
+//! `surface.txt` has those of the previous release. A line may be taken out only with an upgrade step in the changelog. The control API
+//! has to last only for a rolling upgrade, which the suite `upgrade` checks.
 //!
 //! A new release gets its list from `cargo test --workspace --test released -- --ignored --nocapture` on its commit.
 
@@ -9,12 +12,15 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Tool, metrics, schema};
+use cairn_tests::{Cluster, ClusterOptions, Tool, metrics};
 use serde_json::Value;
 
-/// Where the sources are that describe the control API and the settings.
-const PROTOCOL: &str = "storage-engine/api/proto/control.proto";
+/// The names of the previous release.
+const RELEASED: &str = include_str!("surface.txt");
+/// The source that describes the settings.
 const SETTINGS: &str = "storage-engine/engine/src/config/default.toml";
+/// The kinds of the chart's objects that users refer to by name.
+const NAMED_KINDS: [&str; 4] = ["CSIDriver", "DaemonSet", "Deployment", "StorageClass"];
 
 /// What is asked for JSON, in this order.
 const QUESTIONS: [&str; 18] = [
@@ -40,18 +46,13 @@ const QUESTIONS: [&str; 18] = [
 
 #[test]
 fn nothing_that_was_released_is_missing() -> Result<()> {
-    let present = surface()?;
-    for release in super::releases()? {
-        let list = release.join("surface.txt");
-        let released = fs::read_to_string(&list).with_context(|| format!("no {}", list.display()))?;
-        let missing: Vec<&str> = released.lines().filter(|line| !present.contains(*line)).collect();
-        ensure!(
-            missing.is_empty(),
-            "missing since {}:\n{}",
-            release.display(),
-            missing.join("\n")
-        );
-    }
+    let present: BTreeSet<String> = surface()?;
+    let missing: Vec<&str> = RELEASED.lines().filter(|line| !present.contains(*line)).collect();
+    ensure!(
+        missing.is_empty(),
+        "missing since the previous release:\n{}",
+        missing.join("\n")
+    );
     Ok(())
 }
 
@@ -65,14 +66,15 @@ fn print_the_list() -> Result<()> {
 fn surface() -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    lines.extend(schema::declarations(&fs::read_to_string(source.join(PROTOCOL))?));
+    kubernetes(&source, &mut lines)?;
     settings(&fs::read_to_string(source.join(SETTINGS))?, &mut lines);
     with_fresh(&ClusterOptions::default(), |cluster| {
         commands(cluster, &[], &mut lines)?;
         for question in QUESTIONS {
             let answer = cluster.json(&question.split(' ').collect::<Vec<_>>());
             let name = question.split(' ').take(2).collect::<Vec<_>>().join(" ");
-            fields(&name, &answer.with_context(|| question.to_owned())?, &mut lines);
+            let answer: Value = answer.with_context(|| question.to_owned())?;
+            fields(&format!("json {name}."), &answer, &mut lines);
         }
         let engine = &cluster.engines[0].config;
         let (_, page) = metrics::get(engine.at(engine.metrics), "/metrics")?;
@@ -105,18 +107,66 @@ pub(crate) fn subcommands(help: &str) -> impl Iterator<Item = &str> {
         .filter(|name| !["", "help"].contains(name))
 }
 
-/// All fields of an answer, by their paths.
-fn fields(path: &str, value: &Value, lines: &mut BTreeSet<String>) {
+/// All fields of a value, by their paths. `prefix` stands before each.
+fn fields(prefix: &str, value: &Value, lines: &mut BTreeSet<String>) {
     match value {
         Value::Object(object) => {
             for (key, inner) in object {
-                let path = format!("{path}.{key}");
-                lines.insert(format!("json {path}"));
-                fields(&path, inner, lines);
+                lines.insert(format!("{prefix}{key}"));
+                fields(&format!("{prefix}{key}."), inner, lines);
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| fields(&format!("{path}[]"), item, lines)),
+        Value::Array(items) => {
+            let prefix: String = format!("{}[].", prefix.trim_end_matches('.'));
+            for item in items {
+                fields(&prefix, item, lines);
+            }
+        }
         _ => {}
+    }
+}
+
+/// The fields of custom resources, the chart's values and objects, and the parameters of storage classes.
+fn kubernetes(source: &Path, lines: &mut BTreeSet<String>) -> Result<()> {
+    let read = |path: &str| fs::read_to_string(source.join(path)).with_context(|| format!("cannot read {path}"));
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    for file in fs::read_dir(source.join("crds"))? {
+        let definition: Value = serde_saphyr::from_str(&fs::read_to_string(file?.path())?)?;
+        let kind: String = text(&definition["spec"]["names"]["kind"]);
+        for version in definition["spec"]["versions"].as_array().into_iter().flatten() {
+            let name: String = format!("crd {kind}/{}", text(&version["name"]));
+            let parts: &Value = &version["schema"]["openAPIV3Schema"]["properties"];
+            properties(&name, &parts["spec"], lines);
+            properties(&format!("{name} status"), &parts["status"], lines);
+        }
+    }
+    let values: Value = serde_saphyr::from_str(&read("charts/cairn/values.yaml")?)?;
+    fields("value ", &values, lines);
+    let objects: Vec<Value> = serde_saphyr::from_multiple(&read("charts/rendered.yaml")?)?;
+    for object in objects {
+        let kind: String = text(&object["kind"]);
+        if NAMED_KINDS.contains(&kind.as_str()) {
+            lines.insert(format!("object {kind} {}", text(&object["metadata"]["name"])));
+        }
+    }
+    // A test of the driver writes the table that follows the page's first comment.
+    let page: String = read("docs/kubernetes/storage-classes.md")?;
+    let table: &str = page.split("<!--").nth(1).context("no table of parameters")?;
+    let names = table
+        .lines()
+        .filter_map(|row| row.strip_prefix("| `")?.split('`').next());
+    lines.extend(names.map(|name| format!("parameter {name}")));
+    Ok(())
+}
+
+/// All fields that a schema declares, by their paths and with their types.
+fn properties(path: &str, schema: &Value, lines: &mut BTreeSet<String>) {
+    for (key, inner) in schema["properties"].as_object().into_iter().flatten() {
+        lines.insert(format!("{path}.{key} {}", inner["type"].as_str().unwrap_or("any")));
+        properties(&format!("{path}.{key}"), inner, lines);
+    }
+    if let Some(items) = schema.get("items") {
+        properties(&format!("{path}[]"), items, lines);
     }
 }
 

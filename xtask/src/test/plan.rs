@@ -100,7 +100,7 @@ pub(super) const CHECKS: &[Check] = &[
         .load(Slots(2)).needs(&[Need::Clients, Need::CsiSanity, Need::PreviousRelease]).starts(WITH_DRIVER).reads(&[]),
     suite(Rest, Part::Manual, "commands of the manual", "manual", 5).needs(&[Need::Clients, Need::Initiators]),
     suite(Rest, Part::Released, "what was released", "released", 5)
-        .filter(&["--skip", "references"]).needs(&[Need::Clients, Need::FakeTime]).reads(&[]),
+        .filter(&["--skip", "references"]).needs(&[Need::Clients, Need::FakeTime]).reads(&["docs/kubernetes/storage-classes.md"]),
     check(Rest, Part::Package, "the Debian package", Program(RELEASE, &["package", "--try"])).needs(&[Need::Clients]).starts(ENGINES),
     check(Rest, Part::Package, "pushing to a registry", Suite("registry", 12)).needs(&[Need::Clients, Need::Registry]).reads(&[]),
     check(Rest, Part::Kubernetes, "the chart", Suite("chart", 5))
