@@ -8,6 +8,7 @@
 //! | [`direction`] | imports that point one way |
 //! | [`modules`] | a core whose modules stand in an order |
 //! | [`messages`] | decisions by typed reasons, and not by wording |
+//! | [`gates`] | no feature gate that is always open |
 //! | [`words`] | nothing left for later |
 //! | [`skips`] | tests that cannot pass by returning early |
 //! | [`assertions`] | no assertion that never runs |
@@ -27,6 +28,7 @@ mod assertions;
 mod banned;
 mod dialect;
 mod direction;
+mod gates;
 mod headers;
 mod history;
 mod lengths;
@@ -75,13 +77,14 @@ impl fmt::Display for Finding {
 
 type Rule = fn(&Tree) -> Vec<Finding>;
 
-const RULES: [Rule; 17] = [
+const RULES: [Rule; 18] = [
     lengths::check,
     safety::check,
     banned::check,
     direction::check,
     modules::check,
     messages::check,
+    gates::check,
     words::check,
     skips::check,
     assertions::check,

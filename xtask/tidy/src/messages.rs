@@ -1,8 +1,9 @@
-//! No decision by the wording of Cairn's own messages, and none by an unknown call, outside the `compat` modules.
+//! No decision by the wording of Cairn's own messages, and none by an unknown call, outside the gates and the `compat` modules.
 
 use syn::visit::{self, Visit};
 
 use super::Finding;
+use super::gates::FEATURES;
 use super::source::{Source, Tree, is_test_only};
 
 const PRODUCT: [&str; 4] = ["cli/src", "csi-driver/src", "operator/src", "storage-engine"];
@@ -60,7 +61,7 @@ fn one(source: &Source) -> Vec<Finding> {
     let probes = source
         .names()
         .into_iter()
-        .filter(|(_, name)| name.ends_with("Code::Unimplemented"))
+        .filter(|(_, name)| name.ends_with("Code::Unimplemented") && source.path != FEATURES)
         .map(|(line, _)| (line, "ask for a `Feature`, or put the fallback into `compat`"));
     wordings
         .chain(probes)
@@ -111,6 +112,7 @@ mod tests {
         let lines = |path: &str| Vec::from_iter(check(&Tree::of(path, bad)).iter().map(|finding| finding.line));
         assert_eq!(lines("cli/src/x.rs"), [2, 3, 5]);
         assert_eq!(lines(FOREIGN[0]), [5]);
+        assert_eq!(lines(FEATURES), [2, 3]);
         assert!(lines("cli/src/compat.rs").is_empty());
     }
 }

@@ -128,7 +128,6 @@ const ENGINE_ROWS: Rows = &[
     &["fakes", "identity", "meta"],
     &["devices"],
     &["state"],
-    &["compat"],
     &["certificate", "peers"],
     &["access"],
     &["reconcile"],
