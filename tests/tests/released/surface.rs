@@ -9,10 +9,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Tool, metrics};
+use cairn_tests::{Cluster, ClusterOptions, Tool, metrics, wait};
 use serde_json::Value;
 
 /// The names of the previous release.
@@ -21,6 +22,7 @@ const RELEASED: &str = include_str!("surface.txt");
 const SETTINGS: &str = "storage-engine/engine/src/config/default.toml";
 /// The kinds of the chart's objects that users refer to by name.
 const NAMED_KINDS: [&str; 4] = ["CSIDriver", "DaemonSet", "Deployment", "StorageClass"];
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What is asked for JSON, in this order.
 const QUESTIONS: [&str; 18] = [
@@ -70,6 +72,11 @@ fn surface() -> Result<BTreeSet<String>> {
     settings(&fs::read_to_string(source.join(SETTINGS))?, &mut lines);
     with_fresh(&ClusterOptions::default(), |cluster| {
         commands(cluster, &[], &mut lines)?;
+        wait::until("a disk's health is known", TIMEOUT, || {
+            let list: Value = cluster.json(&["disk", "list"])?;
+            ensure!(list["disks"][0]["health"].is_object(), "{list}");
+            Ok(())
+        })?;
         for question in QUESTIONS {
             let answer = cluster.json(&question.split(' ').collect::<Vec<_>>());
             let name = question.split(' ').take(2).collect::<Vec<_>>().join(" ");
