@@ -149,7 +149,9 @@ async fn question(engines: &Engines, address: &str) -> Result<Answer, Failure> {
 
 /// Decides from the answers. `fresh` is the id a new cluster would get.
 fn plan(answers: &[Answer], name: Option<&str>, fresh: ClusterId) -> Result<Plan, Failure> {
-    answers.iter().try_for_each(|answer| crate::joining::refuse_old(&answer.node))?;
+    answers
+        .iter()
+        .try_for_each(|answer| crate::joining::refuse_old(&answer.node))?;
     refuse_twins(answers)?;
     let clusters: BTreeSet<&str> = answers
         .iter()

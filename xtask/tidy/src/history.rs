@@ -4,8 +4,8 @@ use super::Finding;
 use super::source::Tree;
 
 const CHANGELOG: &str = "CHANGELOG.md";
-/// The internals explain old formats. The runbooks are generated, and name problems that only a cluster of mixed versions has.
-const EXEMPT: [&str; 2] = ["docs/internals/", "docs/runbooks.md"];
+/// The internals explain old formats.
+const EXEMPT: &str = "docs/internals/";
 
 /// One of these before one of [`BUILDS`] compares versions.
 const RELATIVE: [&str; 6] = ["earlier", "former", "old", "older", "previous", "this"];
@@ -30,7 +30,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 fn is_for_users(path: &str) -> bool {
-    (path == "README.md" || path.starts_with("docs/")) && !EXEMPT.iter().any(|exempt| path.starts_with(exempt))
+    (path == "README.md" || path.starts_with("docs/")) && !path.starts_with(EXEMPT)
 }
 
 /// The versions that have a section, except the newest.
