@@ -49,19 +49,7 @@ pub struct NodeInfo {
     /// Who may use the control API over the network: "this machine", "certificates" or "everybody".
     #[prost(string, tag = "72")]
     pub access: ::prost::alloc::string::String,
-    /// Catalogue feature level that the engine supports. Each level adds to the previous one:
-    ///
-    /// * 1: node names with dots, and diskless nodes
-    /// * 2: replica count changes, and deleting a volume while keeping its snapshots
-    /// * 3: declaring disks lost
-    /// * 4: drains, zones, volume policies and log compaction
-    /// * 5: restores
-    /// * 6: stored pools and replica counts, and volume salvage
-    /// * 7: shared attachments and iSCSI
-    /// * 8: the recycle bin, recovery points, reverts and standbys
-    /// * 9: tenants, quotas, usage, tiering and AWS KMS
-    /// * 10: rebuild limits, and salvages that clones do not block
-    /// * 11: atomic updates of volume settings, and requests for another node's devices
+    /// Catalogue feature level that the engine supports: 13 for 0.1.0, and 14 for 0.2.0. An engine below 13 is refused.
     #[prost(uint32, tag = "71")]
     pub rules: u32,
     /// Zone from the engine's configuration. Empty if unset.
@@ -70,7 +58,7 @@ pub struct NodeInfo {
     /// Rack from the engine's configuration. Empty if unset.
     #[prost(string, tag = "91")]
     pub rack: ::prost::alloc::string::String,
-    /// Address of the iSCSI listener, as host:port. Empty if disabled, and absent for an earlier release.
+    /// Address of the iSCSI listener, as host:port. Empty if disabled.
     #[prost(string, optional, tag = "92")]
     pub iscsi_address: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -132,7 +120,7 @@ pub struct Disk {
     /// The disk was replaced or removed, and the cluster will not use it again.
     #[prost(bool, tag = "79")]
     pub removed: bool,
-    /// Machine-readable form of `state`. Earlier releases leave this unspecified.
+    /// Machine-readable form of `state`.
     #[prost(enumeration = "DiskCondition", tag = "80")]
     pub reported_condition: i32,
 }
@@ -166,8 +154,7 @@ pub struct NvmeHealth {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListDevicesRequest {
-    /// Name of the target node. Empty for this engine's node. Engines with `NodeInfo.rules` below 11 ignore this field and
-    /// use their own devices.
+    /// Name of the target node. Empty for this engine's node.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
 }
@@ -179,7 +166,7 @@ pub struct ListDevicesReply {
     /// How the node's CSI plugin attaches volumes: "nbd", "ublk" or "fuse". Empty if there is no plugin.
     #[prost(string, tag = "2")]
     pub volume_device: ::prost::alloc::string::String,
-    /// The node is a container, so the devices may be its host's. Earlier releases report false.
+    /// The node is a container, so the devices may be its host's. Engines of 0.1.0 report false.
     #[prost(bool, tag = "3")]
     pub in_container: bool,
 }
@@ -244,11 +231,9 @@ pub struct AddDiskRequest {
     #[prost(bool, tag = "5")]
     pub change_pool: bool,
     /// If present, the disk is the file `cairn.disk` in the directory `path`. The file is created or expanded as needed.
-    /// Earlier releases reject such a request.
     #[prost(message, optional, tag = "6")]
     pub directory: ::core::option::Option<DirectoryDisk>,
-    /// Name of the target node. Empty for this engine's node. Engines with `NodeInfo.rules` below 11 ignore this field and
-    /// use their own devices.
+    /// Name of the target node. Empty for this engine's node.
     #[prost(string, tag = "7")]
     pub node: ::prost::alloc::string::String,
 }
@@ -264,7 +249,7 @@ pub struct DirectoryDisk {
     /// Creates a missing directory. If false, a missing directory is an error, because its filesystem may be unmounted.
     #[prost(bool, tag = "3")]
     pub create_directory: bool,
-    /// Creates no file on the node's root filesystem, where a directory is while its own is not mounted. Earlier releases
+    /// Creates no file on the node's root filesystem, where a directory is while its own is not mounted. Engines of 0.1.0
     /// ignore this field.
     #[prost(bool, tag = "4")]
     pub refuse_root_filesystem: bool,
@@ -563,7 +548,7 @@ pub struct GetClusterRequest {
     /// Omits volumes, and answers from this engine's copy of the catalogue, which may be stale.
     #[prost(bool, tag = "1")]
     pub nodes_only: bool,
-    /// Omits volumes, but still asks the meta leader for the catalogue. Earlier releases ignore this field.
+    /// Omits volumes, but still asks the meta leader for the catalogue.
     #[prost(bool, tag = "2")]
     pub without_volumes: bool,
 }
@@ -761,7 +746,6 @@ pub struct CreateVolumeRequest {
     #[prost(message, optional, tag = "91")]
     pub terms: ::core::option::Option<VolumeTerms>,
     /// If present, supersedes the other fields that specify a setting, and a clone inherits every setting not named here.
-    /// Earlier releases ignore this field; check `Volume.settings_applied`.
     #[prost(message, optional, tag = "92")]
     pub settings: ::core::option::Option<VolumeSettings>,
     /// No overcommit limit refuses the standby of a copy.
@@ -1202,7 +1186,7 @@ pub struct Volume {
     /// Incoming replicas, which will replace or add to the existing ones.
     #[prost(message, repeated, tag = "9")]
     pub joining: ::prost::alloc::vec::Vec<Replica>,
-    /// Desired replica count, below which the volume is degraded. Earlier releases report 0.
+    /// Desired replica count, below which the volume is degraded.
     #[prost(uint32, tag = "10")]
     pub replicas_wanted: u32,
     /// Capacity of the volume's smallest disk or region, if less than `size_bytes`; otherwise 0. Set only by the call that
@@ -1917,7 +1901,7 @@ pub struct ListLocalReplicasRequest {
     /// Includes the space used by each snapshot.
     #[prost(bool, tag = "40")]
     pub with_snapshots: bool,
-    /// If not empty, selects these volumes instead of all volumes. Earlier releases ignore this field.
+    /// If not empty, selects these volumes instead of all volumes.
     #[prost(uint64, repeated, tag = "41")]
     pub volume_ids: ::prost::alloc::vec::Vec<u64>,
     /// ID of a client whose name is wanted.
@@ -2069,7 +2053,7 @@ pub struct Snapshot {
     /// The volume's filesystem was frozen while the snapshot was taken.
     #[prost(bool, tag = "13")]
     pub frozen: bool,
-    /// Logical sector size of its volume in bytes, even if that was deleted. Earlier releases report 0.
+    /// Logical sector size of its volume in bytes, even if that was deleted. Engines of 0.1.0 report 0.
     #[prost(uint32, tag = "41")]
     pub sector_size: u32,
 }
@@ -2327,10 +2311,9 @@ pub struct Health {
     /// Volumes with an unfinished salvage.
     #[prost(string, repeated, tag = "10")]
     pub salvaging: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Earlier releases omit this field.
     #[prost(message, optional, tag = "11")]
     pub rebuilds: ::core::option::Option<RebuildSettings>,
-    /// Former replicas that occupy disks needed for a rebuild. Earlier releases omit this field.
+    /// Former replicas that occupy disks needed for a rebuild.
     #[prost(message, optional, tag = "12")]
     pub obstacles: ::core::option::Option<ReplicaIds>,
     /// The reports that are still valid.
@@ -2384,7 +2367,7 @@ pub struct NodeHealth {
     /// The node is being evacuated to leave the cluster permanently.
     #[prost(bool, tag = "12")]
     pub retiring: bool,
-    /// Number of the node's replicas that are lost or must move, and that no disk can take. Earlier releases report 0.
+    /// Number of the node's replicas that are lost or must move, and that no disk can take.
     #[prost(uint32, tag = "13")]
     pub unplaced: u32,
     /// How long the node has been reachable on the control network but not on the replication network, measured like
@@ -2599,7 +2582,7 @@ pub struct ReportSilenceRequest {
     /// How long the data port of each otherwise responsive node has been unreachable, by node ID.
     #[prost(map = "string, uint64", tag = "3")]
     pub isolated_ms: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
-    /// The reporter's state. Absent if a disk's thread is blocked, or the reporter runs an earlier release.
+    /// The reporter's state. Absent if a disk's thread is blocked.
     #[prost(message, optional, tag = "4")]
     pub info: ::core::option::Option<NodeInfo>,
     /// Sequence number of the report within the process, for detecting gaps.
@@ -2832,7 +2815,7 @@ pub struct DiskActivity {
     /// Additional block map cache that the disk's data needs. 0 if the cache is large enough.
     #[prost(uint64, tag = "8")]
     pub map_shortfall_bytes: u64,
-    /// The disk's lost blocks appear in `Volume.lost`. Earlier releases report only `lost_s_ago`.
+    /// Always true: the disk's lost blocks appear in `Volume.lost`.
     #[prost(bool, tag = "9")]
     pub lists_lost_blocks: bool,
     /// Space that cannot be freed, because it shares segments with unreadable blocks that no other replica has. 0 unless
@@ -2922,7 +2905,7 @@ pub struct DeletionPlan {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListBinRequest {
-    /// Lists only this tenant's entries, and measures its volumes. Engines before version 12 of the rules ignore it.
+    /// Lists only this tenant's entries, and measures its volumes.
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
 }
@@ -3019,7 +3002,7 @@ pub struct ProtectVolumeRequest {
     pub recovery_points: ::core::option::Option<bool>,
     #[prost(string, optional, tag = "4")]
     pub claim_manifest: ::core::option::Option<::prost::alloc::string::String>,
-    /// Added to those of the volume. This and the next fields are ignored until all engines have version 12 of the rules.
+    /// Added to those of the volume.
     #[prost(message, repeated, tag = "5")]
     pub revision_changes: ::prost::alloc::vec::Vec<RevisionChange>,
     /// Replaces the volume's record of the same uid.
@@ -3708,7 +3691,7 @@ pub enum ScrubAction {
     /// Starts a pass, replacing a periodic one. A pass that was already requested continues at the new rate.
     Begin = 1,
     Stop = 2,
-    /// Starts a pass that also reads unused space. Earlier releases reject this action.
+    /// Starts a pass that also reads unused space.
     BeginSurface = 3,
 }
 impl ScrubAction {
@@ -4347,7 +4330,7 @@ pub mod control_client {
         }
         /// Attaches a volume to any number of clients that only read, and keeps all writers out until each has detached. Uses
         /// only `name`, `client` and `generation`. Idempotent. Fails with FAILED_PRECONDITION if a writer is attached, and with
-        /// UNIMPLEMENTED while any engine is of an earlier release.
+        /// UNIMPLEMENTED while any engine is of 0.1.0.
         pub fn attach_reader(
             &mut self,
             request: impl tonic::IntoRequest<super::AttachVolumeRequest>,
@@ -4361,8 +4344,7 @@ pub mod control_client {
             call(&mut self.0, request.into_request())
         }
         /// Fences a node's current mount of a shared filesystem, by detaching the file server that has admitted it. The other
-        /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again. Fails with
-        /// UNIMPLEMENTED while any engine is of an earlier release.
+        /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again.
         pub fn fence_mount(
             &mut self,
             request: impl tonic::IntoRequest<super::FenceMountRequest>,
@@ -4389,7 +4371,7 @@ pub mod control_client {
             call(&mut self.0, request.into_request())
         }
         /// Records whether a node has a writable mount of a shared filesystem. Idempotent. Fails with UNIMPLEMENTED while any
-        /// engine is of an earlier release.
+        /// engine is of 0.1.0.
         pub fn record_mount(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordMountRequest>,
@@ -5670,14 +5652,13 @@ pub mod control_server {
         ) -> Result<Response<super::Attachment>, Status>;
         /// Attaches a volume to any number of clients that only read, and keeps all writers out until each has detached. Uses
         /// only `name`, `client` and `generation`. Idempotent. Fails with FAILED_PRECONDITION if a writer is attached, and with
-        /// UNIMPLEMENTED while any engine is of an earlier release.
+        /// UNIMPLEMENTED while any engine is of 0.1.0.
         async fn attach_reader(
             &self,
             request: Request<super::AttachVolumeRequest>,
         ) -> Result<Response<super::Attachment>, Status>;
         /// Fences a node's current mount of a shared filesystem, by detaching the file server that has admitted it. The other
-        /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again. Fails with
-        /// UNIMPLEMENTED while any engine is of an earlier release.
+        /// nodes see a failover. Repeating the call has no effect until the node has mounted the volume again.
         async fn fence_mount(
             &self,
             request: Request<super::FenceMountRequest>,
@@ -5688,7 +5669,7 @@ pub mod control_server {
             request: Request<super::AdmitMountRequest>,
         ) -> Result<Response<super::AdmitMountReply>, Status>;
         /// Records whether a node has a writable mount of a shared filesystem. Idempotent. Fails with UNIMPLEMENTED while any
-        /// engine is of an earlier release.
+        /// engine is of 0.1.0.
         async fn record_mount(
             &self,
             request: Request<super::RecordMountRequest>,
