@@ -199,8 +199,8 @@ mod tests {
                 pool: "default".to_owned(),
                 state: disk_state.to_owned(),
                 reported_condition: match disk_state {
-                    "ok" => cairn_api::control::DiskCondition::Ok.into(),
-                    _ => cairn_api::control::DiskCondition::Failed.into(),
+                    "ok" => DiskCondition::Ok.into(),
+                    _ => DiskCondition::Failed.into(),
                 },
                 capacity_bytes: 1 << 30,
                 used_bytes: 1 << 29,
