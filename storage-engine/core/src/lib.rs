@@ -28,7 +28,6 @@ pub mod time;
 pub use disk::base::BASES_MAX;
 pub use disk::latency::STALLED_AFTER;
 pub use disk::links::congestion::Arrivals;
-pub use disk::links::grants::GRANTS;
 pub use disk::message_bytes;
 pub use disk::repair::WRITE_BACKS_MAX;
 pub use disk::send_queue::{SEND_BYTES_MAX, SendQueue};

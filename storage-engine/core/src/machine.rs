@@ -20,9 +20,6 @@ use cairn_format::superblock::Superblock;
 
 use crate::config::CoreConfig;
 use crate::disk::base::MapRead;
-use crate::disk::beats::DISKS;
-use crate::disk::links::congestion::RECEIPTS;
-use crate::disk::links::grants::GRANTS;
 use crate::disk::postponed::Postponed;
 use crate::disk::space::anchors::Anchors;
 use crate::disk::space::status::Teller;
@@ -530,12 +527,7 @@ impl Running {
         match message {
             PeerMessage::Raft(wire) => {
                 let Some(group) = self.groups.get_mut(&wire.group) else {
-                    return match wire.group {
-                        DISKS => self.take_beat(from, &wire),
-                        RECEIPTS => self.context.take_receipt(from, &wire),
-                        GRANTS => self.context.take_grant(from, &wire),
-                        _ => self.call_to_lost(&wire),
-                    };
+                    return self.call_to_lost(&wire);
                 };
                 self.dirty.insert(wire.group);
                 group.step(&mut self.context, from, wire);
@@ -573,6 +565,15 @@ impl Running {
                 if group.is_some_and(|group| group.take_comparison(&mut self.context, from, &own)) {
                     self.dirty.insert(own.group);
                 }
+            }
+            PeerMessage::Beat(beat) => self.context.take_beat(from, &beat),
+            PeerMessage::Hibernation { session, notice } => self.take_notice(from, session, notice),
+            PeerMessage::Grant(grant) => self.context.take_grant(from, &grant),
+            PeerMessage::Receipt(receipt) => self.context.take_receipt(from, &receipt),
+            PeerMessage::Reach(own) => {
+                self.for_peer(own.group, |group, context| {
+                    group.take_reach_message(context, from, &own);
+                });
             }
         }
     }

@@ -18,6 +18,7 @@ mod encode;
 mod header;
 mod hello;
 mod repair;
+mod signal;
 mod stream;
 
 pub use catch_up::{
@@ -33,6 +34,7 @@ pub use encode::{EncodedFrame, body_bytes_estimate, encode};
 pub use header::{FrameHeader, decode_header};
 pub use hello::{HELLO_BYTES, HELLO_REPLY_BYTES, Hello, HelloCode, HelloReply};
 pub use repair::{FoundBlock, RepairRefusal, RepairReply, RepairRequest, RepairSource, WantedBlock};
+pub use signal::{DiskBeat, Fitness, Notice, ReachMessage, ReachStep, Receipt, WindowGrant};
 pub use stream::{KEPT_MAX, KeptSlots, SlotMask, StreamGrant, StreamPart, Urgency};
 
 /// The version of the peer wire that this build speaks; a peer of another version is refused in the greeting.
@@ -79,7 +81,6 @@ pub enum RaftKind {
     TransferLeader,
     ReadIndex,
     ReadIndexResponse,
-    Unreachable,
 }
 
 /// A Raft message of one group, fields as in raft-rs's `Message`.
@@ -310,6 +311,21 @@ pub enum PeerMessage {
     CatchUpReply(CatchUpReply),
     /// A leader compares a follower with itself. Engines before version 14 of the rules close the link at it.
     Comparison(Box<ComparisonMessage>),
+    /// A heartbeat between two disks.
+    Beat(DiskBeat),
+    /// A replica hibernates, or is awake.
+    Hibernation {
+        /// As in the sender's beats.
+        session: u64,
+        /// What the replica says.
+        notice: Notice,
+    },
+    /// A window for flow control.
+    Grant(WindowGrant),
+    /// A measurement of a congested link.
+    Receipt(Receipt),
+    /// A probe of a voter, or a request for leadership or its grant.
+    Reach(ReachMessage),
 }
 
 impl PeerMessage {
@@ -338,7 +354,12 @@ impl PeerMessage {
             | Self::RepairRequest(_)
             | Self::CatchUpOffer(_)
             | Self::Comparison(_)
-            | Self::CatchUpRequest(_) => 0,
+            | Self::CatchUpRequest(_)
+            | Self::Beat(_)
+            | Self::Hibernation { .. }
+            | Self::Grant(_)
+            | Self::Receipt(_)
+            | Self::Reach(_) => 0,
         }
     }
 }

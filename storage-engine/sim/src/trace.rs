@@ -57,11 +57,8 @@ impl Trace {
             Effect::Send { to, message } => {
                 self.mix(u64::from(to.to_bytes()[0]));
                 self.mix(cairn_core::message_bytes(message) as u64);
-                if let PeerMessage::Raft(raft) = message {
-                    self.mix(raft.term.get());
-                    self.mix(raft.index.get());
-                    self.mix(raft.commit.get());
-                    self.mix(raft.stamp_ns);
+                for word in message.digest_words().into_iter().flatten() {
+                    self.mix(word);
                 }
             }
             Effect::Write { io, offset, buffers } => {
@@ -158,6 +155,11 @@ fn brief_raft(raft: &RaftMessage) -> String {
 fn brief_message(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Raft(raft) => brief_raft(raft),
+        PeerMessage::Beat(_)
+        | PeerMessage::Hibernation { .. }
+        | PeerMessage::Grant(_)
+        | PeerMessage::Receipt(_)
+        | PeerMessage::Reach(_) => format!("{message:?}"),
         PeerMessage::Request(request) => {
             let what = match &request.op {
                 GatewayOp::Write {

@@ -4,43 +4,19 @@
 //! stops. Links deliver in order until they break. So a sender starts a new *session* with each link, and a new session in either
 //! direction starts a new *epoch*, which ends the hibernation of all groups that the two disks share.
 //!
-//! On the wire these are Raft messages of the group 0, which does not exist. `commit_term` is the sender's session.
-//!
-//! | message | kind | other fields |
-//! |---|---|---|
-//! | beat | `HeartbeatResponse` | fitness, space and `stamp_ns` as usual; `to` and `commit` echo session and stamp; `term` 1 asks for beats |
-//! | hibernate | `Heartbeat` | `commit` is the group, `index` its last entry; `from`, `to` and `term` as usual |
-//! | wake | `Unreachable` | the same |
-//!
-//! A beat's `from` is 2 if the disk is about to fill, and 1 if not.
+//! A beat also says whether the disk is about to fill.
 //! The leaders of volumes with recovery points ask for beats to learn this, also while they are awake.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, Term};
-use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+use cairn_api::ids::{DiskId, GroupId};
+use cairn_format::peer::{DiskBeat, Fitness, Notice, PeerMessage};
 
-use super::fitness::Fitness;
 use super::{DiskContext, Room};
 use crate::time::Timestamp;
 
-/// The group that these messages name.
-pub(crate) const DISKS: GroupId = GroupId(0);
-
-const HAS_SPACE: ReplicaId = ReplicaId(1);
-const ABOUT_TO_FILL: ReplicaId = ReplicaId(2);
-
-/// What one replica tells another about hibernation.
-#[derive(Clone, Copy)]
-pub(crate) struct Notice {
-    pub(crate) group: GroupId,
-    pub(crate) from: ReplicaId,
-    pub(crate) to: ReplicaId,
-    pub(crate) term: Term,
-    /// The leader hibernates with this as the last entry. `None` if the sender does not hibernate.
-    pub(crate) last: Option<LogIndex>,
-}
+/// No group has this number, so its credit includes no space that is set aside for one.
+const NO_GROUP: GroupId = GroupId(0);
 
 /// What a peer's latest beat in this epoch said.
 #[derive(Clone, Copy)]
@@ -162,27 +138,6 @@ impl Beats {
     }
 }
 
-pub(super) const fn blank(kind: RaftKind, session: u64) -> RaftMessage {
-    RaftMessage {
-        group: DISKS,
-        kind,
-        from: ReplicaId(0),
-        to: ReplicaId(0),
-        term: Term(0),
-        log_term: Term(0),
-        index: LogIndex(0),
-        commit: LogIndex(0),
-        commit_term: Term(session),
-        reject: false,
-        reject_hint: LogIndex(0),
-        context: Bytes::new(),
-        stamp_ns: 0,
-        free_blocks: 0,
-        room_blocks: 0,
-        entries: Vec::new(),
-    }
-}
-
 impl DiskContext {
     fn peer(&mut self, disk: DiskId) -> &mut Peer {
         if self.beats.peers.entry(disk).or_default().epoch == 0 {
@@ -224,53 +179,34 @@ impl DiskContext {
     }
 
     pub(crate) fn send_notice(&mut self, disk: DiskId, notice: Notice) {
-        let kind: RaftKind = if notice.last.is_some() {
-            RaftKind::Heartbeat
-        } else {
-            RaftKind::Unreachable
-        };
-        let wire: RaftMessage = RaftMessage {
-            from: notice.from,
-            to: notice.to,
-            term: notice.term,
-            index: notice.last.unwrap_or_default(),
-            commit: LogIndex(notice.group.get()),
-            ..blank(kind, self.peer(disk).own_session)
-        };
-        self.send(disk, PeerMessage::Raft(wire));
+        let session: u64 = self.peer(disk).own_session;
+        self.send(disk, PeerMessage::Hibernation { session, notice });
     }
 
-    /// Takes a message of [`DISKS`], and returns it if it is for a replica.
-    pub(crate) fn take_beat(&mut self, disk: DiskId, wire: &RaftMessage) -> Option<Notice> {
-        if std::mem::replace(&mut self.peer(disk).session, wire.commit_term.get()) != wire.commit_term.get() {
+    /// A beat or a notice has named its sender's session.
+    pub(crate) fn note_session(&mut self, disk: DiskId, session: u64) {
+        if std::mem::replace(&mut self.peer(disk).session, session) != session {
             self.beats.begin_epoch(disk).stamp_ns = 0;
         }
-        if wire.kind != RaftKind::HeartbeatResponse {
-            let last: Option<LogIndex> = (wire.kind == RaftKind::Heartbeat).then_some(wire.index);
-            return Some(Notice {
-                group: GroupId(wire.commit.get()),
-                from: wire.from,
-                to: wire.to,
-                term: wire.term,
-                last,
-            });
-        }
+    }
+
+    pub(crate) fn take_beat(&mut self, disk: DiskId, beat: &DiskBeat) {
+        self.note_session(disk, beat.session);
         let (ticks, until): (u64, u64) = (self.beats.ticks, self.tick_after_timeout());
         let peer: &mut Peer = self.peer(disk);
-        (peer.heard, peer.stamp_ns) = (ticks, wire.stamp_ns);
-        if wire.term.get() != 0 {
+        (peer.heard, peer.stamp_ns) = (ticks, beat.stamp_ns);
+        if beat.wants_beats {
             peer.asked_until = until;
         }
-        peer.beat = (wire.to.get() == peer.own_session && wire.commit.get() != 0).then(|| Beat {
-            answers: Timestamp::from_nanos(wire.commit.get()),
-            fitness: Fitness::read(wire),
+        peer.beat = (beat.echoed_session == peer.own_session && beat.echoed_stamp_ns != 0).then(|| Beat {
+            answers: Timestamp::from_nanos(beat.echoed_stamp_ns),
+            fitness: beat.fitness,
             room: Room {
-                free_blocks: wire.free_blocks,
-                room_blocks: wire.room_blocks,
+                free_blocks: beat.free_blocks,
+                room_blocks: beat.room_blocks,
             },
-            is_about_to_fill: wire.from == ABOUT_TO_FILL,
+            is_about_to_fill: beat.is_about_to_fill,
         });
-        None
     }
 
     /// Sends the beats that are due with this tick. A hung disk is silent, as its replicas are.
@@ -286,23 +222,19 @@ impl DiskContext {
             let Room {
                 free_blocks,
                 room_blocks,
-            } = self.credit(DISKS);
-            let mut wire: RaftMessage = RaftMessage {
-                from: if self.is_about_to_fill() {
-                    ABOUT_TO_FILL
-                } else {
-                    HAS_SPACE
-                },
-                to: ReplicaId(peer.session),
-                commit: LogIndex(peer.stamp_ns),
-                term: Term(wants(peer).into()),
+            } = self.credit(NO_GROUP);
+            let beat = DiskBeat {
+                session: peer.own_session,
                 stamp_ns: self.now.as_nanos(),
+                echoed_session: peer.session,
+                echoed_stamp_ns: peer.stamp_ns,
+                is_about_to_fill: self.is_about_to_fill(),
+                wants_beats: wants(peer),
+                fitness: self.fitness(),
                 free_blocks,
                 room_blocks,
-                ..blank(RaftKind::HeartbeatResponse, peer.own_session)
             };
-            self.write_fitness(&mut wire);
-            self.send(*disk, PeerMessage::Raft(wire));
+            self.send(*disk, PeerMessage::Beat(beat));
         }
         self.beats.peers = peers;
     }

@@ -100,10 +100,9 @@ impl SendQueue {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use cairn_api::ids::{LogIndex, Term};
+    use cairn_api::ids::{LogIndex, ReplicaId, Term};
     use cairn_format::peer::{PeerEntry, RaftMessage};
 
-    use super::super::beats::blank;
     use super::*;
 
     fn raft(kind: RaftKind, group: u64, kib: usize) -> PeerMessage {
@@ -116,7 +115,20 @@ mod tests {
         PeerMessage::Raft(RaftMessage {
             group: GroupId(group),
             entries: Vec::from_iter((kib > 0).then_some(entry)),
-            ..blank(kind, 0)
+            kind,
+            from: ReplicaId(1),
+            to: ReplicaId(2),
+            term: Term(1),
+            log_term: Term(0),
+            index: LogIndex(0),
+            commit: LogIndex(0),
+            commit_term: Term(0),
+            reject: false,
+            reject_hint: LogIndex(0),
+            context: Bytes::new(),
+            stamp_ns: 0,
+            free_blocks: 0,
+            room_blocks: 0,
         })
     }
 

@@ -1,14 +1,13 @@
 //! Raft messages in and out: what a replica checks before raft-rs sees one, and what it adds to those that raft-rs sends.
 
-use cairn_api::ids::{DiskId, LogIndex};
+use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_format::entry::EntryId;
-use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+use cairn_format::peer::{Fitness, PeerMessage, RaftKind, RaftMessage};
 use raft::CAMPAIGN_TRANSFER;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Group;
 use super::message;
-use crate::disk::fitness::Fitness;
 use crate::disk::{DiskContext, Room};
 use crate::event::Report;
 use crate::mutation::mutated;
@@ -39,10 +38,19 @@ impl HeardStamp {
 }
 
 impl Group {
+    /// Whether a message from a disk is for this replica, and from one that it listens to.
+    #[inline(always)]
+    pub(super) fn is_addressed(&mut self, disk: DiskId, from: ReplicaId, to: ReplicaId) -> bool {
+        if to != self.replica || !self.hears(from, disk) {
+            tracing::debug!(group = %self.spec.group, %from, %to, "message for another replica");
+            return false;
+        }
+        true
+    }
+
     /// A Raft message has arrived from a disk.
     pub(crate) fn step(&mut self, context: &mut DiskContext, disk: DiskId, mut wire: RaftMessage) {
-        if wire.to != self.replica || !self.hears(wire.from, disk) {
-            tracing::debug!(group = %self.spec.group, from = %wire.from, to = %wire.to, "message for another replica");
+        if !self.is_addressed(disk, wire.from, wire.to) {
             return;
         }
         self.wake_for_message(context, &wire);
@@ -50,7 +58,7 @@ impl Group {
             // Its promotion may have been committed by a message of this turn, and raft-rs does not campaign before that is applied.
             self.drive(context);
         }
-        if !self.accepts(context, &wire) || self.take_reach_message(context, &wire) {
+        if !self.accepts(context, &wire) {
             return;
         }
         if let Some(reason) = self.forgotten(&wire) {
@@ -134,6 +142,8 @@ impl Group {
                 self.may_vote(context) && self.heard.admits(context, wire) && self.is_above_floor(wire)
             }
             RaftKind::RequestVoteResponse | RaftKind::RequestPreVoteResponse => !self.elects_itself(context),
+            // Only the leader starts a transfer. A follower asks for one with a message that Raft does not see (`reach`).
+            RaftKind::TransferLeader => false,
             RaftKind::TimeoutNow if self.elects_itself(context) => false,
             RaftKind::TimeoutNow if self.map.is_witness() => false,
             RaftKind::TimeoutNow => !context.directives.is_draining() && !self.is_installing() && !self.is_renewed(),
@@ -198,10 +208,9 @@ impl Group {
                 let room: Room = self.space_credit(context);
                 (wire.free_blocks, wire.room_blocks) = (room.free_blocks, room.room_blocks);
                 if wire.kind == RaftKind::HeartbeatResponse {
-                    context.write_fitness(&mut wire);
-                    if self.shuns_leading() {
-                        Fitness::write_avoidance(&mut wire);
-                    }
+                    let mut fitness: Fitness = context.fitness();
+                    fitness.avoids |= self.shuns_leading();
+                    fitness.write(&mut wire);
                     self.witnessing.tell_demotion(context.now, &mut wire);
                 }
                 if self.heard.term == wire.term.get() {

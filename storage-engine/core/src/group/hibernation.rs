@@ -10,11 +10,11 @@
 //! ahead of where it would be without hibernation, which is what the lease relies on.
 
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId, Term};
-use cairn_format::peer::{GatewayOp, RaftKind, RaftMessage};
+use cairn_format::peer::{GatewayOp, Notice, RaftKind, RaftMessage};
 
 use super::{Group, PROBE};
 use crate::disk::DiskContext;
-use crate::disk::beats::{Beat, Notice};
+use crate::disk::beats::Beat;
 use crate::event::{Member, MemberKind};
 use crate::mutation::mutated;
 use crate::time::Timestamp;

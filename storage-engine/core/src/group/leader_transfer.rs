@@ -25,14 +25,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::ids::ReplicaId;
-use cairn_format::peer::{RaftKind, RaftMessage};
+use cairn_format::peer::{Fitness, RaftKind, RaftMessage};
 use raft::INVALID_ID;
 use raft::eraftpb::{Message, MessageType};
 
 use super::witness::WITNESS_LAG_MAX;
 use super::{BASE, Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::DiskContext;
-use crate::disk::fitness::Fitness;
 use crate::disk::latency::STALLED_AFTER;
 use crate::time::Timestamp;
 

@@ -20,7 +20,6 @@ fn kind_of(kind: MessageType) -> Option<RaftKind> {
         MessageType::MsgTransferLeader => RaftKind::TransferLeader,
         MessageType::MsgReadIndex => RaftKind::ReadIndex,
         MessageType::MsgReadIndexResp => RaftKind::ReadIndexResponse,
-        MessageType::MsgUnreachable => RaftKind::Unreachable,
         _ => return None,
     })
 }
@@ -39,7 +38,6 @@ fn raft_type(kind: RaftKind) -> MessageType {
         RaftKind::TransferLeader => MessageType::MsgTransferLeader,
         RaftKind::ReadIndex => MessageType::MsgReadIndex,
         RaftKind::ReadIndexResponse => MessageType::MsgReadIndexResp,
-        RaftKind::Unreachable => MessageType::MsgUnreachable,
     }
 }
 

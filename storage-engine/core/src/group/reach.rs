@@ -24,14 +24,13 @@
 //! that only the unreached voter may have. It then lets the others campaign first. So it does if it has lost the only
 //! copy of an uncommitted entry: the others drop that entry, and the block keeps its former content.
 //!
-//! Probes, requests and grants are messages of the kind `Unreachable`, which Raft never sends. None of this affects safety:
+//! Probes, requests and grants are [`ReachMessage`]s, which Raft never sees. None of this affects safety:
 //! it only starts ordinary transfers and elections.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_api::ids::{LogIndex, ReplicaId, Term};
-use cairn_format::peer::{RaftKind, RaftMessage};
+use cairn_api::ids::{DiskId, LogIndex, ReplicaId, Term};
+use cairn_format::peer::{PeerMessage, ReachMessage, ReachStep};
 
 use super::Group;
 use crate::disk::DiskContext;
@@ -51,16 +50,6 @@ const LATE_TIMEOUTS_MAX: u32 = 3;
 
 /// For so long a failed repair counts, and a leader that has stepped down for it does not campaign.
 const BLOCKED_FOR: Duration = Duration::from_secs(5);
-
-/// What a message of the kind `Unreachable` is.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Note {
-    Probe,
-    /// For leadership.
-    Request,
-    /// A request has started a transfer.
-    Grant,
-}
 
 /// See the module.
 #[derive(Default)]
@@ -159,55 +148,50 @@ impl Group {
                 .iter()
                 .flat_map(|one| silent.iter().map(move |lost| (*one, *lost)))
             {
-                self.send_about(context, Note::Probe, follower, lost);
+                self.send_about(context, ReachStep::Probe, follower, lost);
             }
         }
     }
 
-    /// Sends a message that Raft does not see; `index` names the replica that it is about.
-    fn send_about(&mut self, context: &mut DiskContext, note: Note, to: ReplicaId, about: ReplicaId) {
-        let message = RaftMessage {
+    fn send_about(&mut self, context: &mut DiskContext, step: ReachStep, to: ReplicaId, about: ReplicaId) {
+        let message = ReachMessage {
             group: self.spec.group,
-            kind: RaftKind::Unreachable,
             from: self.replica,
             to,
             term: Term(self.term()),
-            log_term: Term(0),
-            index: LogIndex(about.get()),
-            commit: LogIndex(0),
-            commit_term: Term(0),
-            reject: note != Note::Probe,
-            reject_hint: LogIndex((note == Note::Grant).into()),
-            context: Bytes::new(),
+            step,
+            about,
             stamp_ns: context.now.as_nanos(),
-            free_blocks: 0,
-            room_blocks: 0,
-            entries: Vec::new(),
         };
-        self.send_wire(context, message);
+        if let Some(disk) = self.address(to)
+            && !context.send(disk, PeerMessage::Reach(message))
+        {
+            self.unreachable(context, to);
+        }
     }
 
-    /// Takes a probe, or a request for leadership or its grant; false for any other message.
-    pub(super) fn take_reach_message(&mut self, context: &mut DiskContext, wire: &RaftMessage) -> bool {
-        let about: ReplicaId = ReplicaId(wire.index.get());
-        match wire.kind {
-            RaftKind::Unreachable if wire.reject_hint.get() != 0 => {
-                self.reach.pinned_until = context.now.after(PINNED_FOR);
-            }
-            RaftKind::Unreachable if wire.reject && wire.term.get() == self.term() => {
-                self.asked_to_yield(context, wire.from, about);
-            }
-            RaftKind::Unreachable if wire.reject || context.latency.is_stalled(context.now) => {}
-            RaftKind::Unreachable if about == wire.from => {
+    /// Takes a probe, or a request for leadership or its grant. A hung disk ignores them, as it does Raft messages.
+    pub(crate) fn take_reach_message(&mut self, context: &mut DiskContext, disk: DiskId, message: &ReachMessage) {
+        let (from, about): (ReplicaId, ReplicaId) = (message.from, message.about);
+        if !self.is_addressed(disk, from, message.to) {
+            return;
+        }
+        self.wake(context);
+        if context.latency.are_writes_hung(context.now) {
+            return;
+        }
+        match message.step {
+            ReachStep::Grant => self.reach.pinned_until = context.now.after(PINNED_FOR),
+            ReachStep::Request if message.term.get() == self.term() => self.asked_to_yield(context, from, about),
+            ReachStep::Request => {}
+            ReachStep::Probe if context.latency.is_stalled(context.now) => {}
+            ReachStep::Probe if about == from => {
                 self.reach.probed = Some((about, context.now));
                 self.ask_to_lead(context, about);
             }
-            RaftKind::Unreachable if about == self.replica => self.send_about(context, Note::Probe, wire.from, about),
-            RaftKind::Unreachable => self.send_about(context, Note::Probe, about, about),
-            RaftKind::TransferLeader => {}
-            _ => return false,
+            ReachStep::Probe if about == self.replica => self.send_about(context, ReachStep::Probe, from, about),
+            ReachStep::Probe => self.send_about(context, ReachStep::Probe, about, about),
         }
-        true
     }
 
     /// Asks the leader for leadership, for the sake of a voter or, if that is 0, of a gateway.
@@ -222,7 +206,7 @@ impl Group {
             && context.now >= self.reach.next_request
         {
             self.reach.next_request = context.now.after(PROBE_PAUSE / 2);
-            self.send_about(context, Note::Request, leader, sake);
+            self.send_about(context, ReachStep::Request, leader, sake);
         }
     }
 
@@ -267,7 +251,7 @@ impl Group {
         }
         tracing::warn!(group = %self.spec.group, "this leader reaches neither a gateway nor the other replica: stepping down");
         self.reach.back_off(context.now);
-        self.send_about(context, Note::Grant, witness, witness);
+        self.send_about(context, ReachStep::Grant, witness, witness);
         self.reach.abstains_until = context.now.after(BLOCKED_FOR);
         self.step_down();
     }
@@ -284,7 +268,7 @@ impl Group {
         let is_begun: bool = self.transfer(context, to);
         if is_begun {
             self.reach.back_off(context.now);
-            self.send_about(context, Note::Grant, to, to);
+            self.send_about(context, ReachStep::Grant, to, to);
         }
         is_begun
     }

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use cairn_api::ids::{DiskId, GroupId};
-use cairn_format::peer::RaftMessage;
+use cairn_format::peer::Notice;
 
 use super::Running;
-use crate::disk::beats::Notice;
 use crate::gateway::Gateway;
 use crate::group::Group;
 
@@ -95,10 +94,8 @@ impl Running {
         }
     }
 
-    pub(super) fn take_beat(&mut self, from: DiskId, wire: &RaftMessage) {
-        let Some(notice) = self.context.take_beat(from, wire) else {
-            return;
-        };
+    pub(super) fn take_notice(&mut self, from: DiskId, session: u64, notice: Notice) {
+        self.context.note_session(from, session);
         self.dirty.insert(notice.group);
         let agrees: bool = self
             .groups

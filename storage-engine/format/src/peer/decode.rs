@@ -13,6 +13,7 @@ use super::encode::{
     MESSAGE_WITNESS_OFFER,
 };
 use super::header::FrameHeader;
+use super::signal::is_signal;
 use super::{
     AttachMode, BlockPiece, CONTEXT_BYTES_MAX, GatewayOp, GatewayReply, GatewayRequest, GatewayResult, PeerEntry,
     PeerMessage, RaftMessage, STATUS_EXTENTS_MAX,
@@ -121,6 +122,7 @@ pub(super) struct Decoder<'a> {
 impl Decoder<'_> {
     fn message(&mut self) -> Result<PeerMessage, FormatError> {
         match self.reader.u8("message kind")? {
+            MESSAGE_RAFT if is_signal(&self.body[self.reader.position()..]) => self.signal(),
             MESSAGE_RAFT => self.raft().map(PeerMessage::Raft),
             MESSAGE_REQUEST => self.request(None).map(PeerMessage::Request),
             MESSAGE_CONNECTION_REQUEST => {

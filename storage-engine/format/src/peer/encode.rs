@@ -5,6 +5,7 @@ use cairn_api::block::{Allocation, BlockError, StatusExtent};
 use cairn_api::units::BLOCK_SIZE;
 
 use super::header::FrameHeader;
+use super::signal::{Layout, is_reserved};
 use super::{
     AttachMode, BODY_BYTES_MAX, BlockPiece, CONTEXT_BYTES_MAX, GatewayOp, GatewayReply, GatewayRequest, GatewayResult,
     HEADER_BYTES, PAYLOAD_BYTES_MAX, PeerEntry, PeerMessage, RaftKind, RaftMessage, STATUS_EXTENTS_MAX, TEXT_BYTES_MAX,
@@ -85,6 +86,11 @@ pub fn body_bytes_estimate(message: &PeerMessage) -> usize {
         PeerMessage::CatchUpRequest(request) => request.body_bytes(),
         PeerMessage::CatchUpReply(reply) => reply.body_bytes(),
         PeerMessage::Comparison(message) => message.body_bytes(),
+        PeerMessage::Beat(_)
+        | PeerMessage::Hibernation { .. }
+        | PeerMessage::Grant(_)
+        | PeerMessage::Receipt(_)
+        | PeerMessage::Reach(_) => RAFT_FIXED_BYTES,
         PeerMessage::Reply(GatewayReply { result, .. }) => {
             GATEWAY_FIXED_BYTES
                 + match result {
@@ -123,6 +129,11 @@ pub fn encode(messages: &[PeerMessage]) -> EncodedFrame {
             PeerMessage::CatchUpRequest(request) => encoder.catch_up_request(request),
             PeerMessage::CatchUpReply(reply) => encoder.catch_up_reply(reply),
             PeerMessage::Comparison(message) => encoder.comparison(message),
+            PeerMessage::Beat(beat) => encoder.signal(&Layout::of_beat(beat)),
+            PeerMessage::Hibernation { session, notice } => encoder.signal(&Layout::of_notice(*session, notice)),
+            PeerMessage::Grant(grant) => encoder.signal(&Layout::of_grant(grant)),
+            PeerMessage::Receipt(receipt) => encoder.signal(&Layout::of_receipt(receipt)),
+            PeerMessage::Reach(message) => encoder.signal(&Layout::of_reach(message)),
         }
     }
     let Encoder { mut body, payload } = encoder;
@@ -162,6 +173,7 @@ pub(super) struct Encoder {
 )]
 impl Encoder {
     fn raft(&mut self, message: &RaftMessage) {
+        assert!(!is_reserved(message.group.0), "a group that can exist");
         assert!(
             message.context.len() <= CONTEXT_BYTES_MAX,
             "a context of at most 64 bytes"
@@ -462,8 +474,8 @@ impl Encoder {
     }
 }
 
-/// The codes of Raft's kinds on the wire.
-pub(super) const KINDS: [RaftKind; 13] = [
+/// The codes of Raft's kinds on the wire. The next code, 13, belongs to [`super::signal`].
+pub(super) const KINDS: [RaftKind; 12] = [
     RaftKind::Append,
     RaftKind::AppendResponse,
     RaftKind::RequestVote,
@@ -476,10 +488,9 @@ pub(super) const KINDS: [RaftKind; 13] = [
     RaftKind::TransferLeader,
     RaftKind::ReadIndex,
     RaftKind::ReadIndexResponse,
-    RaftKind::Unreachable,
 ];
 
-const fn kind_code(kind: RaftKind) -> u8 {
+pub(super) const fn kind_code(kind: RaftKind) -> u8 {
     match kind {
         RaftKind::Append => 1,
         RaftKind::AppendResponse => 2,
@@ -493,7 +504,6 @@ const fn kind_code(kind: RaftKind) -> u8 {
         RaftKind::TransferLeader => 10,
         RaftKind::ReadIndex => 11,
         RaftKind::ReadIndexResponse => 12,
-        RaftKind::Unreachable => 13,
     }
 }
 

@@ -12,4 +12,5 @@ mod directory;
 mod disk;
 mod peer;
 mod refusals;
+mod signals;
 mod strategies;

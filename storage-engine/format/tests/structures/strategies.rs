@@ -763,7 +763,6 @@ fn raft_kind() -> impl Strategy<Value = RaftKind> {
         TransferLeader,
         ReadIndex,
         ReadIndexResponse,
-        Unreachable,
     ])
 }
 
@@ -786,7 +785,7 @@ fn raft_message() -> impl Strategy<Value = PeerMessage> {
                 room_blocks,
             ] = numbers;
             PeerMessage::Raft(RaftMessage {
-                group: GroupId(group),
+                group: GroupId(group.clamp(1, u64::MAX - 2)),
                 kind,
                 from: ReplicaId(from),
                 to: ReplicaId(to),
@@ -933,6 +932,7 @@ fn gateway_result() -> impl Strategy<Value = GatewayResult> {
 pub(crate) fn peer_message() -> impl Strategy<Value = PeerMessage> {
     prop_oneof![
         raft_message(),
+        super::signals::signal(),
         repair_request(),
         repair_reply(),
         catch_up(),

@@ -2,7 +2,7 @@
 
 use cairn_api::ids::DiskId;
 use cairn_core::event::Event;
-use cairn_core::{GRANTS, message_bytes};
+use cairn_core::message_bytes;
 use cairn_format::peer::PeerMessage;
 
 use super::{Cluster, Happening, MICROSECOND, MILLISECOND, SECOND};
@@ -13,8 +13,7 @@ impl Cluster {
     pub(super) fn send(&mut self, from: usize, to: DiskId, message: PeerMessage) {
         let to = self.number_of(to);
         assert_ne!(from, to, "a message to oneself");
-        let is_ignored: bool =
-            self.setup.ignores_grants && matches!(&message, PeerMessage::Raft(raft) if raft.group == GRANTS);
+        let is_ignored: bool = self.setup.ignores_grants && matches!(message, PeerMessage::Grant(_));
         self.check_sent(from, to, &message);
         match self.links.get_mut(&(from, to)).filter(|link| link.is_up) {
             None => {}

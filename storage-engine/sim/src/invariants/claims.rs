@@ -49,7 +49,6 @@ impl Invariants {
         let process: Process = Process::of(number, &nodes[number]);
         match message {
             PeerMessage::Raft(raft) => {
-                // Notes between disks look like messages of a group that does not exist.
                 let view: Option<ReplicaView<'_>> =
                     nodes[number].core.as_ref().and_then(|core| core.replica(raft.group));
                 let Some((view, claim)) = view.and_then(|view| Some((view, self.claim_of(raft)?))) else {
@@ -78,7 +77,7 @@ impl Invariants {
     fn claim_of(&mut self, raft: &RaftMessage) -> Option<Claim> {
         let mut claim: Claim = Claim::of_term(raft.term);
         match raft.kind {
-            RaftKind::Unreachable | RaftKind::RequestPreVote => return None,
+            RaftKind::RequestPreVote => return None,
             RaftKind::RequestPreVoteResponse if !raft.reject => return None,
             RaftKind::RequestVote => {
                 (claim.vote, claim.entry) = (Some(raft.from), Some((raft.index, Some(raft.log_term))));

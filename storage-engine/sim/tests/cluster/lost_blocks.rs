@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId, Term};
+use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
+use cairn_core::Core;
 use cairn_core::event::{
     Command, CommandReply, DamageCounts, DeviceId, Effect, Event, GroupSpec, HistoryStep, Member, MemberChange,
     ScrubReport, ScrubRequest, ScrubStatus,
 };
 use cairn_core::map::Slot;
 use cairn_core::time::Timestamp;
-use cairn_core::{Core, GRANTS};
-use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+use cairn_format::peer::{PeerMessage, WindowGrant};
 use cairn_sim::cluster::{Cluster, SECOND, Setup, disk_id};
 
 use crate::members::newcomer;
@@ -195,32 +195,18 @@ fn a_follower_that_has_missed_a_lost_block_gets_its_placeholder() {
     assert_eq!(cluster.status(2, VOLUME).lost.blocks(), 1);
 }
 
-/// A leader of release 0.1.0 asks this before it sends a placeholder.
+/// A leader of release 0.1.0 asks this before it sends a placeholder. The encoding of every grant has the announcement.
 #[test]
 fn a_core_that_is_asked_for_a_grant_announces_that_it_takes_placeholders() {
     let (mut cluster, ..) = volume(Setup::new(1));
     cluster.run(Duration::from_secs(1));
-    let question: RaftMessage = RaftMessage {
-        group: GRANTS,
-        kind: RaftKind::Unreachable,
-        from: ReplicaId(0),
-        to: ReplicaId(0),
-        term: Term(0),
-        log_term: Term(0),
-        index: LogIndex(1 << 20),
-        commit: LogIndex(1),
-        commit_term: Term(0),
-        reject: true,
-        reject_hint: LogIndex(0),
-        context: Bytes::new(),
-        stamp_ns: 0,
-        free_blocks: 0,
-        room_blocks: 0,
-        entries: Vec::new(),
+    let question = WindowGrant {
+        window_bytes: 1 << 20,
+        wants_answer: true,
     };
     let event: Event = Event::Peer {
         from: disk_id(1),
-        messages: vec![PeerMessage::Raft(question)],
+        messages: vec![PeerMessage::Grant(question)],
     };
     let now: Timestamp = cluster.nodes[0].clock.read(cluster.now);
     let (core, mut effects): (&mut Core, Vec<Effect>) = (cluster.nodes[0].core.as_mut().unwrap(), Vec::new());
@@ -229,11 +215,11 @@ fn a_core_that_is_asked_for_a_grant_announces_that_it_takes_placeholders() {
     let answers = effects.iter().filter_map(|effect| match effect {
         Effect::Send {
             to,
-            message: PeerMessage::Raft(grant),
-        } if grant.group == GRANTS => Some((*to, grant.commit, grant.reject)),
+            message: PeerMessage::Grant(grant),
+        } => Some((*to, grant.wants_answer)),
         _ => None,
     });
-    assert_eq!(Vec::from_iter(answers), [(disk_id(1), LogIndex(1), false)]);
+    assert_eq!(Vec::from_iter(answers), [(disk_id(1), false)]);
 }
 
 #[test]

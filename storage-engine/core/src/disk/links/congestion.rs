@@ -8,21 +8,15 @@
 //! The delay is zero once the link breaks, so a killed peer is noticed as on any link. A silence ends it too, but only after an election
 //! timeout and up to [`PAUSE_MAX`] more, because TCP on a full link pauses to recover lost packets.
 //! Leases are never extended, and no timer runs faster, so safety does not depend on any of this.
-//!
-//! On the wire a receipt is a Raft message of a group that does not exist. `commit` is the echo, and
-//! `reject` says that frames have arrived slowly since the last receipt.
 
 use std::time::Duration;
 
-use cairn_api::ids::{DiskId, GroupId, LogIndex};
-use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+use cairn_api::ids::DiskId;
+use cairn_format::peer::{PeerMessage, Receipt};
 
 use crate::disk::DiskContext;
-use crate::disk::beats::blank;
 use crate::time::Timestamp;
 
-/// The group that receipts name.
-pub(crate) const RECEIPTS: GroupId = GroupId(u64::MAX - 1);
 /// No wait is extended by more. It is enough for a whole window at 1 Mbit/s.
 pub(crate) const DELAY_MAX: Duration = Duration::from_secs(150);
 /// A faster link carries a whole window within a gateway's request timeout.
@@ -115,13 +109,13 @@ impl DiskContext {
     }
 
     #[cold]
-    pub(crate) fn take_receipt(&mut self, from: DiskId, receipt: &RaftMessage) {
-        if receipt.reject {
+    pub(crate) fn take_receipt(&mut self, from: DiskId, receipt: &Receipt) {
+        if receipt.is_receiving {
             self.note_congestion(from, false);
         }
         if let Some(link) = self.links.congested.get_mut(&from) {
             // An echo from before a reboot may lie in the future.
-            link.echoed = Timestamp::from_nanos(receipt.commit.get()).clamp(link.echoed, self.now);
+            link.echoed = Timestamp::from_nanos(receipt.echoed_stamp_ns).clamp(link.echoed, self.now);
             (link.stamp_ns, link.ahead_bytes) = (receipt.stamp_ns, 0);
         }
     }
@@ -141,14 +135,12 @@ impl DiskContext {
                 && self.now.since(link.heard)
                     < self.config.timing.election_timeout() + PAUSE_MAX + link.delay(link.heard)
             {
-                let receipt: RaftMessage = RaftMessage {
-                    group: RECEIPTS,
-                    commit: LogIndex(link.stamp_ns),
+                let receipt = Receipt {
                     stamp_ns: self.now.as_nanos(),
-                    reject: std::mem::take(&mut link.is_receiving),
-                    ..blank(RaftKind::Unreachable, 0)
+                    echoed_stamp_ns: link.stamp_ns,
+                    is_receiving: std::mem::take(&mut link.is_receiving),
                 };
-                self.send(disk, PeerMessage::Raft(receipt));
+                self.send(disk, PeerMessage::Receipt(receipt));
                 self.links.congested.insert(disk, link);
             }
         }

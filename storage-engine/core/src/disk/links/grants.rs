@@ -3,26 +3,17 @@
 //!
 //! A grant is sent only while a peer's share is less than the usual window, and lapses unless it is repeated. So an idle disk sends none,
 //! and a lost one does no lasting harm. It also announces that this core serves state transfers as streams.
-//!
-//! On the wire it is a Raft message of a group that does not exist. `index` is the window in bytes. Two more fields serve
-//! release 0.1.0, which sends a placeholder of a lost block only to a peer that has announced that it takes them: `commit` has
-//! that announcement, and `reject` asks for a grant in return.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_api::ids::{DiskId, GroupId, LogIndex};
-use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+use cairn_api::ids::DiskId;
+use cairn_format::peer::{PeerMessage, WindowGrant};
 
 use super::LIGHT_BYTES_MAX;
 use crate::disk::DiskContext;
-use crate::disk::beats::blank;
 use crate::time::Timestamp;
 
-/// The group that grants name.
-pub const GRANTS: GroupId = GroupId(u64::MAX);
-/// The announcement that release 0.1.0 waits for.
-const TAKES_PLACEHOLDERS: u64 = 1;
 /// A grant is repeated at this interval.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 /// For so long a grant holds, and a peer counts as a sender.
@@ -50,21 +41,19 @@ impl DiskContext {
     }
 
     pub(crate) fn send_grant(&mut self, to: DiskId) {
-        let grant: RaftMessage = RaftMessage {
-            group: GRANTS,
-            index: LogIndex(self.granted_bytes() as u64),
-            commit: LogIndex(TAKES_PLACEHOLDERS),
-            ..blank(RaftKind::Unreachable, 0)
+        let grant = WindowGrant {
+            window_bytes: self.granted_bytes() as u64,
+            wants_answer: false,
         };
-        self.send(to, PeerMessage::Raft(grant));
+        self.send(to, PeerMessage::Grant(grant));
     }
 
-    pub(crate) fn take_grant(&mut self, from: DiskId, grant: &RaftMessage) {
+    pub(crate) fn take_grant(&mut self, from: DiskId, grant: &WindowGrant) {
         if let Some(link) = self.links.up.get_mut(&from) {
-            let bytes: usize = usize::try_from(grant.index.get()).unwrap_or(usize::MAX);
+            let bytes: usize = usize::try_from(grant.window_bytes).unwrap_or(usize::MAX);
             (link.grant, link.serves_streams) = (Some((bytes, self.now.after(LAPSES_AFTER))), true);
         }
-        if grant.reject {
+        if grant.wants_answer {
             self.send_grant(from);
         }
     }
