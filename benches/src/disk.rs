@@ -5,10 +5,7 @@
 //! therefore fit in memory, and data reads copy nothing.
 
 use std::collections::HashMap;
-use std::fs::File;
-use std::io::{BufReader, BufWriter, Read as _, Write as _};
 use std::ops::AddAssign;
-use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::ids::DiskId;
@@ -106,21 +103,13 @@ pub struct MemoryDisk {
 impl MemoryDisk {
     /// A disk as formatting leaves it.
     pub fn formatted(geometry: Geometry, disk: DiskId) -> Self {
-        let mut formatted = Self::blank(geometry);
-        for offset in ANCHOR_OFFSETS {
-            let anchor = Anchor::formatted(disk).encode();
-            formatted.others.insert(offset / BLOCK_U64, anchor);
-        }
-        formatted
-    }
-
-    fn blank(geometry: Geometry) -> Self {
+        let anchors = ANCHOR_OFFSETS.map(|offset| (offset / BLOCK_U64, Anchor::formatted(disk).encode()));
         let words = usize::try_from(geometry.end() / BLOCK_U64 / 64 + 1).expect("a disk that fits");
         Self {
             geometry,
             payload: Payload::default(),
             is_payload: vec![0; words],
-            others: HashMap::new(),
+            others: HashMap::from(anchors),
             kinds: vec![HeadKind::Hot; geometry.segment_count as usize],
             written: Written::default(),
             read_bytes: 0,
@@ -155,53 +144,6 @@ impl MemoryDisk {
         } else {
             self.is_payload[word] &= !bit;
         }
-    }
-
-    /// Writes all that it holds to a file, for [`Self::load`].
-    ///
-    /// # Panics
-    /// If that fails.
-    pub fn save(&self, path: &Path) {
-        let mut file = BufWriter::new(File::create(path).expect("a file to be written"));
-        let mut put = |bytes: &[u8]| file.write_all(bytes).expect("room for the file");
-        put(&(self.others.len() as u64).to_le_bytes());
-        let mut numbers: Vec<u64> = self.others.keys().copied().collect();
-        numbers.sort_unstable();
-        for word in &self.is_payload {
-            put(&word.to_le_bytes());
-        }
-        for number in &numbers {
-            put(&number.to_le_bytes());
-        }
-        for number in &numbers {
-            put(&self.others[number]);
-        }
-        file.flush().expect("room for the file");
-        // Or the kernel would write it back while somebody measures.
-        file.get_ref().sync_all().expect("the file on the disk");
-    }
-
-    /// A disk as it was saved.
-    ///
-    /// # Panics
-    /// If the file cannot be read, or is of a disk of another layout.
-    pub fn load(path: &Path, geometry: Geometry) -> Self {
-        let mut disk = Self::blank(geometry);
-        let mut file = BufReader::with_capacity(1 << 20, File::open(path).expect("a file to be read"));
-        let mut number = || {
-            let mut bytes = [0; 8];
-            file.read_exact(&mut bytes).expect("a number");
-            u64::from_le_bytes(bytes)
-        };
-        let count = usize::try_from(number()).expect("a count");
-        disk.is_payload.fill_with(&mut number);
-        let numbers: Vec<u64> = (0..count).map(|_| number()).collect();
-        let mut all = vec![0; count * BLOCK];
-        file.read_exact(&mut all).expect("as many blocks");
-        let mut all = Bytes::from(all);
-        let blocks = numbers.into_iter().map(|number| (number, all.split_to(BLOCK)));
-        disk.others = blocks.collect();
-        disk
     }
 }
 

@@ -13,10 +13,7 @@
 pub mod disk;
 mod instant;
 pub mod large;
-pub mod map;
-pub mod paging;
 pub mod pattern;
-pub mod snapshots;
 mod solo;
 pub mod space;
 

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag};
@@ -15,7 +15,7 @@ use cairn_core::Core;
 use cairn_core::config::{CoreConfig, Limits, Timing};
 use cairn_core::event::{
     CheckpointReport, CollectionReport, Command, CommandError, CommandId, CommandReply, DeviceId, Effect, Event,
-    GroupSpec, Member, RecoverySummary, Report, SpaceStatus,
+    GroupSpec, Member, Report, SpaceStatus,
 };
 use cairn_core::time::Timestamp;
 use cairn_format::superblock::Geometry;
@@ -104,18 +104,13 @@ pub struct Work {
 /// How a start went.
 #[derive(Debug)]
 pub struct Recovery {
-    /// From the start to the end of recovery, in the processor's time.
-    pub took: Duration,
     /// Bytes that were read for it.
     pub read_bytes: u64,
-    /// What it found.
-    pub summary: RecoverySummary,
 }
 
 /// See the module.
 pub struct Solo<D = MemoryDisk> {
     core: Core,
-    config: CoreConfig,
     disk: D,
     model: DiskModel,
     now: u64,
@@ -126,7 +121,7 @@ pub struct Solo<D = MemoryDisk> {
     effects: Vec<Effect>,
     replies: VecDeque<(Tag, Result<BlockReply, BlockError>)>,
     command_replies: VecDeque<(CommandId, Result<CommandReply, CommandError>)>,
-    recovered: Option<RecoverySummary>,
+    is_recovered: bool,
     /// The last name that was given to anything.
     name_last: u64,
     work: Work,
@@ -170,8 +165,7 @@ impl<D: Disk> Solo<D> {
             limits,
         };
         let mut solo = Self {
-            core: Core::new(config.clone()),
-            config,
+            core: Core::new(config),
             disk,
             model,
             now: 1_000_000_000,
@@ -181,31 +175,21 @@ impl<D: Disk> Solo<D> {
             effects: Vec::new(),
             replies: VecDeque::new(),
             command_replies: VecDeque::new(),
-            recovered: None,
+            is_recovered: false,
             name_last: 0,
             work: Work::default(),
         };
         let read_before = solo.disk.read_bytes();
-        let since = Instant::now();
         let mut effects = Vec::new();
         solo.core.start(Timestamp::from_nanos(solo.now), &mut effects);
         solo.carry_out(&mut effects);
-        while solo.recovered.is_none() {
+        while !solo.is_recovered {
             solo.step();
         }
         let recovery = Recovery {
-            took: since.elapsed(),
             read_bytes: solo.disk.read_bytes() - read_before,
-            summary: solo.recovered.clone().unwrap_or_default(),
         };
         (solo, recovery)
-    }
-
-    /// The same disk under a new core, as after a crash.
-    pub fn restarted(self) -> (Self, Recovery) {
-        let (limits, model) = (self.config.limits, self.model);
-        let disk = self.into_disk();
-        Self::on(disk, limits, model)
     }
 
     /// What the disk holds.
@@ -216,11 +200,6 @@ impl<D: Disk> Solo<D> {
     /// The disk.
     pub const fn disk(&self) -> &D {
         &self.disk
-    }
-
-    /// The core.
-    pub const fn core(&self) -> &Core {
-        &self.core
     }
 
     /// What the core has done by itself.
@@ -269,12 +248,6 @@ impl<D: Disk> Solo<D> {
         device
     }
 
-    /// Closes a volume again.
-    pub fn close(&mut self, device: DeviceId) {
-        self.push(self.now, Event::CloseDevice(device));
-        self.step();
-    }
-
     /// Hands a request over; its answer comes with [`Self::take`].
     pub fn submit(&mut self, device: DeviceId, op: BlockOp) -> Tag {
         let tag = Tag(self.name());
@@ -297,16 +270,6 @@ impl<D: Disk> Solo<D> {
 
     fn wait(&mut self, tag: Tag) {
         while self.take() != tag {}
-    }
-
-    /// Carries out a command; how long that took in the processor's time, from the request to the answer.
-    ///
-    /// # Panics
-    /// If it fails.
-    pub fn ask_timed(&mut self, command: Command) -> (CommandReply, Duration) {
-        let since = Instant::now();
-        let reply = self.ask(command);
-        (reply, since.elapsed())
     }
 
     /// Carries out a command.
@@ -428,7 +391,7 @@ impl<D: Disk> Solo<D> {
                 Effect::DeviceReply { tag, result, .. } => self.replies.push_back((tag, result)),
                 Effect::Decrypt { tag, read, .. } => self.replies.push_back((tag, read.finish())),
                 Effect::CommandReply { id, result } => self.command_replies.push_back((id, result)),
-                Effect::Report(Report::Recovered(summary)) => self.recovered = Some(summary),
+                Effect::Report(Report::Recovered(_)) => self.is_recovered = true,
                 Effect::Report(Report::Checkpointed(CheckpointReport { .. })) => self.work.checkpoints += 1,
                 Effect::Report(Report::Collected(CollectionReport { segments, blocks, .. })) => {
                     self.work.segments_emptied += segments;

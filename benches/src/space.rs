@@ -135,7 +135,7 @@ fn begin(solo: &mut Solo, case: &Case, size_blocks: u64) -> Load {
 }
 
 /// Writes these blocks of a volume in order.
-pub(crate) fn fill(solo: &mut Solo, device: DeviceId, blocks: std::ops::Range<u64>) {
+fn fill(solo: &mut Solo, device: DeviceId, blocks: std::ops::Range<u64>) {
     let payload = solo.payload();
     let mut next = blocks.start;
     let mut under_way = 0;

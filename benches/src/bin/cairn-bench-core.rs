@@ -12,10 +12,7 @@ use std::path::Path;
 use std::process::{self, Command};
 
 use cairn_benches::large::{self, collected};
-use cairn_benches::map::{self, Layout};
-use cairn_benches::paging;
 use cairn_benches::pattern::Pattern;
-use cairn_benches::snapshots;
 use cairn_benches::space::{self, Case};
 use cairn_format::superblock::Geometry;
 
@@ -23,8 +20,7 @@ use cairn_format::superblock::Geometry;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "one of\n  space PATTERN FILL_PERCENT WRITE_BYTES\n  map sequential|scattered BLOCKS,... DIR\n  \
-                     volumes COUNT DIR\n  paging BYTES\n  snapshots SIZE_BYTES\n  start FILE BLOCKS\n  large|turns DISK_BYTES MAP_BYTES FILE\n  \
+const USAGE: &str = "one of\n  space PATTERN FILL_PERCENT WRITE_BYTES\n  large|turns DISK_BYTES MAP_BYTES FILE\n  \
                      format FILE DISK_BYTES\n  age FILE BLOCKS MAP_BYTES VICTIMS\n  \
                      collected uniform|database SEGMENTS FILL_PERCENT";
 
@@ -42,16 +38,6 @@ fn main() {
             };
             show(space::amplification(&case));
         }
-        ["map", layout, points, dir] => {
-            let layouts = [Layout::Sequential, Layout::Scattered];
-            let layout = layouts.into_iter().find(|known| known.name() == *layout);
-            let points: Vec<u64> = points.split(',').map(number).collect();
-            map::grow(layout.expect("sequential or scattered"), &points, Path::new(dir), show);
-        }
-        ["volumes", count, dir] => show(map::volumes(number(count), Path::new(dir))),
-        ["paging", map_bytes_max] => paging::requests(number(map_bytes_max), show),
-        ["snapshots", size_bytes] => snapshots::snapshots(number(size_bytes), show),
-        ["start", file, blocks] => show(map::started(Path::new(file), number(blocks))),
         ["large", disk_bytes, map_bytes_max, file] => {
             let geometry: Geometry = geometry(disk_bytes);
             show(large::measure(

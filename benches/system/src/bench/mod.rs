@@ -101,7 +101,7 @@ pub(crate) struct Options {
     /// How often each workload is measured on each system, in turn; the median is reported. [default: 3, or 4 for the suite `data`]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=50))]
     rounds: Option<u32>,
-    /// Of the sections `links` and `encryption`, only loads whose name holds this text, such as "randwrite 4k qd32"; may be repeated.
+    /// Of the section `links`, only loads whose name holds this text, such as "randwrite 4k qd32"; may be repeated.
     #[arg(long, value_name = "TEXT")]
     load: Vec<String>,
     /// How long an idle virtual processor polls before it halts, while this measures, in microseconds (the kernel's default

@@ -5,25 +5,16 @@
 //! [`Report`]: a table, and the same figures as JSON.
 
 mod backups;
-mod beside;
+mod balance;
 mod compression;
 mod core;
-mod csi;
-mod encryption;
-mod expand;
 mod iscsi;
 mod large;
 mod limits;
 mod links;
-mod map;
-mod planner;
-mod postgres;
-mod pressure;
-mod processor;
+mod regions;
 mod revert;
-mod scrub;
 mod shares;
-mod snapshots;
 mod space;
 
 use std::cell::OnceCell;
@@ -42,6 +33,9 @@ use super::Options;
 
 pub(super) use large::LargeOptions;
 
+/// Rounds, unless `--rounds` is given.
+const ROUNDS: u32 = 4;
+
 /// A part of the suite.
 struct Section {
     name: &'static str,
@@ -51,31 +45,16 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 21] = [
+const SECTIONS: [Section; 11] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
         run: limits::run,
     },
     Section {
-        name: "expand",
-        about: "how long an expansion takes, and what a running load feels of it",
-        run: expand::run,
-    },
-    Section {
-        name: "scrub",
-        about: "what the reading of disks for damage costs a load, at several paces",
-        run: scrub::run,
-    },
-    Section {
-        name: "repair",
-        about: "one of five engines killed for good: how long until all is whole, and what a load feels meanwhile",
-        run: planner::repair,
-    },
-    Section {
         name: "balance",
         about: "a sixth node for 500 volumes: the moves until the balance rests",
-        run: planner::balance,
+        run: balance::run,
     },
     Section {
         name: "space",
@@ -83,34 +62,14 @@ const SECTIONS: [Section; 21] = [
         run: space::run,
     },
     Section {
-        name: "pressure",
-        about: "what a load feels of collection, on a disk that is nearly full",
-        run: pressure::run,
-    },
-    Section {
-        name: "map",
-        about: "recovery time and memory of maps up to 50 million blocks, and of 10,000 volumes; maps that do not fit into memory",
-        run: map::run,
-    },
-    Section {
         name: "large",
         about: "turns, start, memory and amplification on modelled disks of 1 to 30 TB that are 80% full and aged; restarts and elections of a real engine on 1 TiB",
         run: large::run,
     },
     Section {
-        name: "snapshots",
-        about: "snapshots made and deleted on volumes of 1 GiB and 1 TiB",
-        run: snapshots::run,
-    },
-    Section {
         name: "backups",
         about: "full and incremental backups into an S3 server, their memory, what a load feels of them, and a long list",
         run: backups::run,
-    },
-    Section {
-        name: "encryption",
-        about: "a load on an encrypted volume beside the same on a plain one",
-        run: encryption::run,
     },
     Section {
         name: "links",
@@ -138,30 +97,15 @@ const SECTIONS: [Section; 21] = [
         run: compression::run,
     },
     Section {
-        name: "postgres",
-        about: "PostgreSQL under pgbench is reverted to a minute, and checked",
-        run: postgres::run,
-    },
-    Section {
         name: "regions",
         about: "processor time of a request on a disk with 1, 2 and 4 regions",
-        run: processor::regions,
-    },
-    Section {
-        name: "idle",
-        about: "processor time of an engine with 1,000 idle volumes",
-        run: processor::idle,
-    },
-    Section {
-        name: "csi",
-        about: "how long the calls of the CSI driver take",
-        run: csi::run,
+        run: regions::run,
     },
 ];
 
 /// The names of all sections with what they are, for `--help`.
 pub(super) fn help() -> String {
-    let line = |section: &Section| format!("  {:<10} {}\n", section.name, section.about);
+    let line = |section: &Section| format!("  {:<11} {}\n", section.name, section.about);
     let lines: String = SECTIONS.iter().map(line).collect();
     format!("Sections of the suite `data`:\n{lines}")
 }
@@ -294,7 +238,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
         docs: options.docs,
         dir: options.dir.clone().unwrap_or_else(target_dir).join("cairn-bench-data"),
         seconds: options.seconds,
-        rounds: options.rounds.unwrap_or(beside::ROUNDS),
+        rounds: options.rounds.unwrap_or(ROUNDS),
         loads: options.load.clone(),
         disk_bytes: options.disk_mib.map(|mib| mib << 20),
         large: options.large.clone(),

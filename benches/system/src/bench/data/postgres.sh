@@ -1,5 +1,5 @@
-# Runs in mount and PID namespaces of its own. $1 is the volume's URI, $2 where PostgreSQL is unpacked, and $3 "load", "check",
-# or the filesystem to measure.
+# Runs in mount and PID namespaces of its own. $1 is the volume's URI, $2 where PostgreSQL is unpacked, and $3 the filesystem
+# to measure.
 mount -t tmpfs none /mnt
 mkdir /mnt/nbd /mnt/data /mnt/root
 mount --bind "$2" /mnt/root
@@ -9,7 +9,6 @@ nbdfuse nbd/disk "$1" &
 until [ -e nbd/disk ]; do kill -0 $! && sleep 0.1 || exit; done
 options=loop
 case $3 in
-    check) ;;
     btrfs) mkfs.btrfs -q -K nbd/disk >&2 && options=loop,compress=zstd:1 ;;
     *) mkfs.ext4 -q nbd/disk ;;
 esac
@@ -18,21 +17,10 @@ chown 65534:65534 data
 export PGDATA=/mnt/data/db PGHOST=/mnt PGUSER=nobody PGDATABASE=postgres LC_ALL=C
 pg() { setpriv --reuid 65534 --regid 65534 --clear-groups "$bin/$1" "${@:2}"; }
 trap 'pg pg_ctl -s -t 600 stop || true; umount data; until umount nbd; do sleep 0.1; done; wait' EXIT
-[ "$3" = check ] || pg initdb --data-checksums >&2
-rm -f "$PGDATA/postmaster.pid"
+pg initdb --data-checksums >&2
 pg pg_ctl -s -t 600 -l /mnt/log -o "-k /mnt -h ''" start
-if [ "$3" = load ]; then
-    pg pgbench -q -i -s 2 >&2
-    pg pgbench -c 4 -T $((80 - ($(date +%s) + 10) % 60)) >&2
-elif [ "$3" != check ]; then
-    pg pgbench -q -i -s 10 >&2
-    pg pgbench -c 4 -T 20 | awk '/^tps/ {print $3}'
-    pg psql -qc checkpoint
-    sync -f data
-    df -B1 --output=used data | tail -1
-    exit
-fi
-# Each transaction adds the same amount to four tables.
-pg psql -Atc "select count(distinct sum) from (select sum(abalance) from pgbench_accounts union all select sum(tbalance) from pgbench_tellers
-    union all select sum(bbalance) from pgbench_branches union all select sum(delta) from pgbench_history) sums"
-pg psql -Atc "select (extract(epoch from mtime::timestamptz) * 1000000)::bigint from pgbench_history order by 1"
+pg pgbench -q -i -s 10 >&2
+pg pgbench -c 4 -T 20 | awk '/^tps/ {print $3}'
+pg psql -qc checkpoint
+sync -f data
+df -B1 --output=used data | tail -1

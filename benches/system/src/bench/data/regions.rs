@@ -1,7 +1,6 @@
-//! The engines' CPU time: per request, by the disk's number of regions, and when idle.
+//! An engine's CPU time per request, by the disk's number of regions.
 
 use std::thread;
-use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use cairn_tests::nbd::Client;
@@ -27,7 +26,7 @@ fn side_by_side<T: Send>(count: u32, work: &(dyn Fn(u32) -> Result<T> + Sync)) -
     })
 }
 
-pub(super) fn regions(stage: &Stage) -> Result<Vec<Report>> {
+pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
     let mut report = Report::new(
         "processor time of a request, by the regions of the disk",
         &[
@@ -77,26 +76,5 @@ pub(super) fn regions(stage: &Stage) -> Result<Vec<Report>> {
         }
         report.add(row, object);
     }
-    Ok(vec![report])
-}
-
-pub(super) fn idle(stage: &Stage) -> Result<Vec<Report>> {
-    let mut report = Report::new(
-        "an idle engine",
-        &["volumes", "% of a processor"],
-        "The mean of three engines over 20 seconds; each has a replica of every volume.",
-    );
-    let cluster: Cluster = stage.cluster("idle", 512 << 20)?;
-    side_by_side(20, &|client| {
-        (0..50).try_for_each(|number| cluster.create_volume(&format!("v{client}-{number}"), VOLUME_BYTES))
-    })?;
-    thread::sleep(Duration::from_secs(5));
-    let before: f64 = cpu_us(&cluster)?;
-    thread::sleep(Duration::from_secs(20));
-    let percent: f64 = round((cpu_us(&cluster)? - before) / 3.0 / 20e6 * 100.0);
-    report.add(
-        vec!["1000".to_owned(), format!("{percent:.1}")],
-        json!({"volumes": 1000, "cpu_percent": percent}),
-    );
     Ok(vec![report])
 }
