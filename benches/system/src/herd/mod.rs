@@ -1,7 +1,7 @@
 //! `cargo xtask herd`: what many real engines and many idle volumes cost.
 //!
 //! Each cluster grows through the volume counts, and is measured at each ([`stages`]). CPU time, memory and traffic come from the
-//! kernel, and the calls are those of earlier releases, so `CAIRN_BIN_DIR` can name one of those.
+//! kernel, and the calls are those of the previous release, so `CAIRN_BIN_DIR` can name its programs.
 
 mod sockets;
 mod stages;

@@ -12,7 +12,7 @@ use cairn_client::watch::VolumeWatch;
 use cairn_tests::cluster::ClusterOptions;
 use cairn_tests::engine::Engine;
 use cairn_tests::metrics::Page;
-use cairn_tests::{Binaries, Cluster, Tool, procfs, wait};
+use cairn_tests::{Binaries, Cluster, procfs, wait};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
@@ -89,10 +89,7 @@ fn memory_mib(engine: &Engine) -> Result<f64> {
 
 impl Herd {
     pub(super) fn start(binaries: &Binaries, engines: u8) -> Result<Self> {
-        let help: String = Tool::new(&binaries.cli).args(["disk", "format", "--help"]).ok()?.stdout;
         let options: ClusterOptions = ClusterOptions {
-            // An earlier release has no flag against that.
-            zero_disks: !help.contains("--no-zero"),
             engines: engines.min(FOUNDERS_MAX).into(),
             disk_bytes: (8192 / u64::from(engines)).max(256) << 20,
             lost_after_s: Some(LOST_AFTER_S),
@@ -153,7 +150,7 @@ impl Herd {
         })
     }
 
-    /// Waits until the watch shows that all is well, and sends nothing more; or that not all is. Earlier releases have no watch.
+    /// Waits until the watch shows that all is well, and sends nothing more; or that not all is.
     fn check_watch(&mut self, is_well: bool) -> Result<()> {
         let count: Option<usize> = is_well
             .then(|| self.healthy_volumes())
@@ -163,10 +160,8 @@ impl Herd {
             sleep(Duration::from_secs(2));
             let (mut next, mut sent): (Option<api::WatchVolumesRequest>, usize) = (Some(self.watch.begin()), 0);
             while let Some(request) = next {
-                let page: api::WatchVolumesReply = match self.runtime.block_on(self.client.watch_volumes(request)) {
-                    Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(()),
-                    reply => reply?.into_inner(),
-                };
+                let page: api::WatchVolumesReply =
+                    self.runtime.block_on(self.client.watch_volumes(request))?.into_inner();
                 sent += page.volumes.len();
                 next = self.watch.take(page);
             }
