@@ -1,6 +1,7 @@
 //! Applies the `iscsi` field of a `Volume`. The engines are called only if the spec, its Secret or the engines have changed.
 
 use cairn_api::control::{ChapCredential, ExportVolumeRequest, IscsiTarget, Volume};
+use encoding_rs::UTF_8;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt as _};
 
@@ -78,16 +79,33 @@ pub(super) async fn apply(
 fn credential(secret: &Secret, prefix: &str) -> Option<ChapCredential> {
     let [user, secret] = ["user", "secret"].map(|key| -> Option<String> {
         let bytes: &[u8] = &secret.data.as_ref()?.get(&format!("{prefix}{key}"))?.0;
-        Some(
-            std::str::from_utf8(bytes)
-                .ok()?
-                .trim_start_matches('\u{feff}')
-                .trim_end_matches(['\r', '\n'])
-                .to_owned(),
-        )
+        let (text, _, is_malformed) = UTF_8.decode(bytes);
+        (!is_malformed).then(|| text.trim_end_matches(['\r', '\n']).to_owned())
     });
     (user.is_some() || secret.is_some()).then(|| ChapCredential {
         user: user.unwrap_or_default(),
         secret: secret.unwrap_or_default(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::ByteString;
+
+    use super::*;
+
+    #[test]
+    fn entries_are_read_as_windows_saves_files() {
+        let entry = |key: &str, bytes: &[u8]| (key.to_owned(), ByteString(bytes.to_vec()));
+        let entries = [
+            entry("user", b"\xef\xbb\xbfhost\r\n"),
+            entry("secret", b"\xff\xfep\0w\0\r\0\n\0"),
+        ];
+        let secret = Secret {
+            data: Some(entries.into()),
+            ..Secret::default()
+        };
+        let found: ChapCredential = credential(&secret, "").unwrap();
+        assert_eq!([found.user.as_str(), found.secret.as_str()], ["host", "pw"]);
+    }
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use encoding_rs::UTF_8;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::credentials::hash;
@@ -44,7 +45,7 @@ pub fn admits(file: &Path, authorization: &[u8]) -> bool {
         return false;
     };
     // The time that a comparison of digests takes says nothing about the token.
-    pem::text(file).is_ok_and(|known| match known.trim_start_matches('\u{feff}').trim() {
+    pem::read(file).is_ok_and(|bytes| match UTF_8.decode(&bytes).0.trim() {
         known if known.starts_with(DIGEST_PREFIX) => digest(token) == known,
         known => digest(token) == digest(known),
     })
@@ -60,7 +61,11 @@ mod tests {
         let (file, token) = (folder.path().join("token"), new_token().unwrap());
         let admitted = |shown: &str| admits(&file, format!("Bearer {shown}").as_bytes());
         assert!(!admitted(&token));
-        for known in [format!("{token}\r\n"), digest(&token)] {
+        let utf16: Vec<u8> = format!("\u{feff}{token}\r\n")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        for known in [format!("{token}\r\n").into_bytes(), digest(&token).into_bytes(), utf16] {
             std::fs::write(&file, known).unwrap();
             assert!(admitted(&token));
             assert!(!admitted(&digest(&token)) && !admitted(&new_token().unwrap()) && !admits(&file, b""));

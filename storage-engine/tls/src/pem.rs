@@ -67,7 +67,7 @@ pub fn stamp(file: &Path) -> Stamp {
     Some((inode, file.len(), file.modified().ok()?))
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, PemError> {
+pub(crate) fn read(file: &Path) -> Result<Vec<u8>, PemError> {
     let failed = |source| PemError::Read {
         file: file.to_owned(),
         source,

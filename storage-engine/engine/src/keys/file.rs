@@ -18,11 +18,10 @@ use zeroize::Zeroizing;
 use super::name::{KEY_NAME_BYTES_MAX, is_key_name};
 use super::random::fill_random;
 use super::service::{KeyError, KeyService};
+use super::text::decode;
 
 /// The longest file in bytes: thousands of keys.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// What some editors begin a text with.
-const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Who may not read it: group and others.
 const OTHERS: u32 = 0o077;
 
@@ -62,11 +61,9 @@ impl KeyFile {
                 self.path.display()
             )),
             Problem::Long => self.refused(format!("it is longer than {FILE_BYTES_MAX} bytes")),
-            Problem::NoText => self.refused("it is not text"),
+            Problem::NoText => self.refused("it is not text: save it as UTF-8"),
         })?;
         let mut lines: Vec<Line> = Vec::new();
-        // Windows puts a mark in front of what it saves as text.
-        let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text);
         for (number, text) in (1..).zip(text.lines()) {
             let text = text.trim();
             if text.is_empty() || text.starts_with('#') {
@@ -124,13 +121,12 @@ fn read_private(path: &Path) -> Result<Zeroizing<String>, Problem> {
     }
     // All of it at once: a buffer that grows leaves what it held behind.
     let length = usize::try_from(metadata.len()).unwrap_or(0);
-    let mut text = Zeroizing::new(String::with_capacity(length + 1));
-    file.take(FILE_BYTES_MAX)
-        .read_to_string(&mut text)
-        .map_err(|error| match error.kind() {
-            std::io::ErrorKind::InvalidData => Problem::NoText,
-            _ => Problem::Io(error),
-        })?;
+    let mut bytes: Zeroizing<Vec<u8>> = Zeroizing::new(Vec::with_capacity(length + 1));
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(Problem::Io)?;
+    let text: Zeroizing<String> = decode(&bytes);
+    if text.contains('\0') {
+        return Err(Problem::NoText);
+    }
     Ok(text)
 }
 

@@ -16,6 +16,7 @@ use zeroize::Zeroizing;
 
 use super::name::is_key_name;
 use super::service::{KeyError, KeyService};
+use super::text::decode;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSES_MS: [u64; 3] = [0, 200, 400];
@@ -42,14 +43,10 @@ struct Answer {
 }
 
 /// Reads a credentials file of the AWS CLI, or lines of variables. Of several profiles it takes `default`.
-fn parse_credentials(text: &str) -> Option<Credentials> {
+fn parse_credentials(file: &[u8]) -> Option<Credentials> {
+    let text: Zeroizing<String> = decode(file);
     let (mut profiles, mut profile): (BTreeMap<&str, BTreeMap<String, &str>>, &str) = (BTreeMap::new(), "[default]");
-    for line in text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with(['#', ';']))
-    {
+    for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
         if line.starts_with('[') {
             profile = line;
         } else if let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
@@ -78,11 +75,11 @@ impl Kms {
             "instance" => Ok(Identity::Instance.into()),
             "workload" => Ok(Identity::Workload.into()),
             path => {
-                let text: Zeroizing<String> = tokio::fs::read_to_string(path)
+                let file: Zeroizing<Vec<u8>> = tokio::fs::read(path)
                     .await
                     .map_err(|error| self.refused(format!("{path}: {error}")))?
                     .into();
-                parse_credentials(&text).ok_or_else(|| self.refused(format!("{path} needs aws_access_key_id and aws_secret_access_key, in the profile [default] if it has several")))
+                parse_credentials(&file).ok_or_else(|| self.refused(format!("{path} needs aws_access_key_id and aws_secret_access_key, in the profile [default] if it has several")))
             }
         }
     }
@@ -203,14 +200,20 @@ mod tests {
     #[test]
     fn credentials_are_read_as_the_aws_cli_and_shells_save_them() {
         let plain: &str = "aws_access_key_id = A\naws_secret_access_key = b=\n";
-        assert!(parse_credentials(plain).is_some());
+        let expected: Option<Credentials> = parse_credentials(plain.as_bytes());
+        assert!(expected.is_some());
+        let utf16: Vec<u8> = format!("\u{feff}{plain}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        assert!(parse_credentials(&utf16) == expected);
         for text in [
             format!("\u{feff}[default]\n{plain}[other]\naws_access_key_id = X\n").replace('\n', "\r\n"),
             format!("# a = b\n[cairn]\n{plain}"),
             "export AWS_ACCESS_KEY_ID=\"A\"\nexport AWS_SECRET_ACCESS_KEY='b='".to_owned(),
         ] {
-            assert!(parse_credentials(&text) == parse_credentials(plain), "{text}");
+            assert!(parse_credentials(text.as_bytes()) == expected, "{text}");
         }
-        assert!(parse_credentials(&format!("[a]\n{plain}[b]\n{plain}")).is_none());
+        assert!(parse_credentials(format!("[a]\n{plain}[b]\n{plain}").as_bytes()).is_none());
     }
 }

@@ -17,6 +17,7 @@ mod name;
 mod random;
 mod ring;
 mod service;
+mod text;
 mod token;
 mod vault;
 

@@ -116,6 +116,14 @@ fn a_file_that_windows_saved_is_read() {
     let file = key_file(directory.path(), &text);
     file.check("main").unwrap();
     assert!(file.check("other").is_err());
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let legacy: Vec<u8> = [b"# f\xfcr prod\r\n".as_slice(), line(1, 'a').as_bytes()].concat();
+    for bytes in [&utf16, &legacy] {
+        std::fs::write(directory.path().join("keys"), bytes).unwrap();
+        file.check("main").unwrap();
+    }
+    std::fs::write(directory.path().join("keys"), &utf16[2..]).unwrap();
+    assert!(file.check("main").unwrap_err().to_string().contains("save it as UTF-8"));
 }
 
 #[tokio::test]

@@ -21,6 +21,7 @@ use zeroize::Zeroizing;
 use super::TokenLife;
 use super::http::{Call, Endpoint, HttpError, ask};
 use super::service::{KeyError, KeyService};
+use super::text::decode;
 
 /// How often something is asked in all, while asking again may help.
 const ATTEMPTS_MAX: u32 = 3;
@@ -116,9 +117,13 @@ impl Vault {
         if std::fs::metadata(path).map_err(unreadable)?.len() > TOKEN_BYTES_MAX {
             return Err(refuse("longer than a token"));
         }
-        let text = Zeroizing::new(std::fs::read_to_string(path).map_err(unreadable)?);
-        let mut value =
-            HeaderValue::from_str(text.trim_start_matches('\u{feff}').trim()).map_err(|_| refuse("not a token"))?;
+        let file = Zeroizing::new(std::fs::read(path).map_err(unreadable)?);
+        let text: Zeroizing<String> = decode(&file);
+        let token: &str = text.trim();
+        let mut value: HeaderValue = HeaderValue::from_str(token)
+            .ok()
+            .filter(|_| token.is_ascii())
+            .ok_or_else(|| refuse("not a token, which is one line of ASCII characters"))?;
         if value.is_empty() {
             return Err(refuse("it is empty"));
         }

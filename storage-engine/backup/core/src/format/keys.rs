@@ -5,6 +5,7 @@
 //! name.
 
 use bytes::Bytes;
+use encoding_rs::UTF_8;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -57,6 +58,14 @@ impl Cipher {
     }
 }
 
+/// The printable ASCII characters of a recovery file, in lower case.
+fn significant(letters: impl Iterator<Item = char>) -> String {
+    letters
+        .filter(char::is_ascii_graphic)
+        .map(|letter| letter.to_ascii_lowercase())
+        .collect()
+}
+
 /// What people keep outside the cluster: it opens the [`RepositoryKey`].
 pub struct RecoveryKey(Zeroizing<[u8; 32]>);
 
@@ -73,12 +82,9 @@ impl RecoveryKey {
 
     /// From a file as editors save it: any case, line ends and blanks, UTF-8 or UTF-16, with comments behind `#`.
     pub fn parse(file: &[u8]) -> Option<Self> {
-        let lines = file.split(|byte| b"\r\n".contains(byte));
-        let uncommented = lines.flat_map(|line| line.iter().take_while(|byte| **byte != b'#'));
-        let text: String = uncommented
-            .filter(|byte| byte.is_ascii_graphic())
-            .map(|byte| char::from(byte.to_ascii_lowercase()))
-            .collect();
+        let decoded = UTF_8.decode(file).0;
+        let lines = decoded.split(['\r', '\n']);
+        let text: String = significant(lines.flat_map(|line| line.chars().take_while(|letter| *letter != '#')));
         from_hex(text.strip_prefix(RECOVERY_PREFIX)?).map(Self::new)
     }
 
@@ -90,8 +96,7 @@ impl RecoveryKey {
 
     /// The repository's key from such a file.
     pub fn key_in(&self, file: &[u8]) -> Option<RepositoryKey> {
-        let graphic = file.iter().filter(|byte| byte.is_ascii_graphic());
-        let text: String = graphic.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
+        let text: String = significant(UTF_8.decode(file).0.chars());
         let digits: &str = text.split_once(WRAPPED_PREFIX)?.1;
         self.unwrap_key(Id::parse(digits.get(..32)?)?, digits.get(32..128)?)
     }
@@ -246,8 +251,7 @@ impl Header {
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let json: &[u8] = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-        serde_json::from_slice(json)
+        serde_json::from_str(&UTF_8.decode(bytes).0)
             .ok()
             .filter(|header: &Self| header.format == FORMAT)
     }

@@ -157,7 +157,8 @@ fn nothing_is_collected_beside_a_manifest_that_was_cut_short() {
 #[test]
 fn a_recovery_key_is_read_as_editors_save_it() {
     let text: String = RecoveryKey::new([0xab; 32]).to_text();
-    let noted: String = format!("\u{feff}# für prod\r\n  {} \r\n", text.trim().to_uppercase());
+    // In UTF-16, one byte of 上 is that of a line feed.
+    let noted: String = format!("\u{feff}# für 线上 prod\r\n  {} \r\n", text.trim().to_uppercase());
     for file in [
         text.trim().into(),
         noted.clone().into_bytes(),
