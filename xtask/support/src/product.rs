@@ -35,15 +35,14 @@ fn unless_named(build: impl FnOnce() -> Result<PathBuf>) -> Result<Binaries> {
 pub fn build_driver(binaries: &Binaries) -> Result<Binaries> {
     let mut all: Binaries = binaries.clone();
     if std::env::var_os(DIR_VARIABLE).is_none() {
-        all.csi = build_csi()?.0;
+        all.csi = build_csi()?;
     }
     Ok(all)
 }
 
-/// Builds the CSI driver and what measures it for release, and says where both are.
-pub fn build_csi() -> Result<(PathBuf, PathBuf)> {
-    let dir: PathBuf = cargo::build_release("the CSI driver", &["-p", "cairn-csi", "--bins", "--examples"])?;
-    Ok((dir.join("cairn-csi"), dir.join("examples/latency")))
+/// Builds the CSI driver for release, and says where it is.
+pub fn build_csi() -> Result<PathBuf> {
+    Ok(cargo::build_release("the CSI driver", &["-p", "cairn-csi", "--bins"])?.join("cairn-csi"))
 }
 
 /// Builds the measurements of a core alone for release, and says where the program is.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::names::DEFAULT_POOL;
-use cairn_catalogue::observation::{Observation};
+use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::{self, NoPlace, PlacementRequest};
 use cairn_catalogue::{Catalogue, DiskRecord};
 use tonic::{Request, Response, Status};
