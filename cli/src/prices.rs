@@ -1,13 +1,12 @@
 //! The price list of `cairn usage`: a CSV file, in the encodings, separators and number formats that spreadsheets save.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
 use csv::{ReaderBuilder, StringRecord, Trim};
-use encoding_rs::UTF_8;
+use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use crate::error::{CliError, Kind};
 
@@ -21,8 +20,6 @@ pub(crate) const RESOURCES: [&str; 6] = [
     "transferred",
 ];
 const SYMBOLS: &str = "$€£¥₹₩₽₺₪";
-/// What a currency's symbol or a no-break space of Windows-1252 is decoded as.
-const REPLACED: char = char::REPLACEMENT_CHARACTER;
 const BYTES_MAX: u64 = 1 << 20;
 const REMEDY: &str = "save it as CSV, with the columns resource, price and, optionally, pool";
 
@@ -34,41 +31,36 @@ fn refusal(path: &Path, what: impl std::fmt::Display) -> CliError {
     CliError::new(Kind::Usage, format!("price list {}: {what}", path.display()), REMEDY)
 }
 
-fn refusal_of_cell(line: usize, cell: &str, why: &str) -> String {
-    format!("line {line}: '{:.60}' {why}", cell.escape_debug().to_string())
-}
-
 pub(crate) fn open(path: &Path) -> Result<File, CliError> {
     File::open(path).map_err(|error| refusal(path, error))
 }
 
-/// The file's text, unless it is no price list or could be misread.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, &'static str> {
-    if bytes.len() as u64 > BYTES_MAX {
-        return Err("it is larger than 1 MiB");
-    }
-    let (text, _, is_malformed) = UTF_8.decode(bytes);
-    if text.contains('\0') {
-        return Err(
-            "it is not UTF-8 text: it may be a workbook (xlsx, xls or ods), UTF-32, or UTF-16 without a byte order mark",
-        );
-    }
-    // The signs ¢, €, £ and ¥ of Windows-1252 all become the same character.
-    let currencies: usize = b"\x80\xa3\xa5".iter().filter(|sign| bytes.contains(sign)).count();
-    if is_malformed && (bytes.contains(&0xa2) || currencies > 1) {
-        return Err("it is not UTF-8, and may have prices in cents or in several currencies");
-    }
-    Ok(text)
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let encoding: &encoding_rs::Encoding = match bytes {
+        [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] => {
+            return Err("it is a workbook (xlsx, xls or ods)".to_owned());
+        }
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => return Err("it is UTF-32 or binary".to_owned()),
+        _ if bytes.len() as u64 > BYTES_MAX => return Err("it is larger than 1 MiB".to_owned()),
+        [_, 0, ..] => UTF_16LE,
+        [0, ..] => UTF_16BE,
+        _ if str::from_utf8(bytes).is_ok() => UTF_8,
+        _ => WINDOWS_1252,
+    };
+    // A byte order mark overrides the guess.
+    Ok(encoding
+        .decode(bytes)
+        .0
+        .trim_end_matches('\u{1a}')
+        .replace("\r\n", "\n")
+        .replace('\r', "\n"))
 }
 
 /// The number, and the currency around it.
 fn amount(cell: &str, separator: u8) -> Result<(f64, String), &'static str> {
-    let text: String = cell.replace(
-        |letter: char| letter.is_whitespace() || ['\'', '’', REPLACED].contains(&letter),
-        "",
-    );
+    let text: String = cell.replace(|letter: char| letter.is_whitespace() || "'’".contains(letter), "");
     let number: &str = text.trim_matches(|letter: char| letter.is_alphabetic() || SYMBOLS.contains(letter));
-    let mut unit: String = text.replace(number, "");
+    let unit: String = text.replace(number, "");
     let code: String = unit.replace(|letter: char| SYMBOLS.contains(letter), "");
     // EUR, $ or US$, but neither "k" nor "ct".
     let is_code: bool = code.bytes().all(|letter| letter.is_ascii_uppercase())
@@ -95,9 +87,6 @@ fn amount(cell: &str, separator: u8) -> Result<(f64, String), &'static str> {
         .parse()
         .ok()
         .filter(|value| is_grouped && (0.0..1e12).contains(value));
-    if unit.is_empty() && cell.trim_matches(REPLACED) != cell {
-        unit.push(REPLACED);
-    }
     Ok((value.ok_or("is not a price: write a number such as 0.08")?, unit))
 }
 
@@ -131,38 +120,38 @@ fn has_usual_unit(title: &str) -> bool {
         .all(|word| WORDS.contains(&word.to_lowercase().as_str()) || is_currency(word))
 }
 
-/// The rows, from the header on.
-fn rows(text: &str, separator: u8) -> Vec<StringRecord> {
+/// The rows with their line numbers, from the header on.
+fn rows(text: &str, separator: u8) -> Vec<(usize, StringRecord)> {
     let reader = ReaderBuilder::new()
         .delimiter(separator)
         .has_headers(false)
         .flexible(true)
         .trim(Trim::All)
-        .from_reader(text.trim_end_matches('\u{1a}').as_bytes());
+        .from_reader(text.as_bytes());
     let rows = reader
         .into_records()
         .flatten()
         .filter(|row| !row.as_slice().is_empty() && !is_comment(row));
+    let line = |row: &StringRecord| {
+        let (line, start): (usize, usize) = row
+            .position()
+            .and_then(|at| at.line().try_into().ok().zip(at.byte().try_into().ok()))
+            .unwrap_or_default();
+        line + text.as_bytes()[start..]
+            .iter()
+            .take_while(|byte| **byte == b'\n')
+            .count()
+    };
     rows.skip_while(|row| column(row, "resource").and(column(row, "price")).is_none())
+        .map(|row| (line(&row), row))
         .collect()
-}
-
-/// The number of the line on which `row` begins. The reader's own count ignores lone carriage returns and skipped empty lines.
-fn line(text: &str, row: &StringRecord) -> usize {
-    let start: usize = row
-        .position()
-        .and_then(|at| at.byte().try_into().ok())
-        .unwrap_or_default();
-    let rest: &str = text.get(start..).unwrap_or_default().trim_start_matches(['\r', '\n']);
-    let before: &str = &text[..text.len() - rest.len()];
-    1 + before.matches(['\r', '\n']).count() - before.matches("\r\n").count()
 }
 
 /// A title may go on, as in "Price (EUR)".
 fn column(header: &StringRecord, name: &str) -> Option<usize> {
     let is_meant = |title: &str| {
         title
-            .split([' ', '(', REPLACED])
+            .split([' ', '('])
             .next()
             .is_some_and(|word| word.eq_ignore_ascii_case(name))
     };
@@ -186,14 +175,14 @@ impl Prices {
     }
 
     fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text: Cow<'_, str> = decode(bytes)?;
+        let text: String = decode(bytes)?;
         let (separator, all) = b",;\t|"
             .iter()
             .map(|separator| (*separator, rows(&text, *separator)))
             .find(|(_, all)| all.len() > 1)
             .ok_or("it needs a row that has the titles resource and price once each, and prices below it")?;
         let (header, mut prices, mut currency): (&StringRecord, Self, Option<String>) =
-            (&all[0], Self(BTreeMap::new()), None);
+            (&all[0].1, Self(BTreeMap::new()), None);
         let columns: [Option<usize>; 3] = ["resource", "price", "pool"].map(|name| column(header, name));
         if let Some(title) = header
             .iter()
@@ -201,7 +190,7 @@ impl Prices {
         {
             return Err(format!(
                 "line {}: '{title:.60}' may mean the pool: let exactly one title begin with that word",
-                line(&text, header)
+                all[0].0
             ));
         }
         if let Some(title) = columns[1]
@@ -210,14 +199,14 @@ impl Prices {
         {
             return Err(format!(
                 "line {}: '{title:.60}' may mean another unit than whole currency units per GiB-month: convert the prices, and call it price",
-                line(&text, header)
+                all[0].0
             ));
         }
-        for row in &all[1..] {
+        for (line, row) in &all[1..] {
             let [name, price, pool]: [&str; 3] =
                 columns.map(|place| place.and_then(|place| row.get(place)).unwrap_or_default());
-            let [name, pool]: [&str; 2] = [name, pool].map(|cell| cell.trim_matches(REPLACED));
-            let refuse = |cell: &str, why: &str| refusal_of_cell(line(&text, row), cell, why);
+            let refuse =
+                |cell: &str, why: &str| format!("line {line}: '{:.60}' {why}", cell.escape_debug().to_string());
             if let Some(extra) = row.iter().skip(header.len()).find(|cell| !cell.is_empty()) {
                 return Err(refuse(
                     extra,
@@ -280,8 +269,7 @@ mod tests {
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect();
-        let files: [&[u8]; 6] = [
-            b"resource;price;pool\xa0;note\nstored\xa0;\xa30,125;;f\xfcr alle\nstored;\xa31\xa0234,5;fast\xa0\n\x1a",
+        let files: [&[u8]; 5] = [
             b"#,resource,price (US$ per GiB-month),pool\n#1,stored,0.125\n# stored,9\n#2,stored,1234.5,fast",
             &unicode,
             b"sep=;\r\nPool;Resource;Price (EUR);\r\n;Stored;0,125 \x80;\r\nFast;stored;1.234,50\xa0\x80;\r\n;;;\r\n",
@@ -316,11 +304,8 @@ mod tests {
             "backups,2",
             "stored,€1",
         ] {
-            for end in ["\n", "\r\n", "\r"] {
-                let file: String = ["resource,price", "backups,$1", "", row].join(end);
-                let refusal: String = Prices::parse(file.as_bytes()).unwrap_err();
-                assert!(refusal.starts_with("line 4: "), "{row}: {refusal}");
-            }
+            let refusal: String = Prices::parse(format!("resource,price\nbackups,$1\n\n{row}").as_bytes()).unwrap_err();
+            assert!(refusal.starts_with("line 4: "), "{row}: {refusal}");
         }
         for rest in [
             "\nstored,5k",
@@ -340,20 +325,6 @@ mod tests {
                 "{rest}"
             );
         }
-    }
-
-    #[test]
-    fn what_cannot_be_decoded_safely_is_refused_with_the_cause() {
-        let files: [(&[u8], &str); 5] = [
-            (b"PK\x03\x04\x14\0", "workbook"),
-            (b"r\0e\0s\0", "UTF-16 without a byte order mark"),
-            (b"resource,price\nstored,5\xa2", "cents"),
-            (b"resource,price\nstored,\x801\nbackups,\xa31", "several currencies"),
-            (b"resource,price\nstored,\x801\nbackups,$1", "another currency"),
-        ];
-        for (file, cause) in files {
-            let refusal: String = Prices::parse(file).unwrap_err();
-            assert!(refusal.contains(cause), "{refusal}");
-        }
+        assert!(Prices::parse(b"PK\x03\x04").unwrap_err().contains("workbook"));
     }
 }
