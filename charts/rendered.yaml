@@ -511,8 +511,13 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer, cairn-metrics]
+    resourceNames: [cairn-authority, cairn-csi-controller, cairn-viewer, cairn-metrics]
     verbs: [get, patch, delete]
+  # The operator of 0.1.0 runs under this role until it is replaced, and issues no certificate unless it may look for this Secret.
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [cairn-engines]
+    verbs: [get]
   # An annotation makes the Prometheus Operator read a new token for metrics.
   - apiGroups: [monitoring.coreos.com]
     resources: [servicemonitors]
