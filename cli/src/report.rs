@@ -125,11 +125,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &ReportArgs) -> Result<(), CliError
             command
         })
     };
-    let file: File = pem::private_options()
-        .write(true)
-        .create_new(true)
-        .open(&args.file)
-        .map_err(cannot_write)?;
+    let file: File =
+        pem::open_private(File::options().write(true).create_new(true), &args.file).map_err(cannot_write)?;
     write(file, parts, &mut view).map_err(cannot_write)?;
     Output(global.output).show(&view)
 }

@@ -3,6 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 use std::time::SystemTime;
 
 use rustls_pki_types::pem::{self, PemObject};
@@ -120,7 +121,7 @@ pub fn write_all_private(files: &[(&Path, &str)]) -> std::io::Result<()> {
         let new = new_beside(file);
         // What an attempt that broke off has left may have other permissions.
         let _ = std::fs::remove_file(&new);
-        let opened = private_options().write(true).create_new(true).open(&new);
+        let opened = open_private(OpenOptions::new().write(true).create_new(true), &new);
         let written = opened.and_then(|mut opened| {
             opened.write_all(text.as_bytes())?;
             opened.sync_all()
@@ -135,13 +136,28 @@ pub fn write_all_private(files: &[(&Path, &str)]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// For a new file that only its owner can read. On Windows it gets the rights of its folder.
-pub fn private_options() -> OpenOptions {
-    #[cfg_attr(not(unix), expect(unused_mut, reason = "there are no modes"))]
-    let mut options = OpenOptions::new();
+/// Opens a file that is to be created, so that only its owner can read it.
+///
+/// # Errors
+/// The system's.
+pub fn open_private(options: &mut OpenOptions, path: &Path) -> std::io::Result<std::fs::File> {
     #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options
+    std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
+    // Windows gives a new file the rights of its folder. Nobody else can open it until those are replaced.
+    #[cfg(windows)]
+    std::os::windows::fs::OpenOptionsExt::share_mode(options, 0);
+    let file: std::fs::File = options.open(path)?;
+    if cfg!(windows) {
+        // S-1-3-4 is the file's owner.
+        let rights: [&str; 3] = ["/inheritance:r", "/grant:r", "*S-1-3-4:F"];
+        let ended: Output = Command::new("icacls").arg(path).args(rights).output()?;
+        if !ended.status.success() {
+            let said = String::from_utf8_lossy(&ended.stderr);
+            let what: String = format!("it cannot be closed to other users: {}", said.trim());
+            return Err(std::io::Error::other(what));
+        }
+    }
+    Ok(file)
 }
 
 /// Makes the names in a folder durable. Windows cannot open one for that.

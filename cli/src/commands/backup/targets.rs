@@ -49,7 +49,7 @@ impl KeyKeeper for KeyFile<'_> {
 
     fn write(&self, text: &str) -> Result<(), Error> {
         let write = || {
-            let mut file: File = pem::private_options().append(true).create(true).open(self.path)?;
+            let mut file: File = pem::open_private(File::options().append(true).create(true), self.path)?;
             if !file.metadata().is_ok_and(|known| known.is_file() && known.len() == 0) {
                 return Err(io::Error::other("it is not an empty file"));
             }
