@@ -1,6 +1,5 @@
 //! Results of commands that change something: a short message in table output, and a small object in JSON.
 
-use cairn_api::history::BIN_VOLUMES_MAX;
 use cairn_api::units::counted;
 use serde::Serialize;
 
@@ -22,7 +21,7 @@ impl View for DeletedView {
     fn table(&self) -> String {
         if let Some(until) = &self.in_bin_until {
             format!(
-                "Deleted volume {0}.\nUntil {until}, `cairn volume undelete {1}{0}` brings it back, unless its space is needed or the bin exceeds {BIN_VOLUMES_MAX} volumes.",
+                "Deleted volume {0}.\nUntil {until}, `cairn volume undelete {1}{0}` brings it back, unless its space is needed.",
                 self.name,
                 if self.name.starts_with('-') { "-- " } else { "" }
             )

@@ -12,8 +12,6 @@ pub const SNAPSHOTS_MAX: usize = 1000;
 /// Beyond so many snapshots, a volume with points keeps none in the bin. The points of a day take about 200 of the other places, and
 /// the rest is for those before pods and rollouts.
 pub const SNAPSHOTS_BESIDE_POINTS: usize = 750;
-/// How many volumes the bin holds.
-pub const BIN_VOLUMES_MAX: usize = 2000;
 /// How far back points reach.
 pub const POINTS_S: u64 = 86_400;
 /// Their distance beyond the last hour.

@@ -4,7 +4,8 @@
 //! - **Something waits for the space.** A leader reports a write that it cannot admit to the engine of each disk that is too full, and a
 //!   replica reports that it cannot catch up. Fullness alone is no reason, since nobody may ever write again. The write waits longer than
 //!   the bin takes to give way, so the bin's space is as good as free, and counts in no figure or limit. An undeletion is checked instead.
-//! - **The catalogue's limits**: [`VOLUMES_MAX`], a new snapshot that has no other place, and the places of a volume's recovery points.
+//! - **The catalogue's limits**: the cluster's last places for volumes, a new snapshot that has no other place, and the places of a
+//!   volume's recovery points. Temporary volumes, which were made to be lost with their pods, are kept up to [`TEMPORARY_MAX`].
 //! - **A user's request**, with its flag.
 //!
 //! Losing or removing a node is none of these. A volume without a quorum stays until it expires, because its nodes may return, and one
@@ -31,10 +32,13 @@ use cairn_core::event::Member;
 use crate::VolumeKey;
 use crate::catalogue::Catalogue;
 use crate::commands::bin::shed;
+use crate::limits::VOLUMES_MAX;
 use crate::undo::{Binned, Item};
 
-/// Each costs as much as an idle volume.
-pub const VOLUMES_MAX: usize = cairn_api::history::BIN_VOLUMES_MAX;
+/// Each costs as much memory as an idle volume, and jobs can leave them by the ten thousand.
+pub const TEMPORARY_MAX: usize = 2000;
+/// The bin leaves so many of the cluster's places free, which lasts for the creations until a purge has ended.
+const SPARE_PLACES: usize = 1000;
 /// An entry must also have looked expired for this part of its time, on a monotonic clock.
 const GRACE_PART: u64 = 24;
 /// A tenant that goes on creating or deleting volumes is spared only while older entries hold so many times as much as its own. So it
@@ -64,16 +68,28 @@ impl Expiry {
             .0
             .iter()
             .filter(|((binned, _), since)| now >= **since + grace(binned));
-        due.map(|(entry, _)| *entry).chain(overflow(catalogue)).collect()
+        let beyond: Vec<(Binned, Item)> = overflow(catalogue, VOLUMES_MAX - SPARE_PLACES);
+        due.map(|(entry, _)| *entry).chain(beyond).collect()
     }
 }
 
-/// The volumes beyond the limit.
-fn overflow(catalogue: &Catalogue) -> Vec<(Binned, Item)> {
+/// The temporary volumes beyond their limit, and others only while the cluster has more than `places` volumes.
+pub(crate) fn overflow(catalogue: &Catalogue, places: usize) -> Vec<(Binned, Item)> {
     let mut volumes: Vec<(Binned, Item)> = catalogue.bin();
     volumes.retain(|(_, item)| item.snapshot.is_none());
-    let excess: u64 = volumes.len().saturating_sub(VOLUMES_MAX) as u64;
-    evict(catalogue, volumes.into_iter().map(|entry| (entry, 1)), excess)
+    let temporary: usize = volumes.iter().filter(|(_, item)| is_temporary(catalogue, item)).count();
+    // A volume that is being purged has left the bin, and its place is as good as free.
+    let staying: usize = catalogue.volumes.values().filter(|volume| !volume.deleting).count();
+    // Temporary volumes are evicted first.
+    let excess: usize = temporary
+        .saturating_sub(TEMPORARY_MAX)
+        .max(staying.saturating_sub(places));
+    evict(catalogue, volumes.into_iter().map(|entry| (entry, 1)), excess as u64)
+}
+
+fn is_temporary(catalogue: &Catalogue, item: &Item) -> bool {
+    let volume = catalogue.volumes.get(&item.group);
+    volume.is_some_and(|volume| volume.policy.protection.temporary == Some(true))
 }
 
 /// One tenant's part of the bin. Volumes without a tenant count as one.
@@ -101,7 +117,7 @@ pub(crate) fn evict(
     let mut tenants: BTreeMap<(bool, Option<&str>), Share> = BTreeMap::new();
     for (position, (_, item)) in entries.iter().enumerate() {
         let volume = catalogue.volumes.get(&item.group);
-        let is_temporary: bool = volume.is_some_and(|volume| volume.policy.protection.temporary == Some(true));
+        let is_temporary: bool = is_temporary(catalogue, item);
         let share: &mut Share = tenants
             .entry((is_temporary, volume.map(|volume| volume.policy.terms.tenant.as_str())))
             .or_default();

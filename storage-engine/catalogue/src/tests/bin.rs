@@ -8,7 +8,7 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
 use proptest::prelude::*;
 
-use crate::bin::{Expiry, VOLUMES_MAX, evict};
+use crate::bin::{Expiry, TEMPORARY_MAX, evict, overflow};
 use crate::commands::deletion::is_needed;
 use crate::planner::displacement::{crowding_points, displaced};
 use crate::samples::{add_volume, commands, run, sample, undo_commands};
@@ -253,28 +253,37 @@ fn space_comes_from_the_tenant_that_holds_most() {
 
 #[test]
 fn places_come_from_the_tenant_that_holds_most() {
-    let catalogue: Catalogue = bin_of_tenants(&[vec!["shop"], vec!["ci"; VOLUMES_MAX]].concat());
-    assert_eq!(
-        Expiry::default().due(&catalogue, 0, Duration::ZERO),
-        [catalogue.bin()[1]]
-    );
+    let catalogue: Catalogue = bin_of_tenants(&["shop", "ci", "ci", "ci"]);
+    assert_eq!(overflow(&catalogue, 4), []);
+    assert_eq!(overflow(&catalogue, 3), [catalogue.bin()[1]]);
+}
+
+#[test]
+fn only_temporary_volumes_are_purged_for_their_number() {
+    let mut catalogue: Catalogue = bin_of_tenants(&vec!["ci"; TEMPORARY_MAX + 2]);
+    assert_eq!(Expiry::default().due(&catalogue, 0, Duration::ZERO), []);
+    let bin: Vec<_> = catalogue.bin();
+    for (_, item) in &bin[1..] {
+        let mut volume: VolumeRecord = catalogue.volumes[&item.group].clone();
+        volume.policy.protection.temporary = Some(true);
+        catalogue.volumes.insert(volume.group, volume);
+    }
+    assert_eq!(Expiry::default().due(&catalogue, 0, Duration::ZERO), [bin[1]]);
 }
 
 #[test]
 fn a_new_deletion_outlasts_older_jobs_that_each_have_a_namespace() {
-    let jobs: Vec<String> = (0..VOLUMES_MAX).map(|job| format!("job{job}")).collect();
+    const JOBS: usize = 2000;
+    let jobs: Vec<String> = (0..JOBS).map(|job| format!("job{job}")).collect();
     let tenants: Vec<&str> = jobs.iter().map(String::as_str).chain(["shop"; 2]).collect();
     let catalogue: Catalogue = bin_of_tenants(&tenants);
-    assert_eq!(
-        Expiry::default().due(&catalogue, 0, Duration::ZERO),
-        catalogue.bin()[..2]
-    );
+    assert_eq!(overflow(&catalogue, JOBS), catalogue.bin()[..2]);
     let purged: Vec<_> = evict(
         &catalogue,
         catalogue.bin().into_iter().map(|entry| (entry, 1)),
         u64::MAX,
     );
-    assert_eq!(purged[VOLUMES_MAX - 2], catalogue.bin()[VOLUMES_MAX]);
+    assert_eq!(purged[JOBS - 2], catalogue.bin()[JOBS]);
 }
 
 #[test]
