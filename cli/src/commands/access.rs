@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::control::{CreateJoinTokenRequest, GetClusterRequest, GetNodeRequest};
 use cairn_client::Engines;
-use cairn_tls::{Authority, AuthorityError, Identity, JoinToken, NoToken, Paths, pem, scrape};
+use cairn_tls::{Authority, AuthorityError, Identity, JoinToken, NoToken, Paths, pem};
 use tonic::Response;
 
 use crate::args::{AuthorityCreateArgs, AuthorityIssueArgs, AuthorityTokenArgs, ContextUseArgs, GlobalArgs, LoginArgs};
@@ -68,7 +68,7 @@ pub(crate) fn issue(output: Output, args: &AuthorityIssueArgs) -> Result<(), Cli
     })?;
     let identity = named(cluster, &args.identity)?;
     let issued = authority
-        .issue_at(&identity, args.days, &scrape::hosts(&authority, &identity, &args.host))
+        .issue_at(&identity, args.days, &authority.hosts_for(&identity, &args.host))
         .map_err(|error| refuse(&error))?;
     let paths: Paths = Paths::in_folder(&args.to);
     if let Some(other) = cluster_in(&paths).filter(|other| other != cluster) {

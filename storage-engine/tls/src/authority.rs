@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -16,10 +17,12 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::identity::{self, Identity, SCHEME};
+use crate::identity::{self, Identity, Role, SCHEME};
 use crate::pem::{self, PemError};
 use crate::request::PublicKey;
-use crate::scrape;
+
+/// The DNS name that all servers of metrics share, and the `serverName` of the chart's monitors.
+pub const METRICS_NAME: &str = "cairn-metrics";
 
 /// How long an authority holds.
 const AUTHORITY_DAYS: i64 = 3650;
@@ -48,6 +51,7 @@ pub struct Authority {
     /// That one and, during a rotation, those of other CAs.
     certificate: String,
     cluster: Option<String>,
+    may_sign_metrics_name: OnceLock<bool>,
 }
 
 /// What a certificate is worth.
@@ -94,6 +98,7 @@ impl Authority {
             own: certificate.der().clone(),
             certificate: certificate.pem(),
             cluster: Some(cluster.to_owned()),
+            may_sign_metrics_name: OnceLock::from(true),
         };
         Ok((authority, key_pem))
     }
@@ -122,6 +127,7 @@ impl Authority {
             cluster: identity::cluster_of(&own),
             own,
             certificate: certificate.to_owned(),
+            may_sign_metrics_name: OnceLock::new(),
         })
     }
 
@@ -205,12 +211,31 @@ impl Authority {
         &self.own
     }
 
-    /// A new key and a certificate that names `identity` for so many days. A server of metrics also gets [`scrape::NAME`].
+    /// Whether `identity` serves metrics, and this CA may sign [`METRICS_NAME`]. Cairn's own programs would reject a certificate that
+    /// violates the CA's name constraints, so one trial certificate is put to their verifier.
+    pub(crate) fn gives_metrics_name(&self, identity: &Identity) -> bool {
+        matches!(identity.role, Role::Engine | Role::Operator | Role::CsiController)
+            && *self.may_sign_metrics_name.get_or_init(|| {
+                self.issue_at(identity, 1, &[METRICS_NAME.to_owned()])
+                    .is_ok_and(|trial| self.has_issued(trial.certificate.as_bytes()))
+            })
+    }
+
+    /// The hosts for the certificate of `identity`: its `own`, and that of metrics if it serves them and this CA may sign that name.
+    pub fn hosts_for(&self, identity: &Identity, own: &[String]) -> Vec<String> {
+        let mut hosts: Vec<String> = own.to_vec();
+        if own.iter().all(|host| host != METRICS_NAME) && self.gives_metrics_name(identity) {
+            hosts.push(METRICS_NAME.to_owned());
+        }
+        hosts
+    }
+
+    /// A new key and a certificate that names `identity` for so many days. A server of metrics also gets the name that scrapers check.
     ///
     /// # Errors
     /// If the authority's key cannot sign.
     pub fn issue(&self, identity: &Identity, days: u32) -> Result<Issued, AuthorityError> {
-        self.issue_at(identity, days, &scrape::hosts(self, identity, &[]))
+        self.issue_at(identity, days, &self.hosts_for(identity, &[]))
     }
 
     /// A certificate, as PEM, that names the owner of `key` as `identity` for so many days.
@@ -236,8 +261,8 @@ impl Authority {
     pub fn renew(&self, identity: &Identity, days: u32, old: &CertificateDer<'_>) -> Result<Issued, AuthorityError> {
         let mut own: Vec<String> = hosts_of(old);
         // This CA may be another one, which must not sign it.
-        own.retain(|host| host != scrape::NAME);
-        self.issue_at(identity, days, &scrape::hosts(self, identity, &own))
+        own.retain(|host| host != METRICS_NAME);
+        self.issue_at(identity, days, &self.hosts_for(identity, &own))
     }
 
     pub(crate) fn issue_from(
@@ -261,7 +286,7 @@ impl Authority {
         days: u32,
         key: &impl PublicKeyData,
     ) -> Result<String, AuthorityError> {
-        let hosts: Vec<String> = scrape::hosts(self, identity, &[]);
+        let hosts: Vec<String> = self.hosts_for(identity, &[]);
         self.certify_from(identity, days, &hosts, key, OffsetDateTime::now_utc())
     }
 
@@ -354,7 +379,7 @@ mod tests {
             let old = bundle(&issued.certificate).next().unwrap();
             issued = authority.renew(&engine, 1, &old).unwrap();
             let found = hosts_of(&bundle(&issued.certificate).next().unwrap());
-            assert_eq!(found, ["node-a", "10.0.0.1", "fd00::1", scrape::NAME]);
+            assert_eq!(found, ["node-a", "10.0.0.1", "fd00::1", METRICS_NAME]);
         }
     }
 

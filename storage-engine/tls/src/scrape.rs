@@ -1,7 +1,7 @@
 //! TLS for listeners of metrics, on the same port as plain HTTP. The first byte tells them apart.
 //!
 //! A scraper shows no certificate, and checks the server's as a browser does: by a DNS name, which identities lack. All servers of metrics
-//! therefore share [`NAME`]. A CA whose name constraints forbid it must not sign it, since Cairn's own programs would reject that certificate too.
+//! therefore share [`NAME`]. They lack it only if their CA's name constraints forbid it.
 
 use std::io;
 use std::pin::Pin;
@@ -21,35 +21,16 @@ use tokio_util::either::Either;
 
 use crate::accept::begins_with_tls;
 use crate::authority::Authority;
+pub use crate::authority::METRICS_NAME as NAME;
 use crate::credentials::Credentials;
-use crate::identity::{Identity, Role};
-
-/// The `serverName` of the chart's monitors.
-pub const NAME: &str = "cairn-metrics";
+use crate::identity::Identity;
 
 /// How long a client may take to its first byte and through the handshake.
 const GREETING_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Whether `identity` serves metrics, and the CA may sign [`NAME`].
-fn is_named(authority: &Authority, identity: &Identity) -> bool {
-    matches!(identity.role, Role::Engine | Role::Operator | Role::CsiController)
-        && authority
-            .issue_at(identity, 1, &[NAME.to_owned()])
-            .is_ok_and(|trial| authority.has_issued(trial.certificate.as_bytes()))
-}
-
-/// The hosts for the certificate of `identity`: its `own`, and [`NAME`] if it serves metrics and the CA may sign that name.
-pub fn hosts(authority: &Authority, identity: &Identity, own: &[String]) -> Vec<String> {
-    let mut hosts: Vec<String> = own.to_vec();
-    if own.iter().all(|host| host != NAME) && is_named(authority, identity) {
-        hosts.push(NAME.to_owned());
-    }
-    hosts
-}
-
 /// Whether a certificate, as PEM, is valid now, and a new one would add [`NAME`] to it. With a wrong clock none is valid.
 pub fn lacks_name(authority: &Authority, certificate: &[u8], identity: &Identity) -> bool {
-    !has_name(certificate) && authority.trusts(certificate) && is_named(authority, identity)
+    !has_name(certificate) && authority.trusts(certificate) && authority.gives_metrics_name(identity)
 }
 
 /// Whether a certificate, as PEM, has [`NAME`].
@@ -149,9 +130,12 @@ mod tests {
 
     #[test]
     fn only_servers_of_metrics_get_the_name() {
-        let authority: Authority = Authority::create("prod").unwrap().0;
-        assert!(gets_name(&authority, "prod/engine/a"));
-        assert!(!gets_name(&authority, "prod/viewer/a"));
+        let (created, key): (Authority, String) = Authority::create("prod").unwrap();
+        let loaded: Authority = Authority::from_pem(created.certificate(), &key).unwrap();
+        for authority in [created, loaded] {
+            assert!(!gets_name(&authority, "prod/viewer/a"));
+            assert!(gets_name(&authority, "prod/engine/a"));
+        }
     }
 
     #[test]
@@ -165,6 +149,6 @@ mod tests {
         });
         let certificate: String = params.self_signed(&key).unwrap().pem();
         let authority: Authority = Authority::from_pem(&certificate, &key.serialize_pem()).unwrap();
-        assert!(!gets_name(&authority, "prod/engine/a"));
+        assert!(!gets_name(&authority, "prod/engine/a") && !gets_name(&authority, "prod/operator/b"));
     }
 }
