@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Manifest, Origin};
 use crate::repository::Repository;
-use crate::store::{MANIFESTS_AHEAD, pipelined};
 
 /// Which backups are meant. The default is all.
 #[derive(Clone, Default, Debug)]
@@ -116,10 +115,7 @@ impl Repository {
             }
         }
         let unknown: Vec<&BackupId> = all.iter().filter(|id| !origins.contains_key(id)).collect();
-        let reads = unknown
-            .into_iter()
-            .map(|id| (id, self.record::<Manifest>(&id.manifest())));
-        for (id, read) in pipelined(reads, MANIFESTS_AHEAD) {
+        for (id, read) in self.read_manifests(unknown.into_iter()) {
             let manifest: Option<Manifest> = if_intact(read)?.flatten();
             origins.extend(manifest.map(|manifest| (id.clone(), Origin::of(&manifest.subject))));
         }

@@ -13,7 +13,7 @@ use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, TOMBSTONE};
 use crate::mutation::Mutation;
 use crate::receipts::{deletion, receipt};
 use crate::repository::Repository;
-use crate::store::{AHEAD, MANIFESTS_AHEAD, Object, Span, pipelined};
+use crate::store::{AHEAD, Object, Span, pipelined};
 
 /// What was written up to so long after a stray counts as older: a copy of a repository has its objects in any order.
 const STRAY_MARGIN_S: u64 = 86_400;
@@ -73,8 +73,7 @@ impl Repository {
         }
         let (mut backups, mut live): (BTreeSet<BackupId>, Live) = (self.backups(None)?, Live::default());
         backups.append(&mut self.unlisted(&backups)?);
-        let reads = backups.iter().map(|id| (id, self.record::<Manifest>(&id.manifest())));
-        for (id, read) in pipelined(reads, MANIFESTS_AHEAD) {
+        for (id, read) in self.read_manifests(backups.iter()) {
             let read: Result<Option<Manifest>> = match read {
                 // Once more, which notes the damage.
                 Err(Error::Damaged { .. }) => self.manifest(id).map(Some),

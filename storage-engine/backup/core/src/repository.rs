@@ -105,9 +105,17 @@ impl Repository {
 
     /// [`Self::manifest`] for each of several backups, with the reads overlapping.
     pub fn manifests<'a>(&'a self, ids: impl Iterator<Item = &'a BackupId>) -> impl Iterator<Item = Result<Manifest>> {
+        self.read_manifests(ids)
+            .map(|(id, read)| if_intact(read)?.flatten().map_or_else(|| self.manifest(id), Ok))
+    }
+
+    /// Reads each once, with the reads overlapping. One that is not there is `None`.
+    pub(crate) fn read_manifests<'a>(
+        &'a self,
+        ids: impl Iterator<Item = &'a BackupId>,
+    ) -> impl Iterator<Item = (&'a BackupId, Result<Option<Manifest>>)> {
         let reads = ids.map(|id| (id, self.record::<Manifest>(&id.manifest())));
         pipelined(reads, MANIFESTS_AHEAD)
-            .map(|(id, read)| if_intact(read)?.flatten().map_or_else(|| self.manifest(id), Ok))
     }
 
     pub(crate) fn read_manifest(&self, key: &str) -> Result<Manifest> {
