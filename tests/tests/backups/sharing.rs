@@ -5,10 +5,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
+use cairn_tests::s3::Server;
 use cairn_tests::{Cluster, ClusterOptions, Tool};
 use serde_json::{Value, json};
 
+use crate::gate::Gate;
 use crate::label;
+use crate::sites::Worker;
 use crate::user::{MIB, add_vault, alone, backup, cairn, files, json, listed, noisy, read, refused, typed};
 
 const SECTORS: &str = "cairn.storage/sector-size";
@@ -241,6 +244,29 @@ fn earlier_claims_of_a_volume_are_named() -> Result<()> {
             ensure!(said.contains(words), "{said}");
         }
         refused(claims(" --before 2020-01-01"), 3, &["PVC third is not restored"])
+    })
+}
+
+#[test]
+fn the_choice_of_a_namespaces_backups_reads_each_manifest_once() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let server: Server = Server::new(cluster.dir())?;
+        server.create_bucket("bucket", false)?;
+        let gate: Gate = Gate::before(server.port)?;
+        json(
+            cluster,
+            &format!("target add nas s3 {}/bucket --recovery-key-file key", gate.url),
+        )?;
+        for volume in ["data", "other"] {
+            cluster.create_volume(volume, MIB)?;
+        }
+        back_up_claim(cluster, "data", "monday")?;
+        json(cluster, "create other --to nas")?;
+        let claims: Tool = backup(cluster, "restore --claims --from nas --namespace shop");
+        let reads_other: fn(&str) -> bool = |request| request.starts_with("GET /bucket/backups/other/");
+        let second: Option<Worker> = gate.stop_at(claims, reads_other, 1)?.map(Worker);
+        ensure!(second.is_none(), "a manifest is read twice");
+        Ok(())
     })
 }
 

@@ -1,9 +1,12 @@
 //! Which PVCs of a namespace a repository has backups of, and on which volumes, whether or not a restore takes them.
 //!
 //! Only a manifest names its PVC, and a volume can pass from one PVC to another and back. So all manifests are read.
+//! A manifest can have megabytes, so only its PVC is remembered.
+
+use std::collections::BTreeMap;
 
 use cairn_api::labels::CLAIM;
-use cairn_backup::{BackupId, Candidate, Error, Filter, Manifest, Matches, Origin, Repository};
+use cairn_backup::{BackupId, Candidate, Error, Manifest, Matches, Origin, Repository};
 
 /// A backup that a volume got while a PVC had it.
 #[derive(Clone)]
@@ -26,23 +29,53 @@ pub(super) fn owner(manifest: &Manifest) -> Option<Owner> {
     Some((namespace.to_owned(), claim.to_owned()))
 }
 
-/// All of `namespace`, the oldest first.
-pub(super) fn list(repository: &Repository, namespace: &str) -> Result<Vec<Binding>, Error> {
-    let all: Matches = repository.matches(None, &Filter::default())?;
-    let manifests = repository.manifests(all.candidates.iter().map(|candidate| &candidate.id));
-    let mut bindings: Vec<Binding> = Vec::new();
-    for (Candidate { id, origin }, manifest) in all.candidates.iter().zip(manifests) {
-        let manifest: Manifest = match manifest {
-            Err(Error::Damaged { .. }) => continue,
-            read => read?,
-        };
-        if let (Some((own, claim)), Some(origin)) = (owner(&manifest), origin)
-            && own == namespace
-        {
-            let (id, origin): (BackupId, Origin) = (id.clone(), origin.clone());
-            bindings.push(Binding { claim, id, origin });
+fn unless_corrupt(read: Result<Manifest, Error>) -> Result<Option<Manifest>, Error> {
+    match read {
+        Err(Error::Damaged { .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Reads manifests, and remembers the PVC of each.
+pub(super) struct Reader<'a> {
+    pub(super) repository: &'a Repository,
+    owners: BTreeMap<BackupId, Option<Owner>>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) const fn new(repository: &'a Repository) -> Self {
+        Self {
+            repository,
+            owners: BTreeMap::new(),
         }
     }
-    bindings.sort_by_key(|binding| binding.id.created_unix_s);
-    Ok(bindings)
+
+    /// `None` if it is corrupt.
+    pub(super) fn manifest(&mut self, id: &BackupId) -> Result<Option<Manifest>, Error> {
+        let manifest: Option<Manifest> = unless_corrupt(self.repository.manifest(id))?;
+        self.owners.insert(id.clone(), manifest.as_ref().and_then(owner));
+        Ok(manifest)
+    }
+
+    /// Those among `all` that are of `namespace`, the oldest first. It reads the manifests that it has not read yet.
+    pub(super) fn bindings(mut self, all: &Matches, namespace: &str) -> Result<Vec<Binding>, Error> {
+        let mut unread: Vec<&BackupId> = all.candidates.iter().map(|candidate| &candidate.id).collect();
+        unread.retain(|id| !self.owners.contains_key(*id));
+        let manifests = self.repository.manifests(unread.iter().copied());
+        for (id, read) in unread.iter().copied().zip(manifests) {
+            self.owners
+                .insert(id.clone(), unless_corrupt(read)?.as_ref().and_then(owner));
+        }
+        let mut bindings: Vec<Binding> = Vec::new();
+        for Candidate { id, origin } in &all.candidates {
+            if let (Some((own, claim)), Some(origin)) = (self.owners.remove(id).flatten(), origin)
+                && own == namespace
+            {
+                let (id, origin): (BackupId, Origin) = (id.clone(), origin.clone());
+                bindings.push(Binding { claim, id, origin });
+            }
+        }
+        bindings.sort_by_key(|binding| binding.id.created_unix_s);
+        Ok(bindings)
+    }
 }

@@ -15,10 +15,11 @@ use cairn_api::labels::CLAIM;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_backup::restore::{is_whole, origin_of};
+use cairn_backup::settings::of_backup;
 use cairn_backup::{BackupId, Candidate, Cluster, Error, Filter, Manifest, Matches, Origin, Repository, time_text};
 use serde_json::{Value, json};
 
-use super::bindings::{self, Binding};
+use super::bindings::{self, Binding, Reader};
 use super::job::{Job, after_changes, to_cli_error};
 use super::lost;
 use super::restore::{check_resumed, create, fill, settings, taken, unmet};
@@ -36,6 +37,7 @@ struct Found {
     /// What it lacks, as a sentence.
     lack: Option<String>,
     labels: BTreeMap<String, String>,
+    settings: VolumeSpec,
     /// The volumes of its PVC's group.
     together: BTreeSet<String>,
     /// For a manual backup: the volumes that were backed up with it, which need not be that group.
@@ -54,6 +56,7 @@ impl Found {
             data_bytes: manifest.data_bytes(),
             lack: manifest.lack(id),
             labels: manifest.subject.labels.clone(),
+            settings: of_backup(&manifest.subject),
             together: manifest.subject.together.iter().cloned().collect(),
             manual: None,
             corrupt: None,
@@ -118,12 +121,14 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         name: args.name.clone(),
         ..args.choice.filter()
     };
-    let found: Vec<Found> = newest(&repository, namespace, &filter, args).map_err(to_cli_error)?;
-    check_without(&repository, &args.without, &found)?;
+    let listed: Matches = repository.matches(None, &Filter::default()).map_err(to_cli_error)?;
+    let mut reader: Reader<'_> = Reader::new(&repository);
+    let found: Vec<Found> = newest(&mut reader, &listed, namespace, &filter, args).map_err(to_cli_error)?;
+    check_without(&listed, &args.without, &found)?;
     let claims: Vec<Found> = one_for_each(found, &args.volumes)?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
     claims.iter().try_for_each(check_newest)?;
-    let known: Vec<Binding> = bindings::list(&repository, namespace).map_err(to_cli_error)?;
+    let known: Vec<Binding> = reader.bindings(&listed, namespace).map_err(to_cli_error)?;
     let mut admitted: Vec<Binding> = known.clone();
     admitted.retain(|binding| filter.admits(&binding.id, Some(&binding.origin)));
     check_superseded(&claims, &admitted, &args.volumes)?;
@@ -179,8 +184,8 @@ fn provide(
     for found in claims {
         match cluster.volume(&restored_name(&found.id)) {
             Err(Error::NotFound(_)) => {
-                let manifest: Manifest = repository.manifest(&found.id).map_err(to_cli_error)?;
-                let (named, inherited): (VolumeSpec, VolumeSpec) = settings(&found.id, &manifest, &args.settings.0);
+                let (named, inherited): (VolumeSpec, VolumeSpec) =
+                    settings(&found.id, &found.settings, &args.settings.0);
                 if cluster.may_lack_pool(&named, &inherited) {
                     absent.push_front(&found.id);
                 } else {
@@ -239,11 +244,7 @@ fn accept(there: Volume, found: &Found, args: &RestoreArgs) -> Result<Volume, Cl
 }
 
 /// Refuses a name that is no volume's, such as that of a PVC, which would be restored after all.
-fn check_without(repository: &Repository, without: &[String], found: &[Found]) -> Result<(), CliError> {
-    if without.is_empty() {
-        return Ok(());
-    }
-    let all: Matches = repository.matches(None, &Filter::default()).map_err(to_cli_error)?;
+fn check_without(all: &Matches, without: &[String], found: &[Found]) -> Result<(), CliError> {
     let ids = all.candidates.iter().map(|one| &one.id).chain(all.missing.keys());
     let members = found.iter().flat_map(|found| &found.together);
     let known: BTreeSet<&String> = ids.map(|id| &id.volume).chain(members).collect();
@@ -569,18 +570,18 @@ fn passed_over<'a>(
 }
 
 /// The newest backup that describes a volume's PVC, whatever its name and time. `own` selects the volume.
-fn description(repository: &Repository, volume: &str, own: &Filter) -> Result<Option<Found>, Error> {
+fn description(reader: &mut Reader<'_>, listed: &Matches, volume: &str, own: &Filter) -> Result<Option<Found>, Error> {
     let any = Filter {
         name: None,
         before_unix_s: None,
         ..own.clone()
     };
-    for Candidate { id, .. } in repository.matches(Some(volume), &any)?.candidates.iter().rev() {
-        let manifest: Manifest = match repository.manifest(id) {
-            Err(Error::Damaged { .. }) => continue,
-            read => read?,
-        };
-        if let Some(objects) = cairn_backup::claims::stored(&manifest) {
+    for Candidate { id, origin } in listed.candidates.iter().rev() {
+        if id.volume == volume
+            && any.admits(id, origin.as_ref())
+            && let Some(manifest) = reader.manifest(id)?
+            && let Some(objects) = cairn_backup::claims::stored(&manifest)
+        {
             return Ok(Some(Found::new(id, &manifest, objects)));
         }
     }
@@ -590,7 +591,8 @@ fn description(repository: &Repository, volume: &str, own: &Filter) -> Result<Op
 /// The newest of a volume's `manual` backups that is of its PVC, or else the `described` one. If the filter has excluded all
 /// descriptions, one is looked for outside of it.
 fn prefer_manual(
-    repository: &Repository,
+    reader: &mut Reader<'_>,
+    listed: &Matches,
     own: &Filter,
     manual: &[(&BackupId, Manifest)],
     described: Option<Found>,
@@ -599,23 +601,31 @@ fn prefer_manual(
     match (described, manual.first()) {
         (Some(described), _) => Ok(first(&described).or(Some(described))),
         (None, Some((id, _))) if own.name.is_some() || own.before_unix_s.is_some() => {
-            Ok(description(repository, &id.volume, own)?.as_ref().and_then(first))
+            Ok(description(reader, listed, &id.volume, own)?.as_ref().and_then(first))
         }
         (None, _) => Ok(None),
     }
 }
 
-fn matches_without(repository: &Repository, filter: &Filter, without: &[String]) -> Result<Matches, Error> {
-    let mut all: Matches = repository.matches(None, filter)?;
-    all.candidates.retain(|one| !without.contains(&one.id.volume));
-    all.missing.retain(|id, _| !without.contains(&id.volume));
-    Ok(all)
+/// What a filter admits of all backups, but those of the volumes `without`.
+fn narrowed(listed: &Matches, filter: &Filter, without: &[String]) -> Matches {
+    let is_meant = |id: &BackupId, origin: Option<&Origin>| filter.admits(id, origin) && !without.contains(&id.volume);
+    let mut all: Matches = listed.clone();
+    all.candidates.retain(|one| is_meant(&one.id, one.origin.as_ref()));
+    all.missing.retain(|id, origin| is_meant(id, Some(&*origin)));
+    all
 }
 
 /// For each volume of the namespace, but those `without`. A group's backup counts only if all of its volumes have it.
-fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &RestoreArgs) -> Result<Vec<Found>, Error> {
+fn newest(
+    reader: &mut Reader<'_>,
+    listed: &Matches,
+    namespace: &str,
+    filter: &Filter,
+    args: &RestoreArgs,
+) -> Result<Vec<Found>, Error> {
     let without: &[String] = &args.without;
-    let all: Matches = matches_without(repository, filter, without)?;
+    let all: Matches = narrowed(listed, filter, without);
     check_missing(&all)?;
     let mut volumes: BTreeMap<(&str, (&str, u64)), Vec<&BackupId>> = BTreeMap::new();
     let mut names: BTreeSet<[&str; 3]> = BTreeSet::new();
@@ -634,12 +644,9 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &Rest
     for ((_, (cluster, volume_id)), backups) in volumes {
         let (mut manual, mut described): (Vec<(&BackupId, Manifest)>, Option<Found>) = Default::default();
         for id in backups.into_iter().rev() {
-            let manifest: Manifest = match repository.manifest(id) {
-                Err(Error::Damaged { .. }) => {
-                    corrupt.push(id);
-                    continue;
-                }
-                read => read?,
+            let Some(manifest) = reader.manifest(id)? else {
+                corrupt.push(id);
+                continue;
             };
             readable.insert(&id.volume);
             let Some(objects) = cairn_backup::claims::stored(&manifest) else {
@@ -663,14 +670,14 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, args: &Rest
             volume_id: Some(volume_id),
             ..filter.clone()
         };
-        let chosen: Option<Found> = prefer_manual(repository, &own, &manual, described)?;
+        let chosen: Option<Found> = prefer_manual(reader, listed, &own, &manual, described)?;
         undescribed.extend(passed_over(&manual, chosen.as_ref(), namespace));
         let Some(mut chosen) = chosen.filter(|chosen| namespace_of(&chosen.objects) == namespace) else {
             continue;
         };
         let id: &BackupId = &chosen.id;
         // A name may mean more than this one, and a newer backup may be missing.
-        repository.choose_among(&all, &id.volume, &own)?;
+        reader.repository.choose_among(&all, &id.volume, &own)?;
         let is_newer = |other: &&&BackupId| other.volume == id.volume && other.created_unix_s >= id.created_unix_s;
         chosen.corrupt = corrupt.iter().find(is_newer).map(|id| (*id).clone());
         found.push(chosen);

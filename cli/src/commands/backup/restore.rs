@@ -134,7 +134,7 @@ pub(super) fn create(
     if args.no_wait {
         repository.check_restorable(id, &manifest).map_err(to_cli_error)?;
     }
-    let (named, inherited): (VolumeSpec, VolumeSpec) = settings(id, &manifest, &args.settings.0);
+    let (named, inherited): (VolumeSpec, VolumeSpec) = settings(id, &of_backup(&manifest.subject), &args.settings.0);
     let mut offered: VolumeSpec = inherited.clone();
     // Another cluster's name for a target may stand for any repository here.
     if manifest.subject.cluster != cluster.id() && offered.sleep_target.as_deref() != Some(target) {
@@ -163,8 +163,8 @@ pub(super) fn create(
 }
 
 /// The settings that a restored volume must have, and those that it gets if the cluster allows them.
-pub(super) fn settings(id: &BackupId, manifest: &Manifest, flags: &VolumeSpec) -> (VolumeSpec, VolumeSpec) {
-    let (always, placement): (VolumeSpec, VolumeSpec) = of_backup(&manifest.subject).by_inheritance();
+pub(super) fn settings(id: &BackupId, original: &VolumeSpec, flags: &VolumeSpec) -> (VolumeSpec, VolumeSpec) {
+    let (always, placement): (VolumeSpec, VolumeSpec) = original.by_inheritance();
     // Less protection or another master key than the original had is the user's decision.
     let is_placed_alike: bool = flags.replicas.is_none() && flags.zones.is_none();
     let kept: VolumeSpec = VolumeSpec {

@@ -48,7 +48,7 @@ pub struct Candidate {
 }
 
 /// The backups that match a filter, by one listing: each is a candidate or missing.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Matches {
     /// By volume name, and the oldest first.
     pub candidates: Vec<Candidate>,
