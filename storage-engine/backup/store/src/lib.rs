@@ -15,6 +15,6 @@ mod unproven;
 pub use bucket::{AwsCall, Bucket, BucketStore, Credentials, Identity, Provider, aws_domain};
 pub use directory::Directory;
 pub use filesystem::Filesystem;
-pub use probe::{Contents, contents, probe};
+pub use probe::{Contents, contents, creation_mark, probe};
 pub use task::{now_unix_s, random, spawn};
 pub use unproven::Unproven;

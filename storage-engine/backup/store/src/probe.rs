@@ -46,6 +46,11 @@ pub fn contents(store: &dyn Store) -> Result<Contents> {
     Ok(Contents::Empty)
 }
 
+/// The key of an empty object that shows that the creation of this repository has begun here. A store with it still counts as empty.
+pub fn creation_mark(repository: Id) -> String {
+    format!("{FOLDER}creating-{repository}")
+}
+
 /// Refuses a store that does something wrong with [`Error::Invalid`], which says what.
 pub fn probe(store: &dyn Store) -> Result<()> {
     for test in [one_after_the_other, all_at_once] {

@@ -4,9 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_backup_core::format::{RecoveryKey, RepositoryKey};
+use cairn_backup_core::store::Span;
 use cairn_backup_core::{Error, Repository, Result, Store};
-use cairn_backup_store::{Contents, contents, probe, random};
+use cairn_backup_store::{Contents, contents, creation_mark, probe, random};
 use tokio::runtime::Handle;
 
 use crate::target::{Location, Target};
@@ -57,6 +59,29 @@ fn kept_or_new(kept: Option<Kept>, keeper: &dyn KeyKeeper, key: &RepositoryKey) 
 /// Refuses a store that cannot take backups.
 fn test(store: &dyn Store) -> Result<()> {
     store.check_writable().and_then(|()| probe(store))
+}
+
+/// Makes an empty store a repository. The recovery key is kept before the header is written. So a mark in the store tells the key of an
+/// interrupted creation from that of another repository.
+fn create(store: &Arc<dyn Store>, keeper: &dyn KeyKeeper, kept: Option<Kept>) -> Result<Repository> {
+    let mut key: RepositoryKey = RepositoryKey::new(random()?);
+    if let Some((_, Some(named))) = &kept {
+        if store.read(&creation_mark(named.id()), Span::Whole).wait()?.is_some() {
+            key.clone_from(named);
+        } else {
+            keeper.admit_reuse()?;
+        }
+    }
+    test(&**store)?;
+    let mark: String = creation_mark(key.id());
+    if kept.is_none() {
+        store.create(&mark, Bytes::new(), None).wait()?;
+    }
+    let recovery: RecoveryKey = kept_or_new(kept, keeper, &key)?;
+    let repository: Repository = Repository::create(Arc::clone(store), key, &recovery)?;
+    // Those who only back up need no right to delete.
+    let _ = store.delete(&mark).wait();
+    Ok(repository)
 }
 
 /// Opens a repository whose headers are lost or damaged by a key from elsewhere, and gives it a new one if the store takes it.
@@ -130,13 +155,7 @@ impl Target {
         let found: Result<Contents> = contents(&*store);
         let is_new: bool = found == Ok(Contents::Empty);
         let (repository, probed): (Repository, Result<()>) = if is_new {
-            if matches!(kept, Some((_, Some(_)))) {
-                keeper.admit_reuse()?;
-            }
-            test(&*store)?;
-            let key = RepositoryKey::new(random()?);
-            let recovery: RecoveryKey = kept_or_new(kept, keeper, &key)?;
-            (Repository::create(Arc::clone(&store), key, &recovery)?, Ok(()))
+            (create(&store, keeper, kept)?, Ok(()))
         } else {
             let Some(kept) = kept else {
                 return Err(found.err().unwrap_or_else(|| {
@@ -196,12 +215,16 @@ impl Target {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
+    use std::cell::{Cell, RefCell};
 
     use super::*;
 
     #[derive(Default)]
-    struct Exclusive(RefCell<Option<Vec<u8>>>);
+    struct Exclusive {
+        text: RefCell<Option<Vec<u8>>>,
+        /// The next write takes effect, and fails.
+        loses_reply: Cell<bool>,
+    }
 
     impl fmt::Display for Exclusive {
         fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -211,11 +234,14 @@ mod tests {
 
     impl KeyKeeper for Exclusive {
         fn read(&self) -> Result<Option<Vec<u8>>> {
-            Ok(self.0.borrow().clone())
+            Ok(self.text.borrow().clone())
         }
 
         fn write(&self, text: &str) -> Result<()> {
-            self.0.replace(Some(text.into()));
+            self.text.replace(Some(text.into()));
+            if self.loses_reply.take() {
+                return Err(Error::Unavailable(String::new()));
+            }
             Ok(())
         }
 
@@ -233,6 +259,8 @@ mod tests {
             let (location, timeout) = (Location::Dir(dir.path().into()), Duration::from_secs(15));
             Target::add(&location, &keeper, None, Vec::new(), runtime.handle(), timeout).map(|added| added.is_new)
         };
+        keeper.loses_reply.set(true);
+        assert!(matches!(add(&first), Err(Error::Unavailable(_))));
         assert_eq!([add(&first), add(&first)], [Ok(true), Ok(false)]);
         assert!(matches!(add(&second), Err(Error::Invalid(_))));
         keeper.write(&RecoveryKey::new([7; 32]).to_text()).unwrap();
