@@ -1,6 +1,7 @@
 //! Chooses the next engine of a rolling upgrade. The engines decide whether it may stop ([`super::upgrade`]).
 
 use cairn_api::control::{ClusterStatus, Health};
+use cairn_api::features::require_supported;
 
 use super::observed::ObservedCluster;
 use crate::engines::EnginePod;
@@ -23,6 +24,10 @@ pub(super) enum Replacement {
 
 /// Decides. `template` is the hash that pods should have. Nobody waits for an engine that is no member, since it may never start or stop.
 pub(super) fn of(template: &str, seen: &ObservedCluster, pause_after: Option<u16>) -> Replacement {
+    let outdated: usize = seen.pods.iter().filter(|pod| pod.template != template).count();
+    if let Some(why) = too_old(seen).filter(|_| outdated > 0) {
+        return Replacement::Wait { outdated, why };
+    }
     let is_absent = |pod: &EnginePod| seen.is_outsider(pod) && (pod.leaving || !pod.running);
     let (absent, pods): (Vec<EnginePod>, Vec<EnginePod>) = seen.pods.iter().cloned().partition(is_absent);
     if let Some(outdated) = absent.into_iter().find(|pod| !pod.leaving && pod.template != template) {
@@ -30,6 +35,14 @@ pub(super) fn of(template: &str, seen: &ObservedCluster, pause_after: Option<u16
     }
     let is_founded: bool = seen.known_id.is_some();
     next(template, &pods, is_founded, seen.cluster.as_ref(), seen.health()).unless_paused(template, &pods, pause_after)
+}
+
+/// Names a member beside which a new engine would never become ready. An engine in no cluster is not in its way.
+fn too_old(seen: &ObservedCluster) -> Option<String> {
+    seen.answers
+        .iter()
+        .filter(|(_, engine)| !engine.cluster_id.is_empty())
+        .find_map(|(_, engine)| require_supported(&engine.name, engine.rules).err())
 }
 
 fn next(
@@ -102,7 +115,8 @@ impl Replacement {
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::control::{NodeHealth, NodeSpec, NodeStatus, Replica, Volume};
+    use cairn_api::control::{NodeHealth, NodeInfo, NodeSpec, NodeStatus, Replica, Volume};
+    use cairn_api::features::OLDEST_RULES;
 
     use super::*;
     use crate::health::HealthReport;
@@ -219,6 +233,32 @@ mod tests {
         ] {
             assert!(matches!(step(other, is_known), Replacement::Wait { .. }));
         }
+    }
+
+    #[test]
+    fn no_engine_is_replaced_beside_a_member_that_is_too_old() {
+        let step = |template: &str, rules: u32, cluster_id: &str| {
+            let engine: NodeInfo = NodeInfo {
+                name: "a".to_owned(),
+                cluster_id: cluster_id.to_owned(),
+                rules,
+                ..NodeInfo::default()
+            };
+            let seen: ObservedCluster = ObservedCluster {
+                pods: vec![pod("a", "old", true), pod("b", "old", false)],
+                answers: vec![(String::new(), engine)],
+                ..ObservedCluster::default()
+            };
+            of(template, &seen, None)
+        };
+        let why: String = require_supported("a", OLDEST_RULES - 1).unwrap_err();
+        assert_eq!(
+            step("new", OLDEST_RULES - 1, "id"),
+            Replacement::Wait { outdated: 2, why }
+        );
+        assert_eq!(step("old", OLDEST_RULES - 1, "id"), Replacement::UpToDate);
+        assert_eq!(node_of(step("new", OLDEST_RULES, "id")), "b");
+        assert_eq!(node_of(step("new", OLDEST_RULES - 1, "")), "b");
     }
 
     #[test]
