@@ -76,17 +76,21 @@ pub enum BackupCommand {
         #[command(flatten)]
         choice: ChoiceArgs,
     },
-    /// Delete a backup, and free the data that no other backup needs
+    /// Delete a backup permanently, and free the data that no other backup needs
     #[command(after_help = "Examples:
   cairn backup delete vault/data@monday
-  cairn backup delete vault/data --force      all backups of the volume")]
+  cairn backup delete vault/data@monday --yes      without the question
+  cairn backup delete vault/data --force           all backups of the volume")]
     Delete {
         /// The backup
         #[arg(value_name = "TARGET/VOLUME[@NAME]")]
         path: BackupPath,
-        /// Delete all backups of the volume, or with @NAME all that have this name, even if none is left then
+        /// Delete all backups of the volume, or with @NAME all that have this name, even if none is left then; implies --yes
         #[arg(long)]
         force: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
         /// Skip garbage collection; a later `cairn backup collect` frees the space
         #[arg(long)]
         no_collect: bool,

@@ -34,7 +34,7 @@ fn a_locked_backup_outlives_whoever_has_the_credentials() -> Result<()> {
             for rest in ["day --lock 1d", "year --lock 365d", "hour --lock 1h"] {
                 json(cluster, &format!("create data --to vault --name {rest}"))?;
             }
-            json(cluster, "delete vault/data@open")?;
+            json(cluster, "delete vault/data@open --yes")?;
             ensure!(
                 json(cluster, "delete vault/spare@open --force")?["freed_bytes"].as_u64() > Some(MIB),
                 "versions are not freed"

@@ -148,7 +148,14 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
             refused(backup(cluster, words), 5, &["not there", "mounted"])?;
         }
         fs::rename(away, mounted)?;
-        json(cluster, "delete nas/data@first")?;
+        refused(
+            backup(cluster, "delete nas/data@first"),
+            6,
+            &["nothing was deleted", "--yes"],
+        )?;
+        json(cluster, "verify nas/data@first")?;
+        json(cluster, "delete nas/data@first --yes")?;
+        refused(backup(cluster, "delete nas/data@second --yes"), 6, &["the last backup"])?;
         refused(
             backup(cluster, "delete nas/data@second"),
             6,
@@ -208,7 +215,7 @@ fn a_corrupt_backup_does_not_stand_in_for_the_last_intact_one() -> Result<()> {
             6,
             &["apart from corrupt", "--force"],
         )?;
-        json(cluster, "delete vault/data@second").map(drop)
+        json(cluster, "delete vault/data@second --yes").map(drop)
     })
 }
 

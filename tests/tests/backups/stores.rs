@@ -73,7 +73,7 @@ fn life(cluster: &Cluster, name: &str, place: &str, run: impl Fn(&str) -> Tool) 
     for words in [
         "create N --to N --name one",
         "create N --to N --name two",
-        "delete N/N@one",
+        "delete N/N@one --yes",
         "verify N/N",
         "restore N/N N-back --replicas 1",
     ] {
@@ -83,7 +83,7 @@ fn life(cluster: &Cluster, name: &str, place: &str, run: impl Fn(&str) -> Tool) 
         read(cluster, &format!("{name}-back"))? == data,
         "{name} restores something else"
     );
-    let freed: Option<u64> = run(&format!("delete {name}/{name}@two")).ok()?.json()?["freed_bytes"].as_u64();
+    let freed: Option<u64> = run(&format!("delete {name}/{name}@two --force")).ok()?.json()?["freed_bytes"].as_u64();
     ensure!(freed.context("no figure")? >= 3 * MIB, "{name} has freed {freed:?}");
     Ok(())
 }

@@ -33,7 +33,7 @@ impl Visitor {
             "target add broken dir broken --recovery-key-file broken.key",
             "create pvc-5d8ab7e4 --to nas --name monday --rate 1GiB",
             "create pvc-5d8ab7e4 --to nas --name tuesday --rate 1GiB",
-            "delete nas/pvc-5d8ab7e4@monday",
+            "delete nas/pvc-5d8ab7e4@monday --yes",
             "restore nas/pvc-5d8ab7e4 copy --no-wait",
         ] {
             stalls::ok(|| backup(words))?;

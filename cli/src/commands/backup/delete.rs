@@ -7,9 +7,41 @@ use cairn_backup::{BackupId, BackupPath, Candidate, Cluster, Filter, IDLE_MAX, L
 
 use super::job::{Job, to_cli_error};
 use crate::error::{CliError, Kind};
-use crate::output::remark;
+use crate::output::{confirms, remark};
 use crate::progress::Waiting;
 use crate::views::CollectedView;
+
+/// What the flags allow.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Consent {
+    /// Nothing without asking.
+    Missing,
+    /// To delete the named backup, unless it is the last.
+    Given,
+    /// To delete whatever matches.
+    Forced,
+}
+
+impl Consent {
+    pub(super) const fn of(force: bool, yes: bool) -> Self {
+        match (force, yes) {
+            (true, _) => Self::Forced,
+            (false, true) => Self::Given,
+            (false, false) => Self::Missing,
+        }
+    }
+}
+
+fn confirm(path: &BackupPath) -> Result<(), CliError> {
+    if confirms(&format!("Backup {path} will be deleted. This cannot be undone.")) {
+        return Ok(());
+    }
+    Err(CliError::new(
+        Kind::Refused,
+        "nothing was deleted",
+        format!("to delete {path} permanently, add --yes"),
+    ))
+}
 
 /// A deletion cannot be undone, and this one would leave a volume without any backup in the target, or without an intact one.
 fn refuse_last(repository: &Repository, meant: &[BackupId]) -> Result<(), CliError> {
@@ -48,10 +80,11 @@ pub(super) fn delete(
     job: &Job<'_>,
     path: &BackupPath,
     filter: &Filter,
-    is_forced: bool,
+    consent: Consent,
     collects: bool,
     takes_asleep: bool,
 ) -> Result<(), CliError> {
+    let is_forced: bool = consent == Consent::Forced;
     let repository: Repository = job.open(&path.target)?;
     let mut meant: Vec<BackupId> = path
         .named_volume()
@@ -74,8 +107,13 @@ pub(super) fn delete(
     } else {
         Vec::new()
     };
-    // What will be refused comes last.
-    meant.sort_by_key(|id| id.is_of_sleep() && !free.contains(id));
+    let will_be_refused = |id: &BackupId| id.is_of_sleep() && !free.contains(id);
+    if consent == Consent::Missing && !meant.iter().all(will_be_refused) {
+        confirm(path)?;
+        // The answer may have taken long, and others may have deleted backups meanwhile.
+        refuse_last(&repository, &meant)?;
+    }
+    meant.sort_by_key(will_be_refused);
     for id in &meant {
         let deleted: cairn_backup::Result<()> = if free.contains(id) {
             repository.delete_after_sleep(id)

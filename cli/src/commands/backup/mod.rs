@@ -89,10 +89,14 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
         BackupCommand::Delete {
             path,
             force,
+            yes,
             no_collect,
             asleep,
             choice,
-        } => delete::delete(job, path, &choice.filter(), *force, !no_collect, *asleep),
+        } => {
+            let consent: delete::Consent = delete::Consent::of(*force, *yes);
+            delete::delete(job, path, &choice.filter(), consent, !no_collect, *asleep)
+        }
         BackupCommand::Collect {
             target,
             give_up_after,
