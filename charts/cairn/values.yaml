@@ -186,10 +186,13 @@ monitoring:
   # schedules.
   maxAge: {backupHours: 48, verifiedHours: 216}
 
-# A read-only web dashboard, open to anyone who may port-forward in this namespace:
+# A read-only web dashboard, for those who may read logs and port-forward in this namespace. Its log has the link:
+#   kubectl -n cairn-system logs deployment/cairn-dashboard --tail=1
 #   kubectl -n cairn-system port-forward deployment/cairn-dashboard 7480
 dashboard:
   enabled: false
+  # Whether a browser needs that link. Without it, every user of a machine that forwards the port sees all pages.
+  signIn: true
   # What its pages call this cluster. Empty for "cairn" and the beginning of the cluster's id.
   name: ""
   resources:

@@ -87,6 +87,23 @@ fn the_chart_renders_the_same_twice_with_every_feature() {
     }
 }
 
+#[test]
+fn the_dashboard_wants_a_sign_in_unless_that_is_turned_off() {
+    for (value, flag) in [
+        ("true", "--unattended"),
+        ("null", "--unattended"),
+        ("false", "--no-sign-in"),
+    ] {
+        let values: String = format!("dashboard.enabled=true,dashboard.signIn={value}");
+        let Some(output) = template(&["--set", &values]) else {
+            return skip("it needs Helm");
+        };
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let command: String = format!("dashboard, --read-only, {flag}, --port=7480]");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(&command), "{value}");
+    }
+}
+
 /// `kubectl exec` passes the container's environment on, but not its arguments.
 #[test]
 fn abort_finds_the_kubelet_s_directory() {

@@ -14,6 +14,7 @@ data:
     identity = "/etc/cairn-tls"
 ---
 # It listens on its pod's loopback, and has no Service: the only way in is `kubectl port-forward`, which Kubernetes authorises.
+# Every user of that machine can reach a forwarded port, so a browser also needs the one-time link from the pod's log.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -38,7 +39,9 @@ spec:
         - name: dashboard
           image: {{ include "cairn.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [/usr/local/bin/cairn, dashboard, --read-only, --no-sign-in, --port=7480]
+          {{- /* An upgrade with --reuse-values may lack the value. */}}
+          {{- $isOpen := eq (toString .Values.dashboard.signIn) "false" }}
+          command: [/usr/local/bin/cairn, dashboard, --read-only, {{ ternary "--no-sign-in" "--unattended" $isOpen }}, --port=7480]
           {{- with .Values.dashboard.name }}
           args: [{{ printf "--name=%s" . | quote }}]
           {{- end }}

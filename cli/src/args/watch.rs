@@ -35,12 +35,15 @@ pub struct DashboardArgs {
     /// Show each action's command, but do not run it
     #[arg(long)]
     pub read_only: bool,
-    /// Disable authentication; for a pod that is only reachable through `kubectl port-forward`
+    /// Disable authentication: anyone who can reach the port, or a forwarded one, sees every page
     #[arg(long, requires = "read_only")]
     pub no_sign_in: bool,
     /// For `kubectl cairn dashboard`: show commands in the plugin's form, and exit when stdin closes
     #[arg(long, hide = true)]
     pub forwarded: bool,
+    /// For the chart: show commands in the plugin's form, and start even if no engine answers
+    #[arg(long, hide = true)]
+    pub unattended: bool,
 }
 
 /// Arguments of `cairn report`.

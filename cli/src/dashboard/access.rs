@@ -114,7 +114,10 @@ impl Access {
             Some(page) if cookies.any(|(name, secret)| name == COOKIE && is_equal(secret, &session.secret)) => {
                 Verdict::Admitted(page)
             }
-            _ => Verdict::Refused("Open the last link that `cairn dashboard` has printed. Each works once.\n"),
+            _ => Verdict::Refused(
+                "Open the last link that `cairn dashboard` has printed. Each works once.\n\
+                 The chart's dashboard prints them to its pod's log.\n",
+            ),
         }
     }
 }

@@ -106,13 +106,14 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DashboardArgs) -> Result<(),
         .map_err(cannot_listen)?;
     // It stays with these engines, whichever context its user chooses later.
     let global: GlobalArgs = global.with_engines(context.engines.addresses(), global.timeout);
+    let is_unattended: bool = args.unattended || args.no_sign_in;
     let dashboard = Arc::new(Dashboard {
         access: Access::new(!args.no_sign_in)?,
-        source: Source::open(&global, args.no_sign_in).await?,
+        source: Source::open(&global, is_unattended).await?,
         runner: (!args.read_only).then(|| Runner::new(&global)),
         forms: Forms::default(),
         name: args.name.clone(),
-        program: if args.forwarded || args.no_sign_in {
+        program: if args.forwarded || is_unattended {
             "kubectl cairn"
         } else {
             "cairn"

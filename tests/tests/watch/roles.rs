@@ -67,7 +67,7 @@ pub(crate) fn each_is_offered_what_it_may_do(cluster: &Cluster, visitor: &Visito
 }
 
 pub(crate) fn the_viewer_of_the_chart_runs_nothing(cluster: &Cluster, visitor: &Visitor) -> Result<()> {
-    let flags: [&str; 4] = ["dashboard", "--read-only", "--no-sign-in", "--name=production"];
+    let flags: [&str; 4] = ["dashboard", "--read-only", "--unattended", "--name=production"];
     let viewer: Server = Server::start(log_in(cluster, "viewer/dashboard")?.args(flags))?;
     visitor.enter(&viewer)?;
     ensure!(offered(visitor)?.is_empty() && visitor.text("document.title")?.contains("production"));

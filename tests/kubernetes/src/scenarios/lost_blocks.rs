@@ -24,8 +24,12 @@ const SEARCHED_BYTES: usize = 256 << 20;
 /// Prints the volume's page.
 const BROWSE: &str = r#"
 kubectl -n cairn-system port-forward deployment/cairn-dashboard 7480 >/dev/null & forward=$!
-trap 'kill $forward' EXIT
-curl -sSfL --noproxy '*' --retry 30 --retry-connrefused --retry-delay 1 "http://127.0.0.1:7480/volume?name=$VOLUME"
+jar=$(mktemp)
+trap 'rm "$jar"; kill $forward' EXIT
+get() { curl -sSfL --noproxy '*' --cookie "$jar" --cookie-jar "$jar" --retry 30 --retry-connrefused --retry-delay 1 "$@"; }
+link=$(kubectl -n cairn-system logs deployment/cairn-dashboard --tail=1 | grep -o 'http[^ ]*')
+home=$(get "$link" --output /dev/null --write-out '%{url_effective}')
+get "${home}volume?name=$VOLUME"
 "#;
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {

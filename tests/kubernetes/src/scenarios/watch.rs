@@ -13,10 +13,17 @@ trap 'cat complaints >&2; kill $plugin $forward' EXIT
 : >link
 kubectl-cairn dashboard >link 2>complaints & plugin=$!
 kubectl -n cairn-system port-forward deployment/cairn-dashboard 7480 >/dev/null & forward=$!
-get() { curl -sSfL --noproxy '*' --cookie jar --cookie-jar jar --retry 30 --retry-connrefused --retry-delay 1 "$1"; }
+get() { curl -sSfL --noproxy '*' --cookie jar --cookie-jar jar --retry 30 --retry-connrefused --retry-delay 1 "$@"; }
 until grep -q http link; do kill -0 $plugin; sleep 1; done
 get "$(grep -o 'http[^ ]*' link)" | grep -o 'Busiest volumes'
-get 'http://127.0.0.1:7480/volumes?q=recorder' | grep -o 'data-recorder-0'
+get http://127.0.0.1:7480/ 2>&1 | grep -o 'error: 403'
+for browser in first second; do
+    rm -f jar
+    link=$(kubectl -n cairn-system logs deployment/cairn-dashboard --tail=1 | grep -o 'http[^ ]*')
+    home=$(get "$link" --output /dev/null --write-out '%{url_effective}')
+    get "${home}volumes?q=recorder" | grep -o 'data-recorder-0'
+    sleep 1
+done
 "#;
 
 /// While the recorders run.
@@ -44,7 +51,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         "(claimed by uid 0)",
     )?;
     says("kubectl cairn drain node1 --dry-run", "node1")?;
-    let report: &str = "rm -f report.tgz; kubectl cairn report --file report.tgz; ! tar -xzOf report.tgz | grep -e 'PRIVATE KEY' -e 'kind: Secret' -e LS0tLS1CRUdJ";
+    let report: &str = "rm -f report.tgz; kubectl cairn report --file report.tgz; ! tar -xzOf report.tgz | grep -e 'PRIVATE KEY' -e 'kind: Secret' -e LS0tLS1CRUdJ -e '7480/?token='";
     says(&format!("{report} && tar -tf report.tgz"), "logs/cairn-operator-")?;
     patiently("both dashboards answer", || {
         cluster
