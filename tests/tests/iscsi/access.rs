@@ -173,3 +173,38 @@ fn content_for_larger_sectors_is_exported_only_with_a_flag() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn an_export_gives_its_sector_size_to_a_volume_whose_content_allows_it() -> Result<()> {
+    with_portals("127.0.0.1", |cluster| {
+        let timeout = std::time::Duration::from_secs(60);
+        let is_small =
+            |name: &str| -> Result<bool> { Ok(cluster.volume(name)?["labels"]["cairn.storage/sector-size"] == "512") };
+        let export = |name: &str, flags: &[&str]| {
+            let args: Vec<&str> = [&["volume", "export", name, "--iscsi"], flags].concat();
+            cairn_tests::wait::until("it is exported", timeout, || cluster.json(&args))
+        };
+        for name in ["empty", "unchecked", "large"] {
+            cluster.create_volume(name, 4 << 20)?;
+        }
+        export("empty", &[])?;
+        cluster.json(&["volume", "unexport", "empty"])?;
+        ensure!(is_small("empty")?);
+
+        export("unchecked", &["--ignore-sector-size"])?;
+        ensure!(!is_small("unchecked")?);
+        export("unchecked", &[])?;
+        ensure!(is_small("unchecked")?);
+
+        cairn_tests::wait::until("it is written", timeout, || {
+            let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), "large")?;
+            client.write(4096, b"EFI PART")?;
+            client.disconnect()
+        })?;
+        ensure!(cluster.run(&["volume", "export", "large", "--iscsi"])?.code != Some(0));
+        export("large", &["--ignore-sector-size"])?;
+        export("large", &[])?;
+        ensure!(!is_small("large")?);
+        Ok(())
+    })
+}

@@ -104,9 +104,7 @@ pub(super) async fn export(
         )));
     }
     let portals: Vec<Portal> = portals(engine, &catalogue, volume).await?;
-    if before.is_none() && !request.ignore_sector_size {
-        sectors::check(listener, &volume.name).await?;
-    }
+    let gets_small_sectors: bool = !request.ignore_sector_size && sectors::admit(listener, volume).await?;
     let addresses: Vec<String> = portals.iter().map(|portal| portal.address.clone()).collect();
     let history: Epoch = history_of(engine, &catalogue, volume).await?;
     let mut export: Export = settings(&catalogue, volume, history, request);
@@ -125,6 +123,9 @@ pub(super) async fn export(
         before.is_none().then_some(SharingChange::Export(None)),
     )
     .await?;
+    if gets_small_sectors {
+        sectors::record(engine, volume.group).await?;
+    }
     Ok(api::IscsiTarget {
         target: export.target,
         portals: addresses,

@@ -9,11 +9,17 @@
 //! - An MBR records none, but its first partition has data only where the right size puts it.
 //!
 //! XFS and ext4 that were made for larger sectors mount on smaller ones, so they pass.
+//!
+//! Content that passes gets 512 as the volume's setting, so that a pod later finds what an initiator has made.
 
 use std::io;
 use std::time::Duration;
 
+use cairn_api::control::Actor;
+use cairn_api::ids::GroupId;
+use cairn_api::labels::SECTOR_SIZE;
 use cairn_api::reason::Reason;
+use cairn_catalogue::{Update, VolumeRecord};
 use cairn_client::nbd;
 use cairn_core::event::Machine;
 use cairn_nbd::wire::{Agreement, Request, command};
@@ -23,11 +29,15 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::tunnel::Tunnelled;
+use super::update;
+use crate::state::Engine;
 
 /// Long enough for an election.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// What is read at each place. It reaches the superblock of Btrfs, which has the latest among common filesystems.
 const WINDOW_BYTES: u64 = 68 << 10;
+/// The setting `sector-size` that matches a target's.
+const SERVED: &str = "512";
 const FLAG: &str = "--ignore-sector-size (iscsi.ignoreSectorSize in a Volume)";
 
 /// What a volume's first bytes say about its sectors.
@@ -41,8 +51,28 @@ enum Layout {
     Other,
 }
 
+/// Refuses a new export of content for larger sectors. Returns whether to [`record`] the size once the export has succeeded.
+pub(super) async fn admit(listener: &mpsc::Sender<Tunnelled>, volume: &VolumeRecord) -> Result<bool, Status> {
+    let is_recorded: bool = volume.policy.labels.get(SECTOR_SIZE).is_some_and(|size| size == SERVED);
+    if volume.sharing.iscsi.is_none() {
+        return check(listener, &volume.name).await.map(|()| !is_recorded);
+    }
+    // The call that created the export may have stopped before it recorded the size, or was served by release 0.1.0.
+    Ok(!is_recorded && check(listener, &volume.name).await.is_ok())
+}
+
+/// Makes a target's sector size the volume's setting.
+pub(super) async fn record(engine: &Engine, group: GroupId) -> Result<(), Status> {
+    let change: Update = Update {
+        group,
+        labels: [(SECTOR_SIZE.to_owned(), SERVED.to_owned())].into(),
+        ..Update::default()
+    };
+    update::commit(engine, &change, Actor::Cairn).await
+}
+
 /// Reads the volume through this engine's NBD listener, without attaching it.
-pub(super) async fn check(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> Result<(), Status> {
+async fn check(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> Result<(), Status> {
     match tokio::time::timeout(TIMEOUT, has_large_sectors(listener, volume)).await {
         Ok(Ok(false)) => Ok(()),
         Ok(Ok(true)) => Err(Reason::NeedsForce.refusal(format!(
