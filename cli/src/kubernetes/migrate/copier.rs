@@ -135,19 +135,22 @@ fn launch(
         }
     })?;
     if keeps_trusted {
-        trusted::check_answer(ask(session, claim, trusted::QUESTION))?;
+        trusted::check_answer(ask(session, claim, trusted::QUESTION)?)?;
     }
     Ok(())
 }
 
 /// Asks about the volumes that the running pod has.
-fn ask<T: DeserializeOwned>(session: &Session, claim: &Value, question: &str) -> Option<T> {
+fn ask<T: DeserializeOwned>(session: &Session, claim: &Value, question: &str) -> Result<Option<T>, CliError> {
     let pod: [&str; 2] = [&plan::temporary_name(claim), "--container=copy"];
     sectors::ask(session, &pod, question, ["/source", "/target"])
 }
 
 pub(super) fn sector_sizes(session: &Session, claim: &Value) -> Sizes {
-    ask(session, claim, sectors::QUESTION).unwrap_or_default()
+    ask(session, claim, sectors::QUESTION)
+        .ok()
+        .flatten()
+        .unwrap_or_default()
 }
 
 /// Proves that the pod can start, while the claim's only pod keeps running. Returns the new volume's sector size.
@@ -170,7 +173,7 @@ impl<'a> Copier<'a> {
     pub(super) fn start(session: &'a Session, claim: &Value, class: &str, users: &[Value]) -> Result<Self, CliError> {
         session.say("starting the copy pod");
         launch(session, claim, class, users, std::convert::identity)?;
-        encryption::check_device(session, class, ask(session, claim, encryption::QUESTION))?;
+        encryption::check_device(session, class, ask(session, claim, encryption::QUESTION)?)?;
         let exec = session
             .kubectl
             .command(&[

@@ -3,13 +3,15 @@
 //! A raw device must keep its size: partition tables count in sectors, and XFS does not mount on larger ones than it was made for. Files
 //! are copied into a new filesystem, so they may get smaller sectors. With larger ones, direct I/O in the old units would fail.
 
+use std::process::Output;
+
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::plan;
 use super::session::Session;
-use crate::error::{CliError, Kind};
-use crate::kubernetes::kubectl::{items, name, text};
+use crate::error::{CliError, Kind, exit_code};
+use crate::kubernetes::kubectl::{cannot_run, items, name, text};
 
 const PARAMETER: &str = "sectorSize";
 /// The flag of `cairn copy` that prints [`Sizes`].
@@ -119,10 +121,35 @@ pub(super) fn preview(
     Ok(())
 }
 
-/// Asks `cairn copy` in a pod. That of 0.1.0 knows only the question about sector sizes.
-pub(super) fn ask<T: DeserializeOwned>(session: &Session, pod: &[&str], question: &str, paths: [&str; 2]) -> Option<T> {
+/// Asks `cairn copy` in a pod. `None` if it does not know the question: that of 0.1.0 knows only the one about sector sizes.
+pub(super) fn ask<T: DeserializeOwned>(
+    session: &Session,
+    pod: &[&str],
+    question: &str,
+    paths: [&str; 2],
+) -> Result<Option<T>, CliError> {
     let args: Vec<&str> = [&["exec"], pod, &["--", "cairn", "copy", question], &paths].concat();
-    serde_json::from_str(&session.kubectl.run(&args).ok()?).ok()
+    let told: Output = session
+        .kubectl
+        .command(&args)
+        .output()
+        .map_err(|error| cannot_run(&error))?;
+    answer(told.status.code(), &told.stdout).map_err(|_| {
+        let said: String = String::from_utf8_lossy(&told.stderr).into_owned();
+        let why: &str = said.lines().last().unwrap_or("it has printed no answer");
+        CliError::failed(
+            format!("`cairn copy {question}` has failed in pod {}: {why}", pod[0]),
+            "run the command again",
+        )
+    })
+}
+
+/// kubectl passes the command's exit code on. A broken connection must not pass for an old release, which skips the check.
+fn answer<T: DeserializeOwned>(code: Option<i32>, printed: &[u8]) -> serde_json::Result<Option<T>> {
+    if code == Some(i32::from(exit_code(Kind::Usage))) {
+        return Ok(None);
+    }
+    serde_json::from_slice(printed).map(Some)
 }
 
 /// The sector size of a CSI volume that a pod uses.
@@ -149,7 +176,7 @@ pub(super) fn ask_of_volume_in_use<T: DeserializeOwned>(
         "--namespace",
         text(&plugin["metadata"]["namespace"]),
     ];
-    ask(session, &pod, question, [&path, &path])
+    ask(session, &pod, question, [&path, &path]).ok().flatten()
 }
 
 /// Where the kubelet publishes a CSI volume. No other kind can be `ReadWriteOncePod`.
@@ -172,6 +199,15 @@ mod tests {
 
     use super::*;
     use crate::kubernetes::kubectl::DRIVER;
+
+    #[test]
+    fn only_a_command_that_lacks_the_flag_may_give_no_answer() {
+        assert_eq!(answer::<bool>(Some(0), b"true\n").unwrap(), Some(true));
+        assert_eq!(answer::<bool>(Some(2), b"").unwrap(), None);
+        for code in [Some(0), Some(1), None] {
+            assert!(answer::<bool>(code, b"").is_err(), "{code:?}");
+        }
+    }
 
     #[test]
     fn the_class_follows_the_source_or_the_migration_is_refused() {
