@@ -18,7 +18,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
-use crate::user::{MIB, alone, await_volume, cairn, files, json, listed, noisy, read, typed, write};
+use crate::user::{MIB, alone, await_volume, cairn, files, json, listed, noisy, read, refused, typed, write};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";
@@ -145,6 +145,35 @@ fn a_backup_that_fails_at_once_can_be_deleted_with_its_snapshot() -> Result<()> 
         wait::until("the snapshot is gone", TIMEOUT, || {
             only_snapshot(cluster)?.is_null().then_some(()).context("it is there")
         })
+    })
+}
+
+#[test]
+fn a_sleep_waits_for_a_backup_whose_instant_was_promised() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "secret", MIB)?;
+        let (_controller, runtime, client) = connect(cluster)?;
+        json(cluster, "target add nas dir nas --allow-local-sleep")?;
+        json(
+            cluster,
+            "target add vault dir vault --recovery-key-file vault.key --allow-local-sleep",
+        )?;
+        let obstacle: PathBuf = obstruct_uploads(cluster)?;
+        ensure!(outcome(&runtime, &client)? != Code::Ok);
+        for words in ["volume sleep secret --to vault", "volume sleep secret --to nas"] {
+            wait::until("the sleep is refused", TIMEOUT, || {
+                refused(cairn(cluster, words), 6, &["is being backed up"])
+            })?;
+        }
+        fs::remove_file(obstacle)?;
+        wait::until("the backup succeeds", TIMEOUT, || {
+            ensure!(outcome(&runtime, &client)? == Code::Ok);
+            Ok(())
+        })?;
+        wait::until("it sleeps", TIMEOUT, || {
+            typed(cluster, "volume sleep secret --to vault")
+        })
+        .map(drop)
     })
 }
 

@@ -379,7 +379,7 @@ fn only_a_person_starts_a_timer_on_the_backup_of_a_sleep() -> Result<()> {
 }
 
 #[test]
-fn a_sleep_waits_for_a_backup_to_another_target() -> Result<()> {
+fn a_sleep_waits_for_a_backup_to_any_target() -> Result<()> {
     with_trial(&alone(), |trial| {
         add_vault(trial.cluster)?;
         trial.change(0)?;
@@ -390,11 +390,15 @@ fn a_sleep_waits_for_a_backup_to_another_target() -> Result<()> {
                 .stop_at(cairn(trial.cluster, "backup create v --to s3"), uploads, 0)?
                 .context("no upload")?,
         );
-        refused(
-            cairn(trial.cluster, "volume sleep v --to vault"),
-            6,
-            &["another target"],
-        )?;
+        // The same repository, without the gate.
+        let direct: String = format!(
+            "target add same s3 {} --recovery-key-file s3-key",
+            trial.server.url("bucket")
+        );
+        json(trial.cluster, &direct)?;
+        for words in ["volume sleep v --to vault", "volume sleep v --to same"] {
+            refused(cairn(trial.cluster, words), 6, &["is being backed up"])?;
+        }
         trial.gate.release(true);
         ensure!(worker.0.wait()?.success(), "the backup has failed");
         trial.insist("volume sleep v --to vault").and_then(|()| trial.check())

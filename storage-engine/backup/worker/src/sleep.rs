@@ -9,13 +9,16 @@ use cairn_api::labels::{CLAIM, ORPHANED};
 use cairn_backup_core::backup::Committed;
 use cairn_backup_core::format::{BackupId, Digest, Lost};
 use cairn_backup_core::{Error, Pin, Repository, Result};
+use cairn_client::reports::FAILED_BACKUP;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Progress};
 use crate::create::{KUBERNETES_LABEL, Order};
+use crate::failures::cut_label;
 use crate::latest::{Labels, LastBackup};
+use crate::reports::{DEAD_AFTER_S, due_label};
 use crate::scrub;
-use crate::snapshots::name_for;
+use crate::snapshots::{name_for, prefix};
 use crate::target::{IDLE_MAX, look};
 
 const NAMES_MAX: usize = 1000;
@@ -45,6 +48,14 @@ fn refuse_losses(volume: &str, lost: &Lost) -> Result<()> {
             "volume '{volume}' has lost blocks, and stays awake: see `cairn runbook BlocksLost`"
         ))
     })
+}
+
+/// Whether a backup to this repository renews its deadline. One that a wrong clock has put far ahead does not count.
+fn is_uploading(labels: &Labels, repository: &Repository, now_s: u64) -> bool {
+    let due_s: Option<u64> = labels
+        .get(&due_label(repository.key()))
+        .and_then(|due| due.parse().ok());
+    due_s.is_some_and(|due_s| (now_s..now_s + 2 * DEAD_AFTER_S).contains(&due_s))
 }
 
 fn delete_unless_locked(repository: &Repository, id: &BackupId) -> Result<()> {
@@ -100,10 +111,11 @@ impl Cluster {
         .map(drop)
     }
 
-    /// Sleep would abort a backup to another target, just when a second copy matters. One that was killed counts as running for a day.
+    /// Sleep would abort any other backup of the volume. One to this target is known by its deadline. One to another target, or whose
+    /// instant CSI has promised, is known by its snapshot, and counts as running for a day if it was killed.
     fn yield_to_backups(&self, repository: &Repository, name: &str) -> Result<()> {
         let volume: api::Volume = self.volume(name)?;
-        let labels: Labels = volume.labels.into_iter().collect();
+        let (labels, now_s): (Labels, u64) = (volume.labels.into_iter().collect(), crate::now_unix_s());
         let done: Option<LastBackup<'_>> = LastBackup::of(volume.volume_id, &labels);
         // Without that label, a finished backup looks like a running one.
         let age_s_max: u64 = if done.is_none() {
@@ -112,18 +124,25 @@ impl Cluster {
             IDLE_MAX.as_secs()
         };
         let is_running = |snapshot: &api::Snapshot| {
-            let has_failed: bool = labels.values().any(|value| *value == snapshot.name);
-            done.is_none_or(|done| done.precedes(snapshot))
-                && !has_failed
-                && snapshot.created_unix_s.abs_diff(crate::now_unix_s()) < age_s_max
+            let age_s: u64 = snapshot.created_unix_s.abs_diff(now_s);
+            if labels.contains_key(&cut_label(&snapshot.name)) {
+                return age_s < IDLE_MAX.as_secs();
+            }
+            !snapshot.name.starts_with(&prefix(repository.key()))
+                && done.is_none_or(|done| done.precedes(snapshot))
+                && !labels
+                    .iter()
+                    .any(|(key, value)| key.starts_with(FAILED_BACKUP) && *value == snapshot.name)
+                && age_s < age_s_max
         };
-        match self.snapshots_elsewhere(repository, name)?.into_iter().find(is_running) {
-            Some(snapshot) => Err(Error::Locked(format!(
-                "volume '{name}' is being backed up to another target: wait for that, or delete its snapshot {}",
-                snapshot.name
-            ))),
-            None => Ok(()),
-        }
+        let remedy: String = match self.snapshots_of_backups(name)?.into_iter().find(is_running) {
+            Some(snapshot) => format!("or delete its snapshot {}", snapshot.name),
+            None if is_uploading(&labels, repository, now_s) => "or five minutes if it was killed".to_owned(),
+            None => return Ok(()),
+        };
+        Err(Error::Locked(format!(
+            "volume '{name}' is being backed up: wait for that, {remedy}"
+        )))
     }
 
     fn try_to_sleep(

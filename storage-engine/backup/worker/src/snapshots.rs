@@ -76,11 +76,9 @@ impl Cluster {
         self.snapshots_where(volume, |name| name.starts_with(&prefix(key)))
     }
 
-    /// Those of a volume for all other repositories.
-    pub(crate) fn snapshots_elsewhere(&self, repository: &Repository, volume: &str) -> Result<Vec<api::Snapshot>> {
-        self.snapshots_where(volume, |name| {
-            Owner::of(name) == Owner::Backup && !name.starts_with(&prefix(repository.key()))
-        })
+    /// Those of a volume for any repository.
+    pub(crate) fn snapshots_of_backups(&self, volume: &str) -> Result<Vec<api::Snapshot>> {
+        self.snapshots_where(volume, |name| Owner::of(name) == Owner::Backup)
     }
 
     fn snapshots_where(&self, volume: &str, is_meant: impl Fn(&str) -> bool) -> Result<Vec<api::Snapshot>> {
