@@ -3,6 +3,7 @@
 use cairn_api::control::{GetSnapshotRequest, GetVolumeRequest, SnapshotState, Volume, VolumeState};
 use cairn_api::features::Feature;
 use cairn_api::ids::RequestId;
+use cairn_api::spec::VolumeSpec;
 use cairn_client::Client;
 use tonic::{Code, Status};
 
@@ -84,6 +85,32 @@ pub(super) fn explained(error: CliError, request_id: &str) -> CliError {
     } else {
         error
     }
+}
+
+/// Refuses an existing volume that has a limit of its own where `named` asks for none. The engines take a request without limits
+/// for one that accepts any.
+pub(super) async fn refuse_own_limits(context: &Context, name: &str, named: &VolumeSpec) -> Result<(), CliError> {
+    let unlimited: VolumeSpec = VolumeSpec {
+        iops: named.iops.filter(Option::is_none),
+        bandwidth: named.bandwidth.filter(Option::is_none),
+        ..VolumeSpec::default()
+    };
+    if unlimited.is_empty() {
+        return Ok(());
+    }
+    let lacking: VolumeSpec = match context.volume(name).await {
+        Ok(volume) => unlimited.changes_from(&VolumeSpec::without_default_limits(&volume, 0, 0)),
+        Err(error) if error.kind == Kind::NotFound => return Ok(()),
+        Err(error) => return Err(error),
+    };
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::new(
+        Kind::Conflict,
+        format!("volume '{name}' exists and differs: it does not have {lacking}"),
+        "`cairn volume limit` changes its limits",
+    ))
 }
 
 /// Whether a client has had the right to write to a volume.

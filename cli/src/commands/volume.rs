@@ -22,6 +22,9 @@ use crate::views::{
 pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), CliError> {
     let mut spec: VolumeSpec = args.settings.0.clone();
     spec.replicas = spec.replicas.or(VolumeSpec::defaults().replicas);
+    if args.keep_existing {
+        creation::refuse_own_limits(context, &args.name, &spec).await?;
+    }
     let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
         near: args.near.clone(),
         near_only: !args.near.is_empty(),
@@ -43,6 +46,9 @@ pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), C
 pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), CliError> {
     let (source_volume, source_snapshot) = volume_and_snapshot(&args.source)?;
     let named: VolumeSpec = args.settings.0.clone().with_fixed_limits();
+    if args.keep_existing {
+        creation::refuse_own_limits(context, &args.name, &named).await?;
+    }
     let request = control::CreateVolumeRequest {
         source_volume: source_volume.to_owned(),
         source_snapshot: source_snapshot.unwrap_or_default().to_owned(),

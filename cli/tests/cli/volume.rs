@@ -58,6 +58,27 @@ fn a_name_in_use_is_a_conflict_also_with_an_engine_that_ignores_request_ids() {
 }
 
 #[test]
+fn a_volume_with_its_own_limit_is_not_kept_for_one_without() {
+    let fake = member();
+    let create = |flags: &str| {
+        run(&format!(
+            "--engine {} volume create data --size 1GiB {flags}",
+            fake.address
+        ))
+    };
+    create("--iops 500 --bandwidth none --keep-existing").ok();
+    let ran = create("--iops none --keep-existing");
+    assert!(ran.code == 4 && ran.stderr.contains("iops 'none'"), "{ran:?}");
+    assert_eq!(create("--bandwidth none --keep-existing").code, 0);
+    fake.state().volumes.get_mut("data").unwrap().iops_explicit = Some(false);
+    assert_eq!(
+        create("--iops none --keep-existing").code,
+        0,
+        "it is the tenant's default"
+    );
+}
+
+#[test]
 fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for() {
     let fake = member();
     let volume = |rest: &str| run(&format!("--engine {} volume {rest}", fake.address));
