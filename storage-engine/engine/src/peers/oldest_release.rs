@@ -14,8 +14,12 @@
 //! An engine that does not answer holds nothing up, since it cannot be told from one that is gone for good, and removing that takes
 //! commits. If it returns, it has to be upgraded before it is of any use. The check precedes each commit, so old engines that have just
 //! elected this one are noticed. Once all engines have reported a supported version, nobody is asked.
+//!
+//! A probe that times out would delay every commit by its timeout. So commits skip such an engine, and only the background check
+//! (`reconcile/old_engines.rs`) goes on asking it. A refused connection costs nothing, and is tried each time: that engine may be starting.
 
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
 use cairn_api::features::{OLDEST_RULES, require_supported};
@@ -27,29 +31,50 @@ use super::{feature_gates, route};
 use crate::state::Engine;
 use crate::state::feature_gates::KnownRules;
 
-/// Has [`check`] precede each of this engine's commits.
+/// For so long after a timeout, commits skip an engine. The background check renews that every three seconds.
+const SKIPPED_FOR: Duration = Duration::from_secs(5);
+/// A slower failure counts as a timeout. The status does not tell, since a connection that times out fails like a refused one.
+const REFUSAL_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// Has the check precede each of this engine's commits.
 pub(crate) fn guard_commits(engine: &Arc<Engine>) {
     let weak: Weak<Engine> = Arc::downgrade(engine);
     engine.meta.set_commit_guard(Box::new(move || {
         let engine: Option<Arc<Engine>> = weak.upgrade();
         Box::pin(async move {
             let Some(engine) = engine else { return Ok(()) };
-            check(&engine, &engine.meta.view()).await
+            let view: Arc<Catalogue> = engine.meta.view();
+            let nodes: Vec<&NodeRecord> = due_at_commit(&engine.rules, &view, engine.node(), Instant::now());
+            ask(&engine, nodes).await
         })
     }));
 }
 
 /// Fails with the name of an engine of this catalogue that answers, and is too old.
 pub(crate) async fn check(engine: &Arc<Engine>, catalogue: &Catalogue) -> Result<(), String> {
-    let nodes: Vec<&NodeRecord> = in_doubt(&engine.rules, catalogue, engine.node());
+    ask(engine, in_doubt(&engine.rules, catalogue, engine.node())).await
+}
+
+async fn ask(engine: &Arc<Engine>, nodes: Vec<&NodeRecord>) -> Result<(), String> {
     let mut probes = Vec::with_capacity(nodes.len());
     for node in &nodes {
-        probes.push(route::probe(Arc::clone(engine), node.control_address.clone()));
+        probes.push(probe(engine, node));
     }
     for (node, answer) in nodes.into_iter().zip(join_all(probes).await) {
-        judge(node, answer.ok().as_ref())?;
+        judge(node, answer.as_ref())?;
     }
     Ok(())
+}
+
+async fn probe(engine: &Arc<Engine>, node: &NodeRecord) -> Option<api::NodeInfo> {
+    let began: Instant = Instant::now();
+    let answer: Option<api::NodeInfo> = route::probe(Arc::clone(engine), node.control_address.clone())
+        .await
+        .ok();
+    if answer.is_none() && began.elapsed() > REFUSAL_TIME_MAX {
+        engine.rules.note_timeout(node, Instant::now());
+    }
+    answer
 }
 
 /// The other engines that are not known to be recent enough.
@@ -57,6 +82,13 @@ fn in_doubt<'a>(known: &KnownRules, catalogue: &'a Catalogue, own: NodeId) -> Ve
     feature_gates::counted_nodes(catalogue)
         .filter(|node| node.id != own && known.of(node) < OLDEST_RULES)
         .collect()
+}
+
+/// Those of them that a commit waits for.
+fn due_at_commit<'a>(known: &KnownRules, catalogue: &'a Catalogue, own: NodeId, now: Instant) -> Vec<&'a NodeRecord> {
+    let mut nodes: Vec<&NodeRecord> = in_doubt(known, catalogue, own);
+    nodes.retain(|node| known.last_timeout(node).is_none_or(|at| now >= at + SKIPPED_FOR));
+    nodes
 }
 
 /// Another engine may have the node's address by now.
@@ -89,6 +121,20 @@ mod tests {
         known.note(&info(&upgraded, OLDEST_RULES));
         known.note(&info(&old, OLDEST_RULES - 1));
         assert_eq!(asked(), [old.id]);
+    }
+
+    #[test]
+    fn a_commit_skips_an_engine_that_has_just_timed_out_until_it_answers() {
+        let (catalogue, known): (Catalogue, KnownRules) = (sample(2), KnownRules::default());
+        let [own, old]: [NodeRecord; 2] = [1, 2].map(record);
+        let now: Instant = Instant::now();
+        let asked = |at: Instant| due_at_commit(&known, &catalogue, own.id, at).len();
+        assert_eq!(asked(now), 1);
+        known.note_timeout(&old, now);
+        assert_eq!([asked(now), asked(now + SKIPPED_FOR)], [0, 1]);
+        assert_eq!(in_doubt(&known, &catalogue, own.id).len(), 1);
+        known.note(&info(&old, OLDEST_RULES - 1));
+        assert_eq!(asked(now), 1);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
@@ -12,6 +13,8 @@ use cairn_catalogue::NodeRecord;
 pub(crate) struct KnownRules {
     /// What engines have said of themselves, by id. One that is away now knows them still: versions only rise.
     said: Mutex<BTreeMap<String, u32>>,
+    /// When a probe of each engine last timed out, by id, unless the engine has answered since.
+    timeouts: Mutex<BTreeMap<String, Instant>>,
     /// The refusal of an engine that is too old, if one answered when they were last asked.
     old_engine: Mutex<Option<String>>,
 }
@@ -21,6 +24,20 @@ impl KnownRules {
     pub(crate) fn note(&self, info: &api::NodeInfo) {
         let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
         said.insert(info.node_id.clone(), info.rules);
+        let mut timeouts = self.timeouts.lock().unwrap_or_else(PoisonError::into_inner);
+        timeouts.remove(&info.node_id);
+    }
+
+    /// Notes that a probe of an engine has timed out.
+    pub(crate) fn note_timeout(&self, node: &NodeRecord, now: Instant) {
+        let mut timeouts = self.timeouts.lock().unwrap_or_else(PoisonError::into_inner);
+        timeouts.insert(node.id.to_string(), now);
+    }
+
+    /// When that last happened, unless the engine has answered since.
+    pub(crate) fn last_timeout(&self, node: &NodeRecord) -> Option<Instant> {
+        let timeouts = self.timeouts.lock().unwrap_or_else(PoisonError::into_inner);
+        timeouts.get(&node.id.to_string()).copied()
     }
 
     /// An engine's version: by what it said here, else by its record.
