@@ -10,9 +10,14 @@ pub(crate) struct MountTable(String);
 struct Entry<'a> {
     device: &'a str,
     /// The directory of the filesystem that is mounted.
-    root: &'a Path,
-    point: &'a Path,
+    root: PathBuf,
+    point: PathBuf,
     kind: &'a str,
+}
+
+/// The kernel writes a space or a backslash in a path in octal. It does so with tabs and newlines too, which no disk's path has.
+fn unescape(field: &str) -> PathBuf {
+    field.replace("\\040", " ").replace("\\134", "\\").into()
 }
 
 impl MountTable {
@@ -26,13 +31,13 @@ impl MountTable {
             let mut fields = line.split(' ').skip(2);
             Some(Entry {
                 device: fields.next()?,
-                root: Path::new(fields.next()?),
-                point: Path::new(fields.next()?),
+                root: unescape(fields.next()?),
+                point: unescape(fields.next()?),
                 kind: fields.skip_while(|field| *field != "-").nth(1)?,
             })
         });
         entries
-            .filter(|entry| path.starts_with(entry.point))
+            .filter(|entry| path.starts_with(&entry.point))
             .max_by_key(|entry| entry.point.as_os_str().len())
     }
 
@@ -76,6 +81,9 @@ mod tests {
             ("/mnt/b/cairn", &["8:1 /mnt /mnt ext4", "8:16 / /mnt/b xfs"], false),
             ("/var/mnt/a", &["8:2 /mnt /var/mnt xfs"], true),
             ("/srv", &[], true),
+            ("/mnt/my disk", &["8:16 / /mnt/my\\040disk xfs"], false),
+            ("/mnt/a\\040b", &["8:16 / /mnt/a\\134040b xfs"], false),
+            ("/my data", &["8:1 /my\\040data /my\\040data ext4"], true),
         ] {
             let table = table(&[&pod[..], mounts].concat());
             let found = table.is_on_root_filesystem(Path::new(directory), Path::new("/var/lib/cairn"));
