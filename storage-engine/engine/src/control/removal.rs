@@ -18,7 +18,7 @@ use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, fates, lookup, node, observe, route};
 use crate::state::Engine;
 
-/// On the meta leader: gives up all disks of the node.
+/// On the meta leader: declares all disks of the node lost.
 pub(super) async fn remove(
     engine: &Arc<Engine>,
     request: &api::RemoveNodeRequest,

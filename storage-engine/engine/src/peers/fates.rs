@@ -20,7 +20,7 @@ pub(crate) async fn note(engine: &Engine, node: NodeId, fate: Fate) -> Result<()
     Ok(())
 }
 
-/// The same for the node of a disk that is about to be given up, if that is its last one.
+/// The same for the node of a disk that is about to be declared lost, if that is its last one.
 pub(crate) async fn note_if_last(engine: &Engine, disk: DiskId, fate: Fate) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let is_last = |node: &&NodeRecord| {

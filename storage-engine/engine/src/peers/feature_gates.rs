@@ -26,7 +26,7 @@ pub(crate) fn older_than<'a>(
     counted_nodes(catalogue).filter(move |node| node.id != engine.node() && !engine.rules.has(node, feature))
 }
 
-/// The nodes whose versions matter. A member of the meta group that was given up may return, and has to understand the log then.
+/// The nodes whose versions matter. A member of the meta group that was declared lost may return, and has to understand the log then.
 pub(super) fn counted_nodes(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
     let meta = catalogue.group(GroupId::META);
     let absent = catalogue
