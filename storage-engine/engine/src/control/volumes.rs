@@ -174,7 +174,7 @@ fn warning(catalogue: &Catalogue, volume: &VolumeRecord, is_recorded: bool, of_k
     let (name, mut sentences): (&str, Vec<String>) = (&volume.name, Vec::new());
     if volume_state::of(catalogue, volume, &survey::Survey::default()).role != Role::None {
         sentences.push(format!(
-            "volume '{name}' was part of a copy. If this cluster is its primary, no round is sent until you undelete the volume, or leave it out with `cairn copy set`"
+            "volume '{name}' was part of a copy. If this cluster is its primary, no round is sent until you undelete the volume, or leave it out with `cairn copy set --remove`"
         ));
     }
     if !is_recorded {
