@@ -126,7 +126,7 @@ backups:
   volume: {}
   # A ConfigMap in the release's namespace with additional CA certificates, for S3 servers with a private CA.
   authorities: ""
-  # How many jobs run at once, each for another namespace. With 1, a slow backup delays all others.
+  # The number of concurrent jobs, each for a different namespace. With 1, a slow backup delays all others.
   jobs: 2
   resources:
     requests: {cpu: 10m, memory: 32Mi}
@@ -135,17 +135,18 @@ backups:
   # As the top-level `pod`, for this component.
   pod: {}
 
-# Commands that pods name for before and after scheduled snapshots and backups (docs/kubernetes/hooks.md).
+# Commands that pods declare, to run before and after scheduled snapshots and backups (docs/kubernetes/hooks.md).
 hooks:
   # The existing namespaces in whose pods the operator and the backup pod may run commands.
   namespaces: []
-  # How long one run of a schedule waits for all its hooks together.
+  # The total timeout for all hooks in one run of a schedule.
   deadline: 10m
 
 quotas:
   # Enforces the `classes` of StorageQuotas with a ValidatingAdmissionPolicy (docs/operations/quotas.md).
   enforceClasses: false
-  # Keeps users who have every right in a namespace from changing its StorageQuotas, and its VolumeCopies, which no quota limits.
+  # Prevents users with full access to a namespace from changing its StorageQuotas, and its VolumeCopies, which no
+  # quota limits.
   protect: false
 
 usage:
@@ -153,7 +154,7 @@ usage:
   labels: []
 
 scheduling:
-  # New pods prefer the nodes with replicas of their volumes. A webhook of the operator adds that; it fails open.
+  # New pods prefer the nodes with replicas of their volumes. The operator's webhook adds this, and fails open.
   preferReplicaNodes: false
 
 # Clones and restores across namespaces (docs/kubernetes/branch.md). The operator may then create PVCs.
@@ -165,7 +166,8 @@ branches:
 undo:
   enabled: false
 
-# Standby copies in another cluster (docs/operations/copies.md). The backup pod may then create PersistentVolumes and PVCs.
+# Asynchronous replication to a standby cluster (docs/operations/copies.md). The backup pod may then create
+# PersistentVolumes and PVCs.
 copies:
   enabled: false
   # Lets users with rights in only one namespace change its VolumeCopies, unless `quotas.protect` is set. They can then
@@ -193,7 +195,7 @@ dashboard:
   enabled: false
   # Whether a browser needs that link. Without it, every user of a machine that forwards the port sees all pages.
   signIn: true
-  # What its pages call this cluster. Empty for "cairn" and the beginning of the cluster's id.
+  # The cluster's display name. Empty for "cairn" and the beginning of the cluster's id.
   name: ""
   resources:
     requests: {cpu: 10m, memory: 16Mi}

@@ -34,7 +34,8 @@ pub(crate) enum Mode {
         )]
         kubelet_dir: PathBuf,
     },
-    /// Run the keeper of one attached volume. The node plugin starts it automatically.
+    /// Run the keeper, the process that serves one attached volume's block device. The node plugin starts it
+    /// automatically.
     #[command(hide = true)]
     Keep {
         /// The volume's directory.

@@ -33,10 +33,10 @@ pub(crate) struct OperatorArgs {
     pub(crate) orphans_to_bin_after: Option<std::time::Duration>,
     #[command(flatten)]
     pub(crate) hooks: HookArgs,
-    /// Carry out VolumeBranch objects.
+    /// Reconcile VolumeBranch objects.
     #[arg(long, env = "CAIRN_BRANCHES")]
     pub(crate) branches: bool,
-    /// The chart enforces the classes of StorageQuotas.
+    /// Tell the operator that the chart enforces the `classes` of StorageQuotas.
     #[arg(long, env = "CAIRN_QUOTA_CLASSES")]
     pub(crate) quota_classes: bool,
     /// Labels of PVCs to copy to their volumes, for usage reports.
@@ -45,10 +45,10 @@ pub(crate) struct OperatorArgs {
     /// A schedule is overdue when its last backup is older than this.
     #[arg(long, env = "CAIRN_BACKUP_HOURS_MAX", value_name = "HOURS", default_value_t = 48)]
     pub(crate) backup_hours_max: u32,
-    /// The same for its last verified backup.
+    /// A schedule is overdue when its last verified backup is older than this.
     #[arg(long, env = "CAIRN_VERIFIED_HOURS_MAX", value_name = "HOURS", default_value_t = 216)]
     pub(crate) verified_hours_max: u32,
-    /// Serve the webhook by which pods prefer the nodes with their replicas.
+    /// Serve the webhook that makes pods prefer the nodes with their volumes' replicas.
     #[arg(long, env = "CAIRN_PREFER_REPLICA_NODES")]
     pub(crate) prefer_replica_nodes: bool,
 }
@@ -73,10 +73,10 @@ pub(crate) struct BackupArgs {
     pub(crate) metrics: std::net::SocketAddr,
     #[command(flatten)]
     pub(crate) hooks: HookArgs,
-    /// Carry out VolumeCopy objects.
+    /// Reconcile VolumeCopy objects.
     #[arg(long, env = "CAIRN_COPIES")]
     pub(crate) copies: bool,
-    /// How many jobs run at once, each for another namespace. Each needs 256 MiB of memory.
+    /// The number of concurrent jobs, each for a different namespace. Each needs 256 MiB of memory.
     #[arg(long, env = "CAIRN_BACKUP_JOBS", value_name = "COUNT", default_value = "1")]
     pub(crate) jobs: std::num::NonZeroUsize,
 }
@@ -87,7 +87,7 @@ pub(crate) struct HookArgs {
     /// The namespaces whose pods' snapshot hooks are run.
     #[arg(long, env = "CAIRN_HOOK_NAMESPACES", value_name = "NAMES", value_delimiter = ',')]
     pub(crate) hook_namespaces: Vec<String>,
-    /// How long one run of a schedule waits for all its hooks together.
+    /// The total timeout for all hooks in one run of a schedule.
     #[arg(long, env = "CAIRN_HOOK_DEADLINE", value_name = "TIME", default_value = "10m", value_parser = parse_wait)]
     pub(crate) hook_deadline: std::time::Duration,
 }

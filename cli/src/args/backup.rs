@@ -94,7 +94,8 @@ pub enum BackupCommand {
         /// Skip garbage collection; a later `cairn backup collect` frees the space
         #[arg(long)]
         no_collect: bool,
-        /// Also delete backups of sleeping volumes that this cluster does not need. They may be another cluster's only copy
+        /// Also delete backups of sleeping volumes that this cluster does not need. They may be the only copy of
+        /// another cluster's volumes
         #[arg(long)]
         asleep: bool,
         /// Which of them.
@@ -123,12 +124,12 @@ pub enum BackupCommand {
         /// Backups of woken volumes
         #[command(flatten)]
         woken: WokenArgs,
-        /// Treat every backup that the store does not show as deleted, and free its data; check `cairn backup list`
+        /// Treat every backup that is missing from the target as deleted, and free its data; check `cairn backup list`
         /// first
         #[arg(long)]
         forget_missing: bool,
     },
-    /// Keep running: fill restored and waking volumes, and put unused ones to sleep
+    /// Run until interrupted: fetch the data of restored and waking volumes, and put unused volumes to sleep
     #[command(after_help = "Examples:
   cairn backup serve")]
     Serve(WokenArgs),
@@ -137,8 +138,8 @@ pub enum BackupCommand {
 /// What becomes of the backups of finished sleeps.
 #[derive(Args, Debug, Clone, Copy)]
 pub struct WokenArgs {
-    /// Delete the backup that a volume has slept in once no cluster has claimed it for this long. If this cluster was
-    /// duplicated or may be rolled back, that can destroy a sleeping volume's only copy [default: keep it]
+    /// Delete the backup that a volume has slept in once no cluster has marked it as needed for this long. If this
+    /// cluster was duplicated or may be rolled back, that can destroy a sleeping volume's only copy [default: keep it]
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     pub keep_woken: Option<Duration>,
 }
@@ -146,7 +147,7 @@ pub struct WokenArgs {
 /// Narrows down backups of several volumes that have the same name.
 #[derive(Args, Debug, Clone)]
 pub struct ChoiceArgs {
-    /// Only backups of the cluster whose id begins like this
+    /// Only backups of the cluster whose id has this prefix
     #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub cluster: Option<String>,
     /// Only backups from before this time, such as 2026-03-01 or 2026-03-01T14:30:00Z; UTC by default
@@ -181,7 +182,7 @@ pub enum TargetCommand {
   cairn backup target add vault azure https://acme.blob.core.windows.net/backups --recovery-key-file vault.key
   cairn backup target add nas dir /mnt/backups --recovery-key-file nas.key")]
     Add(TargetAddArgs),
-    /// Let another recovery key open a target's repository; earlier keys stay valid
+    /// Add a recovery key to a target's repository; earlier keys stay valid
     ///
     /// Use it if the recovery key is lost. It also restores the repository's header, cairn.json, if that is lost.
     #[command(after_help = "Examples:
@@ -209,7 +210,7 @@ pub enum TargetCommand {
         /// Keep the snapshots, because someone else backs up this cluster to the same repository
         #[arg(long)]
         keep_snapshots: bool,
-        /// Even if a copy or a restore then stops, or the cluster does not answer
+        /// Remove it even if that stops a copy or a restore, or if the cluster is unreachable
         #[arg(long)]
         force: bool,
     },
@@ -249,10 +250,12 @@ pub struct TargetAddArgs {
     /// The bucket with an optional prefix, or the directory
     #[arg(value_name = "URL|PATH")]
     pub place: String,
-    /// The recovery key; keep it outside the cluster. A new repository takes the key in the file, or writes one if there is none
+    /// The recovery key's file; keep it outside the cluster. A new repository uses the key in the file, or generates
+    /// one if there is none
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
-    /// Let a new repository take a recovery key that was generated for another one; whoever has the key can then read both
+    /// Let a new repository reuse a recovery key that was generated for another one; whoever has the key can then read
+    /// both
     #[arg(long, requires = "recovery_key_file")]
     pub reuse_key: bool,
     /// The S3 bucket's region [default: the saved one, or us-east-1]
@@ -264,7 +267,8 @@ pub struct TargetAddArgs {
     /// Get short-lived credentials from the cloud platform, instead of saving a key
     #[arg(long, value_name = "KIND", ignore_case = true)]
     pub identity: Option<IdentityKind>,
-    /// Let volumes sleep in a directory that is not on a file server, although its disk then has their only data
+    /// Let volumes sleep in a directory that is not on a file server, although its disk then has the only copy of their
+    /// data
     #[arg(long)]
     pub allow_local_sleep: bool,
 }
@@ -284,7 +288,7 @@ pub struct BackupCreateArgs {
     /// If a backup with this name exists, succeed without saving anything
     #[arg(long, requires = "name")]
     pub keep_existing: bool,
-    /// Do not read the share of the volume's earlier backups that is due, a thirtieth for each day
+    /// Skip the scrub of the volume's earlier backups, which reads a thirtieth of their data for each elapsed day
     #[arg(long)]
     pub no_scrub: bool,
     /// Make the backup immutable for this long, irreversibly; needs a bucket with object lock

@@ -27,19 +27,19 @@ pub enum ClusterCommand {
     /// Remove a node that is permanently gone
     ///
     /// Cairn rebuilds the node's replicas on the remaining nodes, and its name can be reused. Rebuilds also start
-    /// automatically after the engines' `lost_after_s`. The command is refused while the node is reachable, and
-    /// without --force if a volume has no quorum without it. A removed node that returns is used again, unless it was
-    /// retired. The command also ends the notice about a node that was declared lost. Volumes in the bin
-    /// count too, and stay there until they expire, also with --force.
+    /// automatically after the engines' `lost_after_s`. The command is refused while the node is reachable. It needs
+    /// --force if a volume has no quorum without the node. That includes volumes in the bin, which stay there until
+    /// they expire, even with --force. A removed node that returns is used again, unless it was retired. The command
+    /// also clears the notice about a node that was declared lost.
     #[command(after_help = "Examples:
   cairn cluster remove node4
   cairn disk list                                    show the rebuild progress")]
     Remove(RemoveArgs),
     /// Show, limit or pause rebuilds
     ///
-    /// Without options, the command shows the setting, and each running rebuild with its rate and time left. The setting
-    /// applies to the whole cluster, also to replica moves, and outlasts restarts. It never holds back a replica that
-    /// its volume's quorum needs. `cairn status` warns for as long as rebuilds are paused.
+    /// Without options, the command shows the setting, and each running rebuild with its rate and time left. The
+    /// setting applies to the whole cluster, also to replica moves, and persists across restarts. It never delays a
+    /// replica that its volume's quorum needs. `cairn status` warns for as long as rebuilds are paused.
     #[command(after_help = "Examples:
   cairn cluster rebuilds
   cairn cluster rebuilds --rate 50MiB
@@ -75,7 +75,7 @@ pub struct InitArgs {
 pub struct RemoveArgs {
     /// The node's name or id
     pub node: String,
-    /// Remove it although volumes have no quorum without it
+    /// Remove the node even if volumes have no quorum without it
     #[arg(long)]
     pub force: bool,
 }
@@ -92,7 +92,7 @@ pub struct RebuildsArgs {
     /// Pause rebuilds and moves until --resume
     #[arg(long, conflicts_with = "resume")]
     pub pause: bool,
-    /// End a pause; the limit stays
+    /// Resume rebuilds and moves; the rate limit stays
     #[arg(long)]
     pub resume: bool,
 }
@@ -108,10 +108,10 @@ pub struct AddArgs {
 /// Arguments of `cairn cluster salvage`.
 #[derive(Args, Debug, Clone)]
 pub struct ClusterSalvageArgs {
-    /// Declare that this volume, which is only on the disks, is not encrypted (repeatable)
+    /// Declare that this volume, which is on the disks but not in the catalogue, is not encrypted (repeatable)
     #[arg(long, value_name = "ID")]
     pub unencrypted: Vec<u64>,
-    /// Accept the loss without being asked
+    /// Accept the data loss without a confirmation prompt
     #[arg(long)]
     pub yes: bool,
 }

@@ -68,7 +68,7 @@ fn parse_path(text: &str) -> Result<CopyPath, String> {
 /// `cairn copy …`
 #[derive(Subcommand, Debug)]
 pub enum CopyCommand {
-    /// Create a copy of up to 64 volumes, with this cluster as its primary
+    /// Create a copy (asynchronous replication) of up to 64 volumes, with this cluster as its primary
     ///
     /// A name in use is a conflict (exit code 4).
     #[command(after_help = "Examples:
@@ -77,11 +77,12 @@ pub enum CopyCommand {
         /// Its settings.
         #[command(flatten)]
         settings: CopySettingsArgs,
-        /// Succeed if this cluster is the primary of a copy with this name, these volumes and these times
+        /// Succeed if this cluster is already the primary of a copy with the same name, volumes, interval and fencing
+        /// timeout
         #[arg(long)]
         keep_existing: bool,
     },
-    /// Change a copy's volumes or times, on the primary
+    /// Change a copy's volumes, interval or fencing timeout, on the primary
     #[command(after_help = "Examples:
   cairn copy set vault/shop --fence-after 5m
   cairn copy set vault/shop --add logs --remove wal")]
@@ -89,21 +90,21 @@ pub enum CopyCommand {
         /// Its new settings.
         #[command(flatten)]
         settings: CopySettingsArgs,
-        /// Copy this volume as well; can be repeated
+        /// Add this volume to the copy; can be repeated
         #[arg(long, value_name = "VOLUME")]
         add: Vec<String>,
-        /// Stop copying this volume, which stays in both clusters; can be repeated
+        /// Stop replicating this volume, which stays in both clusters; can be repeated
         #[arg(long, value_name = "VOLUME")]
         remove: Vec<String>,
     },
-    /// Send rounds as the primary, or apply them as a standby, until interrupted
+    /// Send rounds (sync cycles) as the primary, or apply them as a standby, until interrupted
     #[command(after_help = "Examples:
   cairn copy run vault/shop")]
     Run {
         /// Which copy.
         #[command(flatten)]
         worker: CopyWorkerArgs,
-        /// Stop after one round
+        /// Stop after one sync cycle
         #[arg(long)]
         once: bool,
         /// Keep the copy's metrics in this file, for the node exporter's textfile collector
@@ -125,7 +126,7 @@ pub enum CopyCommand {
         /// The backup target, and the copy's name
         #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
         path: CopyPath,
-        /// Even while clients use the volumes, which then get I/O errors, or while no standby is ready
+        /// Demote even while clients use the volumes, which then get I/O errors, or while no standby is ready
         #[arg(long)]
         force: bool,
     },
@@ -137,27 +138,27 @@ pub enum CopyCommand {
         /// Which copy.
         #[command(flatten)]
         worker: CopyWorkerArgs,
-        /// Even if the primary was not demoted; its writes since the last round are left behind
+        /// Promote even if the primary was not demoted; its writes since the last sync cycle are not carried over
         #[arg(long)]
         force: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// End a copy on the primary, and delete its rounds; all volumes stay
+    /// End a copy on the primary, and delete the data of its sync cycles; all volumes stay
     #[command(after_help = "Examples:
   cairn copy delete vault/shop")]
     Delete {
         /// The backup target, and the copy's name
         #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
         path: CopyPath,
-        /// From any cluster; the primary then fences its volumes
+        /// Allow this from any cluster; the primary then fences its volumes
         #[arg(long)]
         force: bool,
     },
-    /// Take volumes out of their copy and unfence them, without the target
+    /// Take volumes out of their copy and unfence them, without access to the backup target
     ///
-    /// Name all volumes of the copy. If a round is half applied, they go back to the round before.
+    /// Name all volumes of the copy. If a sync cycle is partly applied, they revert to the previous one.
     #[command(after_help = "Examples:
   cairn copy release data wal")]
     Release {
@@ -176,10 +177,10 @@ pub struct CopySettingsArgs {
     /// The backup target, and the copy's name
     #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
     pub path: CopyPath,
-    /// All its volumes; a member that is left out needs --remove
+    /// All volumes of the copy; omitting a current member needs --remove
     #[arg(value_name = "VOLUME")]
     pub volumes: Vec<String>,
-    /// The time between two rounds; 1m for a new copy
+    /// The interval between sync cycles; 1m for a new copy
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     pub interval: Option<Duration>,
     /// Fence a primary that cannot reach the target for this long, 30s to 1h; 0 (never) for a new copy
@@ -196,10 +197,11 @@ pub struct CopyWorkerArgs {
     /// The pool for new standby volumes
     #[arg(long)]
     pub pool: Option<String>,
-    /// Their replica count [default: the primary's]
+    /// The replica count of new standby volumes [default: the primary's]
     #[arg(long, value_name = "1|2|3|5")]
     pub replicas: Option<u32>,
-    /// The master key of encrypted ones; '' for the cluster's default key [default: the key with the primary's name]
+    /// The master key of encrypted standby volumes; '' for the cluster's default key [default: the key with the same
+    /// name as on the primary]
     #[arg(long, value_name = "NAME")]
     pub key_name: Option<String>,
 }

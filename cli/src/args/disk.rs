@@ -44,7 +44,7 @@ pub enum DiskCommand {
     /// An empty device is formatted. A device that contains data or is in use is refused; one above 512 MiB is
     /// only sampled for data. The engine remembers the disk, so it needs no section in the configuration, and finds it
     /// after a restart even if its device name changes.
-    /// The command is idempotent. In a directory, it allocates the file cairn.disk, or enlarges it online.
+    /// The command is idempotent. In a directory, it allocates the file cairn.disk, or expands it online.
     #[command(after_help = "Examples:
   cairn disk add node-b:/dev/sdb
   cairn disk add node-b:/mnt/data/cairn --size 50%
@@ -71,9 +71,9 @@ pub enum DiskCommand {
     Replace(ReplaceArgs),
     /// Remove a disk: move its replicas to other disks, and take it out of the cluster
     ///
-    /// Volumes stay online, and keep all their replicas throughout. The command is rejected if a replica has no other
-    /// place. The engine then closes the disk, unless it is its last one. It also forgets a disk that has failed or
-    /// was replaced. If the command times out, the removal continues: run it again to keep waiting.
+    /// Volumes stay online, and keep all their replicas throughout. The command is rejected if no other disk can take
+    /// one of the replicas. The engine then closes the disk, unless it is its last one. It also forgets a disk that has
+    /// failed or was replaced. If the command times out, the removal continues: run it again to keep waiting.
     ///
     /// Name a disk by its id, a prefix of its id, or NODE:PATH. To use it again, format it with --force and add it.
     #[command(after_help = "Examples:
@@ -82,8 +82,9 @@ pub enum DiskCommand {
     Remove(RemoveDiskArgs),
     /// Move a disk to another pool
     ///
-    /// Volumes stay in their pool, so their replicas leave the disk in the background. The command is rejected if one
-    /// has no other place. The pool of a disk that is named in an engine's configuration is changed there instead.
+    /// Volumes stay in their pool, so their replicas leave the disk in the background. The command is rejected if no
+    /// other disk can take one of them. The pool of a disk that is named in an engine's configuration is changed there
+    /// instead.
     #[command(after_help = "Examples:
   cairn disk move node-b:/dev/sdc --pool fast")]
     Move(MoveDiskArgs),
@@ -147,10 +148,10 @@ pub struct AddDiskArgs {
     /// The node, a colon, and any path of the device, or with --size a directory
     #[arg(value_name = "NODE:PATH", value_parser = parse_place)]
     pub place: (String, String),
-    /// The size of a disk in a directory, such as 100GiB, or a share of the filesystem, such as 50%
+    /// The size of a disk in a directory, such as 100GiB, or a percentage of the filesystem, such as 50%
     #[arg(long, conflicts_with = "regions")]
     pub size: Option<Amount>,
-    /// What must stay free in the directory's filesystem, as a size or a share [default: 20%]
+    /// The free space to leave in the directory's filesystem, as a size or a percentage [default: 20%]
     #[arg(long, value_name = "SIZE", requires = "size")]
     pub reserve: Option<Amount>,
     /// Divide an empty device into 1 to 8 regions, each with its own thread; a volume's data must fit in one region
@@ -217,7 +218,8 @@ pub struct ReplaceArgs {
     /// Cancel the old disk's replacement; replicas that have moved stay where they are
     #[arg(long, conflicts_with = "wait")]
     pub cancel: bool,
-    /// Even if two replicas of a volume end up on one node, because no other node has a disk for one, or if the old disk may have the last intact copy of a block, or has a replica that a salvage has fenced
+    /// Replace it even if two replicas of a volume end up on one node because no other node has a disk for one, if the
+    /// old disk may have the last intact copy of a block, or if it has a replica that a salvage has fenced
     #[arg(long, conflicts_with = "cancel")]
     pub force: bool,
     /// Wait until the old disk has no replicas left, for at most `--timeout`
@@ -236,7 +238,8 @@ pub struct RemoveDiskArgs {
     /// Cancel the removal; replicas that have moved stay where they are
     #[arg(long, conflicts_with = "no_wait")]
     pub cancel: bool,
-    /// Even if a former replica on the disk may have the last intact copy of a block, or was fenced by a salvage
+    /// Remove it even if a former replica on the disk may have the last intact copy of a block, or was fenced by a
+    /// salvage
     #[arg(long, conflicts_with = "cancel")]
     pub force: bool,
 }
@@ -246,7 +249,7 @@ pub struct RemoveDiskArgs {
 pub struct MoveDiskArgs {
     /// The disk's id, a prefix of its id, or NODE:PATH
     pub disk: String,
-    /// Its pool from now on
+    /// The new pool
     #[arg(long)]
     pub pool: String,
 }
@@ -284,7 +287,7 @@ pub struct ListArgs {
 pub struct DiskExportArgs {
     /// The device, partition or file; NODE:PATH with `kubectl cairn`
     pub path: PathBuf,
-    /// Names or numbers; write `id:7` or `name:7` if a word could be both
+    /// The volume or snapshot, by name or id; write `id:7` or `name:7` if it is ambiguous
     #[arg(value_name = "VOLUME[@SNAPSHOT]", requires = "file")]
     pub volume: Option<String>,
     /// The file to create, or `-` for standard output

@@ -264,7 +264,7 @@ pub enum Command {
   cairn snapshot delete data monday"
     )]
     Snapshot(SnapshotCommand),
-    /// List and empty the bin, where deleted volumes and snapshots wait
+    /// List and empty the recycle bin, which keeps deleted volumes and snapshots
     #[command(
         subcommand,
         after_help = "Examples:
@@ -272,7 +272,7 @@ pub enum Command {
   cairn volume undelete data"
     )]
     Bin(BinCommand),
-    /// Set tenants' quotas, and show what they use
+    /// Set tenants' quotas, and show their usage
     #[command(
         subcommand,
         after_help = "Examples:
@@ -280,7 +280,7 @@ pub enum Command {
   cairn tenant list"
     )]
     Tenant(TenantCommand),
-    /// Report who has used what in a month, and what it costs
+    /// Report a month's usage and its cost
     #[command(after_help = "Examples:
   cairn usage
   cairn usage --month 2026-11 --prices prices.csv --by label:team -o csv")]
@@ -363,7 +363,7 @@ pub enum Command {
   kubectl cairn migrate data -n shop --dry-run
   kubectl cairn migrate data-db-0 data-db-1 data-db-2 -n shop")]
     Migrate(MigrateArgs),
-    /// Bring deleted PVCs back from the bin, bound to their volumes
+    /// Recover deleted PVCs from the bin, bound to their volumes
     #[command(after_help = "Examples:
   kubectl cairn undelete -n shop
   kubectl cairn undelete -n shop data-db-0
@@ -377,14 +377,14 @@ pub enum Command {
   kubectl cairn undo statefulset/db -n shop
   kubectl cairn undo statefulset/db -n shop --to 2026-03-01T11:59Z     only the data")]
     Undo(UndoArgs),
-    /// Clone a namespace's PVCs into another namespace, as of one instant
+    /// Clone a namespace's PVCs into another namespace, as a crash-consistent group
     ///
-    /// The source namespace needs a VolumeGrant for the other one, and the chart the value `branches.enabled`.
+    /// The source namespace needs a VolumeGrant for the other one, and the Helm value `branches.enabled` must be set.
     #[command(after_help = "Examples:
   kubectl cairn branch shop --to staging
   kubectl cairn branch shop --to staging --snapshot monday --as data")]
     Branch(BranchArgs),
-    /// Keep a standby copy of volumes in another cluster, and fail over to it
+    /// Replicate volumes asynchronously to a standby cluster, and fail over to it
     #[command(after_help = "Examples:
   cairn copy create vault/shop data wal      in the primary cluster
   cairn copy run vault/shop                  in both clusters

@@ -51,7 +51,7 @@ pub struct DrainArgs {
     /// Start the drain, show its progress and return
     #[arg(long)]
     pub no_wait: bool,
-    /// Show which replicas the drain would move, and which volumes would be degraded or hold it up; changes nothing
+    /// Show which replicas the drain would move, and which volumes would be degraded or block it; changes nothing
     #[arg(long, conflicts_with = "no_wait")]
     pub dry_run: bool,
 }

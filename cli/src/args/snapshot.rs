@@ -12,7 +12,7 @@ pub enum SnapshotCommand {
     ///
     /// A snapshot is crash-consistent. It contains every write that was acknowledged before the command started, and
     /// none that is issued after it ends. A filesystem that the CSI driver has mounted is frozen for it, if possible.
-    /// A name that the volume has in use is a conflict (exit code 4).
+    /// If the volume already has a snapshot with this name, that is a conflict (exit code 4).
     ///
     /// A group snapshot gives each volume a snapshot with the same name, taken at one instant. Write order is preserved
     /// across volumes: if it contains a write, it contains all writes that were acknowledged before that one was
@@ -42,11 +42,11 @@ pub enum SnapshotCommand {
   cairn snapshot diff data@monday data@tuesday      the same
   cairn snapshot diff data monday tuesday -o json | jq '.extents[] | select(.kind == \"data\")'")]
     Diff(SnapshotDiffArgs),
-    /// Delete a snapshot; it stays in the bin like its volume would
+    /// Delete a snapshot; it stays in the bin for its volume's retention period
     #[command(after_help = "Examples:
   cairn snapshot delete data monday")]
     Delete(SnapshotDeleteArgs),
-    /// Bring a snapshot back from the bin
+    /// Recover a snapshot from the bin
     #[command(after_help = "Examples:
   cairn snapshot undelete data@monday")]
     Undelete(UndeleteArgs),
@@ -186,7 +186,7 @@ pub struct SnapshotDeleteArgs {
     /// The snapshot to delete
     #[command(flatten)]
     pub snapshot: SnapshotArgs,
-    /// Delete it only if it has this ID, and is no later snapshot of the same name
+    /// Delete it only if it has this ID, which protects a later snapshot of the same name
     #[arg(long)]
     pub id: Option<u64>,
     /// Return as soon as the cluster has accepted the deletion

@@ -10,7 +10,7 @@ use super::volume::Ceiling;
 /// `cairn tenant …`
 #[derive(Subcommand, Debug)]
 pub enum TenantCommand {
-    /// Show tenants' use and limits
+    /// Show tenants' usage and limits
     #[command(
         visible_alias = "show",
         after_help = "Examples:
@@ -45,7 +45,7 @@ pub struct QuotaArgs {
     /// Number of snapshots
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
     pub snapshots: Option<Ceiling>,
-    /// Space that only snapshots keep, times replicas
+    /// Space that only snapshots use, multiplied by the replica count
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     pub snapshot_space: Option<Ceiling>,
     /// Space in backup targets
@@ -63,7 +63,7 @@ pub struct QuotaArgs {
     /// Bandwidth limit of volumes without their own, per second
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     pub default_bandwidth: Option<Ceiling>,
-    /// Size times replicas, in all pools or in one; repeatable
+    /// Volume size multiplied by the replica count, in all pools or in one; repeatable
     #[arg(long, value_name = "[POOL=]SIZE", value_parser = parse_capacity)]
     pub capacity: Vec<(String, Ceiling)>,
     /// The only pools that its volumes may be created in or moved to
@@ -94,7 +94,7 @@ pub struct UsageArgs {
     /// A CSV file with the columns resource, price and, optionally, pool; - for standard input
     #[arg(long, value_name = "FILE", overrides_with = "prices")]
     pub prices: Option<PathBuf>,
-    /// What gets a row: tenant, volume or label:KEY
+    /// Group the report by tenant, volume or label:KEY
     #[arg(long, value_name = "GROUP", default_value = "tenant", value_parser = parse_grouping)]
     pub by: Grouping,
 }

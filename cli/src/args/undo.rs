@@ -38,7 +38,7 @@ pub struct UndeleteArgs {
     /// Its ID in `cairn bin list`, if several have that name
     #[arg(long)]
     pub id: Option<u64>,
-    /// Bring it back under another name
+    /// Recover it under another name
     #[arg(long = "as", value_name = "NAME", value_parser = parse_snapshot_name)]
     pub new_name: Option<String>,
 }
@@ -66,7 +66,7 @@ pub struct RevertArgs {
     /// Show what would change; changes nothing
     #[arg(long, group = "mode")]
     pub dry_run: bool,
-    /// Clone that moment as a new volume instead [default: the volume's name and -preview]
+    /// Clone that point in time as a new volume instead [default: the volume's name with the suffix -preview]
     #[arg(long, value_name = "NEW", num_args = 0..=1, default_missing_value = "", group = "mode")]
     pub preview: Option<String>,
     /// Only turn that recovery point into a snapshot, so that it does not expire
@@ -75,10 +75,11 @@ pub struct RevertArgs {
     /// Stop a revert in progress, and restore the content that it began with
     #[arg(long, group = "mode", conflicts_with = "to")]
     pub cancel: bool,
-    /// The name for the snapshot of the present content. With the same name again, the command only waits, and fails if the volume was attached since
+    /// The name of the undo snapshot, which keeps the current content. If you repeat a name, the command only waits,
+    /// and fails if the volume was attached since
     #[arg(long, value_name = "NAME", conflicts_with = "mode", value_parser = parse_snapshot_name)]
     pub undo_snapshot: Option<String>,
-    /// With --preview: succeed if that volume is a clone of the same moment, and was never attached
+    /// With --preview: succeed if that volume is already a clone of the same point in time, and was never attached
     #[arg(long, requires = "preview", conflicts_with_all = ["dry_run", "keep", "cancel"])]
     pub keep_existing: bool,
 }
@@ -110,7 +111,7 @@ pub struct UndeleteClaimsArgs {
     /// Also undelete PVCs of an earlier namespace of this name, which may have been another team's
     #[arg(long)]
     pub adopt: bool,
-    /// Show what would come back; changes nothing
+    /// Show what would be recovered; changes nothing
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -123,13 +124,14 @@ pub struct UndoArgs {
     /// Its namespace [default: that of kubectl's context]
     #[arg(short, long)]
     pub namespace: Option<String>,
-    /// The revision to go back to, with its data; --dry-run lists them
+    /// The revision to roll back to, with its data; --dry-run lists them
     #[arg(long, value_name = "NUMBER|NAME", conflicts_with = "force")]
     pub to_revision: Option<String>,
     /// Revert the data to this time or snapshot; without --to-revision, the pod template stays
     #[arg(long, value_name = "SNAPSHOT|TIME")]
     pub to: Option<String>,
-    /// With --to: revert even if the PVCs of a pod go back to different instants; a database on them may not recover
+    /// With --to: revert even if the PVCs of a pod return to different points in time; a database on them may not
+    /// recover
     #[arg(long, requires = "to")]
     pub allow_different_instants: bool,
     /// Show what would change; changes nothing
@@ -138,7 +140,7 @@ pub struct UndoArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Go back even to the revision that the last rollback has left
+    /// Allow a rollback to the revision that the last rollback replaced
     #[arg(long, conflicts_with = "to")]
     pub force: bool,
 }

@@ -93,7 +93,8 @@ pub enum VolumeCommand {
     Replicas(ReplicasArgs),
     /// Compare a volume's replicas with each other, snapshots included, while the volume stays in use
     ///
-    /// They are compared by the checksums of their blocks, so no data is read or sent: a scrub checks the data against those.
+    /// Only the stored checksums of their blocks are compared, so no data is read or sent. Scrubbing checks the data
+    /// against those checksums.
     /// The command exits with 1 if replicas differ, and also fails if one is unreachable or behind.
     #[command(after_help = "Examples:
   cairn volume verify data")]
@@ -122,21 +123,22 @@ pub enum VolumeCommand {
   cairn volume delete data --keep-snapshots     they can still be read and cloned
   cairn volume delete data --force     even while it is attached")]
     Delete(DeleteArgs),
-    /// Bring a volume back from the bin, with the snapshots that were deleted with it
+    /// Recover a volume from the bin, with the snapshots that were deleted with it
     #[command(after_help = "Examples:
   cairn volume undelete data
   cairn volume undelete data --as data-old")]
     Undelete(UndeleteArgs),
-    /// Set a volume's time in the bin, and switch its recovery points on or off
+    /// Set a volume's retention period in the bin, and switch its recovery points on or off
     #[command(after_help = "Examples:
   cairn volume protect data --points on --bin 7d")]
     Protect(ProtectArgs),
-    /// Change a volume's settings, all or none: tenant, labels, limits, protection, zones, locality or policy for cold data
+    /// Change a volume's settings atomically: tenant, labels, limits, protection, zones, locality or policy for cold
+    /// data
     #[command(after_help = "Examples:
   cairn volume set data --tenant shop --label team=payments
   cairn volume set data --cold-pool hdd --cold-after 14d")]
     Set(SetArgs),
-    /// Replace a detached volume's data with a verified backup, until it is used again
+    /// Archive a detached volume: replace its data with a verified backup, until it is used again
     #[command(after_help = "Examples:
   cairn volume sleep data --to offsite")]
     Sleep {
@@ -146,7 +148,7 @@ pub enum VolumeCommand {
         #[arg(long, value_name = "TARGET")]
         to: Option<String>,
     },
-    /// Restore a sleeping volume, or complete a restore. It can be used at once
+    /// Recall a sleeping volume from its backup, or complete a restore. The volume can be used immediately
     #[command(after_help = "Examples:
   cairn volume wake data")]
     Wake(NameArgs),
@@ -220,7 +222,8 @@ pub struct CreateArgs {
     /// Return as soon as the cluster has accepted the volume
     #[arg(long)]
     pub no_wait: bool,
-    /// Succeed if a volume has this name, size, replica count, encryption and the settings that you name. It may have data
+    /// Succeed if a volume already has this name, size, replica count, encryption and the settings that you name. It
+    /// may contain data
     #[arg(long)]
     pub keep_existing: bool,
 }
@@ -258,7 +261,7 @@ pub struct CloneArgs {
     /// Its settings.
     #[command(flatten)]
     pub settings: SettingFlags<CloneVolume>,
-    /// Clone a standby that has no complete round, although it may hold half of one
+    /// Clone a standby that has no complete sync cycle, although it may contain part of one
     #[arg(long)]
     pub force: bool,
     /// Return as soon as the cluster has accepted the clone
@@ -317,7 +320,7 @@ pub struct VolumeSalvageArgs {
     /// The node whose replica to continue from [default: the most recent one]
     #[arg(long, value_name = "NODE")]
     pub from: Option<String>,
-    /// Accept the loss without being asked
+    /// Accept the data loss without a confirmation prompt
     #[arg(long)]
     pub yes: bool,
 }
@@ -353,7 +356,7 @@ pub struct ReplicasArgs {
 pub struct DeleteArgs {
     /// The volume
     pub name: String,
-    /// Delete it only if it has this ID, and is no later volume of the same name
+    /// Delete it only if it has this ID, which protects a later volume of the same name
     #[arg(long)]
     pub id: Option<u64>,
     /// Delete the volume even while it is attached or bound to a PVC; its client gets I/O errors
@@ -393,7 +396,8 @@ pub struct ExportArgs {
     /// Offer a path through several engines, with ALUA, instead of redirecting logins to one
     #[arg(long, requires = "iscsi")]
     pub multipath: bool,
-    /// Export with 512-byte sectors although the volume has a partition table or filesystem for 4096, which a host then does not find
+    /// Export with 512-byte sectors even if the volume has a partition table or filesystem for 4096-byte sectors, which
+    /// a host then does not recognise
     #[arg(long, requires = "iscsi")]
     pub ignore_sector_size: bool,
 }

@@ -29,7 +29,7 @@ pub struct DashboardArgs {
     /// The port on 127.0.0.1 [default: any free port]
     #[arg(long)]
     pub port: Option<u16>,
-    /// What pages call the cluster [default: its name, or with `kubectl cairn` the kubectl context]
+    /// The cluster's display name [default: its name, or with `kubectl cairn` the kubectl context]
     #[arg(long)]
     pub name: Option<String>,
     /// Show each action's command, but do not run it

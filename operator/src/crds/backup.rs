@@ -39,8 +39,8 @@ pub(crate) struct BackupTargetSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^/backups(/[A-Za-z0-9_-]+)?$"))]
     pub(crate) directory: Option<String>,
-    /// Lets volumes sleep in the directory even if it is not on a file server such as NFS. Its disk then has their
-    /// only data.
+    /// Lets volumes sleep in the directory even if it is not on a file server such as NFS. Its disk then has the only
+    /// copy of their data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) allow_local_sleep: Option<bool>,
     /// Takes short-lived credentials from the cloud platform instead of the Secret. Workload is the identity of the
@@ -57,8 +57,9 @@ pub(crate) struct BackupTargetSpec {
     /// disables scrubbing. Storage providers may charge for the reads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scrub_days: Option<u8>,
-    /// Deletes the backup that a volume has slept in once no cluster has claimed it for so many days. By default it is
-    /// kept. If this cluster was duplicated or may be rolled back, this can destroy a sleeping volume's only copy.
+    /// Deletes the backup that a volume has slept in once no cluster has marked it as needed for this many days. By
+    /// default it is kept. If this cluster was duplicated or may be rolled back, this can destroy a sleeping volume's
+    /// only copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 3660))]
     pub(crate) keep_woken_days: Option<u16>,
@@ -83,10 +84,10 @@ pub(crate) struct BackupTargetStatus {
     /// The part of the data that is scrubbed next.
     #[serde(default)]
     pub(crate) next_share: u8,
-    /// The number of backups that the store did not show at the last garbage collection, and that were not deleted.
+    /// The number of backups that were missing from the target at the last garbage collection, but were not deleted.
     #[serde(default)]
     pub(crate) missing_backups: i64,
-    /// The bytes that the last garbage collection kept because such backups may need them.
+    /// The bytes that the last garbage collection kept because missing backups may need them.
     #[serde(default)]
     pub(crate) unaccounted_bytes: i64,
     /// The number of backups of woken volumes that the last garbage collection kept. See spec.keepWokenDays.
@@ -107,7 +108,7 @@ pub(crate) struct BackupTargetStatus {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct OrphanedBackups {
-    /// NAMESPACE/NAME of the PVC that it had.
+    /// NAMESPACE/NAME of the volume's former PVC.
     pub(crate) claim: String,
     /// Its name in `cairn backup`.
     pub(crate) volume: String,

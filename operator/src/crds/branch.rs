@@ -22,7 +22,8 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeGrantSpec {
-    /// The namespaces that may, by their exact names. A name means the first namespace that has it, not one that is created again.
+    /// The exact names of the namespaces that are granted access. A name refers to the first namespace that has it, not
+    /// to a recreated one.
     #[schemars(
         length(min = 1, max = 1000),
         inner(length(max = 63), regex(pattern = "^[a-z0-9][-a-z0-9]*$"))
@@ -32,7 +33,7 @@ pub(crate) struct VolumeGrantSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1000), inner(length(max = 63)))]
     pub(crate) uids: Option<Vec<String>>,
-    /// Also grants namespaces that are created again under those names, by whomever. It has no effect with uids.
+    /// Also grants access to namespaces that are recreated under those names, by anyone. It has no effect with uids.
     #[serde(default)]
     pub(crate) allow_recreated: bool,
     /// Only the PVCs of these names, with their snapshots and backups. All, unless set.
@@ -61,7 +62,7 @@ pub(crate) struct VolumeGrantStatus {
     category = "cairn",
     derive = "PartialEq",
     status = "VolumeBranchStatus",
-    doc = "Creates PVCs in its namespace once, from another namespace that has granted it. Deleting it leaves the PVCs.",
+    doc = "Creates PVCs in its namespace once, from another namespace that has granted access. Deleting it leaves the PVCs.",
     printcolumn(name = "From", type_ = "string", json_path = ".spec.from"),
     printcolumn(
         name = "Ready",
@@ -92,7 +93,7 @@ pub(crate) struct VolumeBranchSpec {
     /// The source namespace.
     #[schemars(length(min = 1, max = 253), regex(pattern = "^[a-z0-9][-.a-z0-9]*$"))]
     pub(crate) from: String,
-    /// The PVCs to clone at one instant. The default is all that have a Cairn volume, up to 64.
+    /// The PVCs to clone as a crash-consistent group. The default is all that have a Cairn volume, up to 64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), inner(length(max = 253)))]
     pub(crate) claims: Option<Vec<String>>,
@@ -116,7 +117,8 @@ pub(crate) struct VolumeBranchSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub(crate) access_mode: Option<String>,
-    /// The volume mode that the source PVC had, if that is gone and its Backup does not say. The default is Filesystem. No volume is created with another mode than its backup's.
+    /// The source PVC's volume mode, if that PVC is gone and its Backup does not record it. The default is Filesystem.
+    /// A volume is never created with a different mode from its backup's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub(crate) volume_mode: Option<String>,
@@ -146,7 +148,7 @@ pub(crate) struct VolumeBranchStatus {
     /// The new PVCs.
     #[serde(default)]
     pub(crate) volumes: Vec<BranchedVolume>,
-    /// Whether all of them have been created.
+    /// Whether all new PVCs have been created.
     #[serde(default)]
     pub(crate) created: bool,
     /// The source's PVCs that are temporary, or have no Cairn volume.

@@ -110,7 +110,8 @@ pub(crate) struct StorageClusterSpec {
         )
     )]
     pub(crate) replication_network: Vec<String>,
-    /// Any change that replaces the engines pauses once so many are new. Raise or remove it to go on, or undo the change.
+    /// A rolling replacement of the engines pauses after this many have been replaced. To continue, raise or remove
+    /// this field, or undo the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pause_upgrade_after: Option<u16>,
     /// Seconds between two samples of usage; never if absent or 0. Usage reports and the policies for cold data need samples, and 3600 suits both.
@@ -120,7 +121,7 @@ pub(crate) struct StorageClusterSpec {
     /// Settings of the engines and of their pods. A change replaces the engines, one at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) engine: Option<EngineSpec>,
-    /// What the operator does about the pods of a failed node. A change holds at once.
+    /// Failover of the pods of a failed node. A change takes effect immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failover: Option<FailoverSpec>,
 }
@@ -145,7 +146,7 @@ pub(crate) struct Encryption {
     /// unwrap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) vault: Option<Vault>,
-    /// AWS KMS. If it is set, it wraps new keys, and the others only unwrap theirs.
+    /// AWS KMS. If it is set, it wraps new data keys, and the other services only unwrap the keys that they wrapped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kms: Option<Kms>,
 }

@@ -11,7 +11,7 @@ pub(crate) enum InitialRole {
     Standby,
 }
 
-/// The PVCs and times count on the primary, and pool, replicas and keyName on the standby.
+/// The PVC selector, interval and fenceAfter apply on the primary; pool, replicas and keyName apply on the standby.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "cairn.storage",
@@ -54,7 +54,7 @@ pub(crate) struct VolumeCopySpec {
     /// A label selector for up to 64 PVCs in this namespace. If it is empty, all PVCs with a Cairn volume are selected.
     #[serde(default)]
     pub(crate) claims: LabelSelector,
-    /// The time between two rounds, from 1s to 24h. The default is 1m.
+    /// The interval between sync cycles, from 1s to 24h. The default is 1m.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[0-9]{1,5}[smh]$"))]
     pub(crate) interval: Option<String>,
@@ -66,11 +66,11 @@ pub(crate) struct VolumeCopySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = "^[a-z0-9][-.a-z0-9]*$"))]
     pub(crate) pool: Option<String>,
-    /// Their replica count: 1, 2, 3 or 5. The default is the primary's.
+    /// The replica count of new standby volumes: 1, 2, 3 or 5. The default is the primary's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 5))]
     pub(crate) replicas: Option<u32>,
-    /// The master key of those that are encrypted. The default is the key with the same name as on the primary.
+    /// The master key of encrypted standby volumes. The default is the key with the same name as on the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) key_name: Option<String>,
 }
@@ -79,10 +79,10 @@ pub(crate) struct VolumeCopySpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeCopyStatus {
-    /// Ready: the standby is no older than the interval and a minute, and has its PVCs.
+    /// Ready: the standby lags by at most the interval plus one minute, and has its PVCs.
     #[serde(default)]
     pub(crate) conditions: Vec<Condition>,
-    /// What `cairn copy` calls it.
+    /// The copy's name in `cairn copy` commands.
     #[serde(default)]
     pub(crate) path: String,
     /// This cluster's role: Primary, Standby, Promoting, Demoting or Demoted.
@@ -94,7 +94,7 @@ pub(crate) struct VolumeCopyStatus {
     /// The primary's interval.
     #[serde(default)]
     pub(crate) interval_seconds: i64,
-    /// This cluster's snapshots with writes that a forced promotion has left behind.
+    /// This cluster's snapshots with writes that a forced promotion did not carry over.
     #[serde(default)]
     pub(crate) diverged: Vec<String>,
 }

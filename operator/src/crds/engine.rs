@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 #[x_kube(validation = Rule::new("(has(self.warningPercent) ? self.warningPercent : 80) < (has(self.alarmPercent) ? self.alarmPercent : 90)")
     .message("warningPercent (80 by default) must be below alarmPercent (90 by default)"))]
 pub(crate) struct EngineSpec {
-    /// When a missing disk is declared lost, and its replicas are rebuilt elsewhere; 0 for never. The default is 600.
+    /// Seconds until a missing disk is declared lost, and its replicas are rebuilt elsewhere; 0 for never. The default
+    /// is 600.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 604_800))]
     pub(crate) lost_after_seconds: Option<u32>,
@@ -20,7 +21,8 @@ pub(crate) struct EngineSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 604_800))]
     pub(crate) balance_after_seconds: Option<u32>,
-    /// How long a volume that follows its pod is used on a node before a replica moves there; 0 for never. The default is 600.
+    /// How long a volume with `follow` locality is used on a node before a replica moves there; 0 for never. The
+    /// default is 600.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 604_800))]
     pub(crate) follow_after_seconds: Option<u32>,
@@ -32,7 +34,8 @@ pub(crate) struct EngineSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 3600))]
     pub(crate) full_wait_seconds: Option<u32>,
-    /// The sizes of a pool's replicas may add up to so many percent of its capacity. The default is 0, for no limit.
+    /// The limit on the total size of a pool's replicas, as a percentage of its capacity. The default is 0, for no
+    /// limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 10_000))]
     pub(crate) overcommit_percent: Option<u32>,
@@ -40,7 +43,7 @@ pub(crate) struct EngineSpec {
     #[serde(default, rename = "scrubRateMiB", skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 4096))]
     pub(crate) scrub_rate_mib: Option<u32>,
-    /// MiB per second and disk at which clones are flattened; 0 for no limit. The default is 32.
+    /// The rate at which clones are flattened, in MiB/s per disk; 0 for no limit. The default is 32.
     #[serde(default, rename = "flattenRateMiB", skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 4096))]
     pub(crate) flatten_rate_mib: Option<u32>,
@@ -63,13 +66,13 @@ pub(crate) struct EngineSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self in ['human', 'json']").message("logFormat must be human or json"))]
     pub(crate) log_format: Option<String>,
-    /// Further labels of the pods. Cairn's own take precedence.
+    /// Additional labels of the pods. Cairn's own take precedence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) labels: BTreeMap<String, String>,
-    /// Further annotations of the pods.
+    /// Additional annotations of the pods.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) annotations: BTreeMap<String, String>,
-    /// Further environment variables of the engine's container. Those that the operator sets take precedence.
+    /// Additional environment variables of the engine's container. Those that the operator sets take precedence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub(crate) env: Vec<EnvVar>,
@@ -79,11 +82,12 @@ pub(crate) struct EngineSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct FailoverSpec {
-    /// If false, the operator fails no pod over. It still fences the shared filesystems of a pod that somebody else deletes on an
-    /// unreachable node. The default is true.
+    /// If false, the operator does not fail over any pod. It still fences the shared filesystems of a pod that somebody
+    /// else deletes on an unreachable node. The default is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) enabled: Option<bool>,
-    /// How long a node's kubelet must have been silent. The default is also the minimum: kubelets report every 10 seconds.
+    /// How long a node's kubelet must have sent no heartbeat before a failover. The default is also the minimum:
+    /// kubelets report every 10 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 12, max = 86_400))]
     pub(crate) delay_seconds: Option<u32>,

@@ -121,7 +121,7 @@ pub(crate) struct DiskStatus {
     /// Its size in bytes.
     #[serde(default)]
     pub(crate) size_bytes: i64,
-    /// Of a file: the size of its filesystem in bytes.
+    /// If the disk is a file: the size of its filesystem in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) filesystem_bytes: Option<i64>,
     /// Whether it has failed, hangs or is missing.
@@ -166,13 +166,13 @@ pub(crate) struct DeviceStatus {
     /// pool's `selector.devices`.
     #[serde(default)]
     pub(crate) claimable: bool,
-    /// Whether it was removed or replaced as a disk of this cluster. Pools pass it over until it is formatted.
+    /// Whether it was removed or replaced as a disk of this cluster. Pools skip it until it is formatted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) removed: bool,
-    /// Of a partition: another one of its disk that the machine uses.
+    /// If the device is a partition: another partition of the same disk that the machine uses.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) system_partition: String,
-    /// Why the device cannot be claimed, or only by name.
+    /// Why the device cannot be claimed, or can only be claimed by name.
     #[serde(default)]
     pub(crate) reason: String,
 }

@@ -67,13 +67,14 @@ pub(crate) struct PoolDirectory {
     /// mounted there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) allow_root_filesystem: bool,
-    /// The size of each node's file, such as 100Gi, or a share of its filesystem, such as 50%. It can be raised later, but not lowered.
+    /// The size of each node's file, such as 100Gi, or a percentage of its filesystem, such as 50%. It can be raised
+    /// later, but not lowered.
     #[schemars(length(max = 12))]
     #[x_kube(validation = Rule::new("self.matches('^([1-9][0-9]{0,5}(Mi|Gi|Ti|M|G|T)|[1-9][0-9]?%|100%)$')")
         .message("write a whole number with a unit, such as 100Gi, or a share from 1% to 100%"))]
     pub(crate) size: String,
-    /// What must stay free in the filesystem when a file is created or enlarged, as a size or a share. The default is 20%: by default,
-    /// the kubelet evicts pods when less than 15% is free.
+    /// The free space to leave in the filesystem when a file is created or expanded, as a size or a percentage. The
+    /// default is 20%: by default, the kubelet evicts pods when less than 15% is free.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 12))]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]{1,6}(Mi|Gi|Ti|M|G|T)|[0-9]{1,2}%)$')")
@@ -95,7 +96,7 @@ pub(crate) struct DeviceSelector {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 1024))]
     pub(crate) nodes: Vec<String>,
-    /// Labels that their nodes must have. Disks stay in the pool if a label is removed.
+    /// Labels that a device's node must have. Disks stay in the pool if a label is removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) node_labels: BTreeMap<String, String>,
     /// Device models, with `*` as a wildcard: "Samsung SSD 9*".
@@ -171,7 +172,7 @@ pub(crate) struct ClaimedDevice {
 pub(crate) struct DeviceBinding {
     /// The node's name.
     pub(crate) node: String,
-    /// The node's id in the storage cluster. Another machine of that name starts afresh.
+    /// The node's id in the storage cluster. Another machine of the same name does not inherit the binding.
     pub(crate) node_id: String,
     /// The path in `selector.devices`.
     pub(crate) name: String,

@@ -32,11 +32,12 @@ impl Phase {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Progress {
-    /// What is done next. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
+    /// The next step. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of
+    /// the request.
     pub(crate) phase: Phase,
     /// When the phase began, in Unix seconds.
     pub(crate) since: u64,
-    /// Why it has failed, or is being taken back.
+    /// Why the request has failed, or is being undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failure: Option<Cause>,
 }
@@ -45,7 +46,7 @@ pub(crate) struct Progress {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Cause {
-    /// The exit code of `kubectl cairn` for it.
+    /// The exit code of `kubectl cairn` for this failure.
     pub(crate) exit_code: u8,
     /// What happened.
     pub(crate) message: String,
@@ -63,10 +64,10 @@ pub(crate) struct ClaimRevert {
     pub(crate) volume: String,
     /// The snapshot or recovery point, by its name in Cairn; empty if the PVC stays as it is.
     pub(crate) snapshot: String,
-    /// When that was taken.
+    /// When that snapshot or recovery point was taken.
     pub(crate) time: String,
-    /// What is written back.
+    /// The bytes that the revert writes.
     pub(crate) write_bytes: u64,
-    /// What is discarded.
+    /// The bytes that the revert discards.
     pub(crate) trim_bytes: u64,
 }

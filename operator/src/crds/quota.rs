@@ -25,7 +25,7 @@ pub(crate) struct Size(
     category = "cairn",
     status = "StorageQuotaStatus",
     derive = "PartialEq",
-    doc = "Limits what its namespace may create; it never refuses a write. Of several, the lowest limit counts.",
+    doc = "Limits what its namespace may create; it never refuses a write. If there are several, the lowest limit applies.",
     printcolumn(
         name = "Ready",
         type_ = "string",
@@ -44,16 +44,16 @@ pub(crate) struct StorageQuotaSpec {
     /// The number of volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) volumes: Option<u64>,
-    /// Size times replicas, in all pools.
+    /// Volume size multiplied by the replica count, in all pools.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) capacity: Option<Size>,
-    /// Size times replicas, by pool.
+    /// Volume size multiplied by the replica count, by pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pools: Option<BTreeMap<String, Size>>,
     /// The number of snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) snapshots: Option<u64>,
-    /// Space that only snapshots keep, times replicas.
+    /// Space that only snapshots use, multiplied by the replica count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) snapshot_space: Option<Size>,
     /// Space in backup targets.
@@ -85,10 +85,10 @@ pub(crate) struct StorageQuotaSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct StorageQuotaStatus {
-    /// By resource.
+    /// The namespace's usage, by resource.
     #[serde(default)]
     pub(crate) used: BTreeMap<String, String>,
-    /// Ready says that the engines enforce it. Headroom is false from 80% of a limit on.
+    /// Ready: the engines enforce the quota. Headroom: false once usage reaches 80% of a limit.
     #[serde(default)]
     pub(crate) conditions: Vec<Condition>,
 }

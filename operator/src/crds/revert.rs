@@ -57,17 +57,17 @@ pub(crate) struct VolumeRevertSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub(crate) snapshot: Option<String>,
-    /// More PVCs, of which all are reverted or none. Each goes back to its own snapshot of that name, or to its own last
-    /// recovery point or snapshot by that time. These must be of one instant, as those of a group snapshot are.
+    /// Additional PVCs; either all are reverted or none. Each reverts to its own snapshot of that name, or to its own
+    /// last recovery point or snapshot by that time. These must be from the same instant, as in a group snapshot.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100), inner(length(min = 1, max = 253)))]
     pub(crate) other_claims: Vec<String>,
-    /// Revert even if the PVCs go back to different instants, or their pod writes other Cairn PVCs that are not named. A
-    /// database on several of them may then not recover.
+    /// Revert even if the PVCs return to different points in time, or their pod writes to other Cairn PVCs that are not
+    /// named. A database on several of them may then not recover.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) allow_different_instants: bool,
-    /// Delete the snapshots that this revert takes after so many days, or with this object. The default is 7 with otherClaims,
-    /// and otherwise to keep them.
+    /// Delete the snapshots that this revert takes after this many days, or with this object. The default is 7 with
+    /// otherClaims, and otherwise to keep them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 3650))]
     pub(crate) keep_days: Option<u16>,
@@ -86,16 +86,16 @@ pub(crate) struct VolumeRevertStatus {
     /// The snapshot that was chosen, by its name in Cairn.
     #[serde(default)]
     pub(crate) snapshot: String,
-    /// When that was taken, and what the revert changes.
+    /// When the chosen snapshot was taken, and what the revert changes.
     #[serde(default)]
     pub(crate) plan: String,
     /// The snapshot of the content before the revert. Another VolumeRevert to it undoes this one.
     #[serde(default)]
     pub(crate) undo_snapshot: String,
-    /// With otherClaims or keepDays: how far it is.
+    /// With otherClaims or keepDays: the revert's progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) progress: Option<Progress>,
-    /// With otherClaims or keepDays: each PVC.
+    /// With otherClaims or keepDays: the revert of each PVC.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) reverts: Vec<ClaimRevert>,
 }

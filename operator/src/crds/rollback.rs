@@ -24,7 +24,7 @@ pub(crate) enum WorkloadKind {
     category = "cairn",
     status = "WorkloadRollbackStatus",
     derive = "PartialEq",
-    doc = "Rolls a workload in its namespace back once, with all its PVCs or none. Deleting it halfway takes it back.",
+    doc = "Rolls a workload in its namespace back once, with all its PVCs or none. Deleting it midway undoes it.",
     printcolumn(name = "Workload", type_ = "string", json_path = ".spec.name"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.progress.phase"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
@@ -47,21 +47,23 @@ pub(crate) struct WorkloadRollbackSpec {
     /// Its name.
     #[schemars(length(min = 1, max = 253), regex(pattern = "^[a-z0-9][-.a-z0-9]*$"))]
     pub(crate) name: String,
-    /// The number or name of the revision to go back to.
+    /// The number or name of the revision to roll back to.
     #[serde(default)]
     #[schemars(length(max = 253))]
     pub(crate) revision: String,
-    /// The time, or Cairn's name of the snapshot, that the data goes back to. Without revision, the pod template stays.
+    /// The time, or the snapshot's name in Cairn, to revert the data to. Without `revision`, the pod template is
+    /// unchanged.
     #[serde(default)]
     #[schemars(length(max = 253))]
     pub(crate) to: String,
     /// Go to the previous revision, even if the workload was rolled back from it.
     #[serde(default)]
     pub(crate) force: bool,
-    /// With to: revert even if the PVCs of a pod go back to different instants. A database on several of them may then not recover.
+    /// With `to`: revert even if the PVCs of a pod return to different points in time. A database on several of them
+    /// may then not recover.
     #[serde(default)]
     pub(crate) allow_different_instants: bool,
-    /// Carry the plan out. Until then nothing changes, and after an hour the request fails.
+    /// Execute the plan. Until this is set nothing changes, and after an hour the request fails.
     #[serde(default)]
     pub(crate) confirmed: bool,
 }
@@ -70,10 +72,10 @@ pub(crate) struct WorkloadRollbackSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WorkloadRollbackStatus {
-    /// Ready says what it waits for.
+    /// Ready: its message says what the rollback is waiting for.
     #[serde(default)]
     pub(crate) conditions: Vec<Condition>,
-    /// How far it is.
+    /// The rollback's progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) progress: Option<Progress>,
     /// The revisions whose data is known, the newest first.
@@ -82,7 +84,7 @@ pub(crate) struct WorkloadRollbackStatus {
     /// Why the workload was left at zero replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) left_stopped: Option<String>,
-    /// What changes.
+    /// The planned changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) plan: Option<RollbackPlan>,
 }
@@ -91,13 +93,13 @@ pub(crate) struct WorkloadRollbackStatus {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RevisionChoice {
-    /// As in `kubectl rollout history`.
+    /// The revision's number, as in `kubectl rollout history`.
     pub(crate) number: u64,
-    /// What its pods are labelled with.
+    /// The revision's name, as in the label of its pods.
     pub(crate) name: String,
     /// Its images.
     pub(crate) images: Vec<String>,
-    /// When it was last left, which is the time of its data.
+    /// When the workload last left this revision, which is the time of its data.
     pub(crate) time: String,
 }
 
@@ -107,7 +109,7 @@ pub(crate) struct RevisionChoice {
 pub(crate) struct RollbackPlan {
     /// The revision at the start.
     pub(crate) current: String,
-    /// The revision to go back to; empty if only the data does.
+    /// The revision to roll back to; empty if only the data is reverted.
     pub(crate) revision: String,
     /// The revision whose writes are undone.
     pub(crate) undone: String,
@@ -115,12 +117,12 @@ pub(crate) struct RollbackPlan {
     pub(crate) images_before: Vec<String>,
     /// The images afterwards.
     pub(crate) images_after: Vec<String>,
-    /// What the workload is scaled up to.
+    /// The replica count that the workload is scaled up to.
     pub(crate) replicas: u32,
     /// Some pods ran an earlier revision, so a failure leaves the workload at zero replicas.
     #[serde(default)]
     pub(crate) is_mid_rollout: bool,
-    /// Each PVC.
+    /// The revert of each PVC.
     pub(crate) reverts: Vec<ClaimRevert>,
     /// The snapshot of each PVC's content before the rollback. It is deleted after seven days, or with this object.
     pub(crate) undo_snapshot: String,

@@ -36,8 +36,8 @@ pub(crate) struct SnapshotScheduleSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub(crate) time_zone: Option<String>,
-    /// A label selector for PVCs in this namespace. If it is empty, all PVCs with a Cairn volume are selected. Those of one
-    /// pod are taken at one instant.
+    /// A label selector for PVCs in this namespace. If it is empty, all PVCs with a Cairn volume are selected. The PVCs
+    /// of one pod get a crash-consistent group snapshot.
     #[serde(default)]
     pub(crate) claims: LabelSelector,
     /// The retention policy for each PVC's snapshots. A snapshot is kept if any of the rules selects it.

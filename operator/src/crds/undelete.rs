@@ -16,7 +16,7 @@ use super::progress::Progress;
     category = "cairn",
     status = "VolumeUndeleteStatus",
     derive = "PartialEq",
-    doc = "Brings deleted and Terminating PVCs of its namespace back once, bound to their volumes.",
+    doc = "Recovers deleted and Terminating PVCs of its namespace once, bound to their volumes.",
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.progress.phase"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(
@@ -31,7 +31,7 @@ use super::progress::Progress;
     && (self.confirmed || !oldSelf.confirmed)"
 ).message("a VolumeUndelete can only be confirmed: delete it, or create another one"))]
 pub(crate) struct VolumeUndeleteSpec {
-    /// Which deleted PVCs; all by default.
+    /// Selects the deleted PVCs; all by default.
     #[serde(default)]
     pub(crate) from: Deletions,
     /// Delete newer PVCs of the same names. Their volumes go to the bin.
@@ -49,11 +49,12 @@ pub(crate) struct VolumeUndeleteSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Deletions {
-    /// The PVCs' namespace, which is created if it is gone. Only a request in Cairn's namespace may name another than its own.
+    /// The PVCs' namespace, which is created if it is gone. Only a request in Cairn's namespace may name a namespace
+    /// other than its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[a-z0-9][-a-z0-9]*$"))]
     pub(crate) claim_namespace: Option<String>,
-    /// Include PVCs of an earlier namespace of this name. Only a request in Cairn's namespace may.
+    /// Include PVCs of an earlier namespace of this name. Only a request in Cairn's namespace may set this.
     #[serde(default)]
     pub(crate) adopt: bool,
     /// The PVCs' names.
@@ -84,19 +85,19 @@ impl Deletions {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeUndeleteStatus {
-    /// Ready says what it waits for.
+    /// Ready: its message says what the request is waiting for.
     #[serde(default)]
     pub(crate) conditions: Vec<Condition>,
-    /// How far it is.
+    /// The request's progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) progress: Option<Progress>,
-    /// What comes back. After a conflict, what there is to choose from.
+    /// The volumes to recover. After a conflict, the candidates to choose from.
     #[serde(default)]
     pub(crate) volumes: Vec<DeletedVolume>,
-    /// What else happens, and what does not come back.
+    /// Side effects, and what is not recovered.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
-    /// The uid of the namespace that gets them.
+    /// The uid of the namespace that receives the PVCs.
     #[serde(default)]
     pub(crate) owner_uid: String,
 }
@@ -113,9 +114,9 @@ pub(crate) struct DeletedVolume {
     pub(crate) id: u64,
     /// The name that its PersistentVolume has, or gets.
     pub(crate) persistent_volume: String,
-    /// Its size.
+    /// The volume's size in bytes.
     pub(crate) size_bytes: u64,
-    /// What its content takes.
+    /// The space that its data uses, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) used_bytes: Option<u64>,
     /// When it was deleted, in Unix seconds.
@@ -124,7 +125,7 @@ pub(crate) struct DeletedVolume {
     pub(crate) expires: u64,
     /// The PVC's settings, in JSON.
     pub(crate) manifest: String,
-    /// The uid of the Terminating or newer PVC that has to go first, with its pods.
+    /// The uid of the Terminating or newer PVC that must be deleted first, with its pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) displaces: Option<String>,
 }

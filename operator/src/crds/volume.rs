@@ -76,8 +76,8 @@ pub(crate) struct IscsiSpec {
     /// Whether several engines offer a path, instead of redirecting logins to one. It cannot change while exported.
     #[serde(default)]
     pub(crate) multipath: bool,
-    /// Whether the volume is exported with 512-byte sectors although it has a partition table or filesystem for 4096, which a host
-    /// then does not find.
+    /// Whether to export with 512-byte sectors even if the volume has a partition table or filesystem for 4096-byte
+    /// sectors, which a host then does not recognise.
     #[serde(default)]
     pub(crate) ignore_sector_size: bool,
 }

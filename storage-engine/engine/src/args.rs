@@ -16,7 +16,7 @@ pub struct Args {
     /// For the operator's canary pod: fails unless this machine has an address in one of these networks that --data-listen covers.
     #[arg(long, hide = true, value_name = "PREFIX")]
     pub check_network: Vec<ipnet::IpNet>,
-    /// Set by the operator: its silence is then a problem of the cluster.
+    /// Set by the operator: the cluster then reports a problem if the operator stops contacting it.
     #[arg(long, hide = true, env = "CAIRN_HAS_OPERATOR")]
     pub has_operator: bool,
 

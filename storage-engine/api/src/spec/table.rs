@@ -54,7 +54,7 @@ settings! {
     pool: Name = "pool", Some("default"), By("cairn volume move"), Placement, Record, Mutable("pool");
     /// Replica count, each on a different node: 1, 2, 3 or 5; two replicas also need a third node for their witness.
     replicas: Replicas = "replicas", Some("3"), By("cairn volume replicas"), Placement, Record, Mutable("replicas");
-    /// With two replicas, when one is offline and the witness is full: writes `wait`, or go on `alone` with one copy.
+    /// With two replicas, when one is offline and the witness is full: writes `wait`, or continue `alone` with one copy.
     witness_full: WitnessFull = "witness-full", Some("wait"), InPlace, Always, Label, Mutable("witnessFull");
     /// How replicas are spread across zones, or across racks if there is only one zone: `best` effort, or `strict`, which fails or
     /// waits rather than let the quorum depend on one of them.
@@ -84,11 +84,11 @@ settings! {
     bin_s: Retention = "bin", Some("default"), InPlace, Always, Record, Mutable("binRetention");
     /// Whether it gets a recovery point every minute; off drops those that it has.
     points: Switch = "points", Some("false"), InPlace, Always, Record, Mutable("recoveryPoints");
-    /// The tenant that it counts for; '' for none.
+    /// The tenant whose quota it counts towards; '' for none.
     tenant: Name = "tenant", Some(""), InPlace, Always, Record, Absent;
     /// Move it to this pool while it is idle.
     cold_pool: Name = "cold-pool", Some(""), InPlace, Placement, Record, Immutable("coldPool"), needs "cold-after";
-    /// The time without a request until it moves to its cold pool, such as 14d; 0 for never. This needs metering.
+    /// The idle time after which it moves to its cold pool, such as 14d; 0 for never. This needs metering.
     cold_after_s: Period = "cold-after", Some("0s"), InPlace, Placement, Record, Immutable("coldAfter");
     /// Let it sleep in this backup target while it is unused. Without Kubernetes, this needs `cairn backup serve`.
     sleep_target: Name = "sleep-target", Some(""), InPlace, Placement, Record, Immutable("sleepTarget"), needs "sleep-after";

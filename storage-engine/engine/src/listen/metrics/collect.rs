@@ -77,7 +77,7 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
         return Ok(());
     }
     let name = "cairn_certificate_ends_timestamp_seconds";
-    let help = "Expiry of the engine's certificate, as Unix time; with the label listener, of that for NBD clients";
+    let help = "Expiry of the engine's certificate, as Unix time; with the label listener, of the one for NBD clients";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     if let Some(ends) = for_nbd {
         ConstGauge::new(ends).encode(metric.encode_family(&[("listener", "nbd")])?)?;
@@ -220,7 +220,7 @@ const DISK_COUNTERS: [(&str, &str, Read); 9] = [
 const DISK_GAUGES: [(&str, &str, Read); 14] = [
     (
         "cairn_disk_awake_replicas",
-        "Replicas on the disk that do not hibernate, including that of the meta group",
+        "Replicas on the disk that are not hibernating, including that of the meta group",
         |stats| stats.awake,
     ),
     (
@@ -261,7 +261,7 @@ const DISK_GAUGES: [(&str, &str, Read); 14] = [
     ),
     (
         "cairn_map_memory_shortfall_bytes",
-        "By how much the block map cache is too small for the disk's data",
+        "Additional block map cache that the disk's data needs",
         DiskStats::map_shortfall_bytes,
     ),
     (
@@ -546,7 +546,7 @@ fn whole(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         ),
         (
             "cairn_bin_purged_early",
-            "Entries that were purged from the bin before their time",
+            "Entries that were purged from the bin before they expired",
             load(&metrics.bin_purged_early),
         ),
     ] {

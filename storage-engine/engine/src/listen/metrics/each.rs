@@ -50,7 +50,7 @@ fn waits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     for node in engine.planning.isolated() {
         gauge(family.encode_family(&[("peer", view.node_name(node))])?, 1)?;
     }
-    let help: &str = "For how long the disk or region has left its oldest operation unanswered";
+    let help: &str = "Age of the oldest outstanding operation of the disk or region";
     let mut family = encoder.encode_descriptor("cairn_disk_stalled_seconds", help, None, MetricType::Gauge)?;
     for (disk, thread) in engine.disks.threads() {
         gauge(
@@ -199,7 +199,7 @@ fn quotas(meta: &Meta, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         ),
         (
             "cairn_quota_used",
-            "What a tenant uses of a limited resource; on the meta leader",
+            "A tenant's usage of a limited resource; on the meta leader",
             true,
         ),
     ] {
