@@ -68,13 +68,6 @@ impl Tool {
         self
     }
 
-    /// Gives it this as its standard input.
-    #[must_use]
-    pub fn input(mut self, input: impl Into<Stdio>) -> Self {
-        self.command.stdin(input);
-        self
-    }
-
     /// Runs in this directory.
     #[must_use]
     pub fn dir(mut self, dir: &Path) -> Self {

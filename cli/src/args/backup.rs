@@ -88,7 +88,7 @@ pub enum BackupCommand {
         /// Delete all backups of the volume, or with @NAME all that have this name, even if none is left then; implies --yes
         #[arg(long)]
         force: bool,
-        /// Do not ask for confirmation on a terminal
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
         /// Skip garbage collection; a later `cairn backup collect` frees the space

@@ -1,7 +1,6 @@
 //! Bad input is refused by name, and costs no backup.
 
 use std::fs;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::process::Child;
 
@@ -15,15 +14,6 @@ use cairn_tests::{Cluster, Tool, wait};
 use crate::gate::Gate;
 use crate::sites::TIMEOUT;
 use crate::user::{MIB, add_vault, alone, backup, files, json, noisy, read, refused, restores, typed, write};
-
-/// A terminal at which nobody answers.
-fn unattended_terminal() -> Result<fs::File> {
-    let mut options = fs::File::options();
-    Ok(options
-        .read(true)
-        .custom_flags(nix::libc::O_NONBLOCK)
-        .open("/dev/ptmx")?)
-}
 
 fn wrong_names(cluster: &Cluster) -> Result<()> {
     cluster.create_volume("empty", MIB)?;
@@ -158,10 +148,13 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
             refused(backup(cluster, words), 5, &["not there", "mounted"])?;
         }
         fs::rename(away, mounted)?;
-        let asked: Tool = backup(cluster, "delete nas/data@first").input(unattended_terminal()?);
-        refused(asked, 6, &["cannot be undone", "nothing was deleted"])?;
+        refused(
+            backup(cluster, "delete nas/data@first"),
+            6,
+            &["nothing was deleted", "--yes"],
+        )?;
         json(cluster, "verify nas/data@first")?;
-        json(cluster, "delete nas/data@first")?;
+        json(cluster, "delete nas/data@first --yes")?;
         refused(backup(cluster, "delete nas/data@second --yes"), 6, &["the last backup"])?;
         refused(
             backup(cluster, "delete nas/data@second"),
@@ -222,8 +215,7 @@ fn a_corrupt_backup_does_not_stand_in_for_the_last_intact_one() -> Result<()> {
             6,
             &["apart from corrupt", "--force"],
         )?;
-        let unasked: Tool = backup(cluster, "delete vault/data@second --yes").input(unattended_terminal()?);
-        unasked.ok().map(drop)
+        json(cluster, "delete vault/data@second --yes").map(drop)
     })
 }
 

@@ -1,7 +1,6 @@
 //! `cairn backup delete` and `collect`.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use cairn_backup::{BackupId, BackupPath, Candidate, Cluster, Filter, IDLE_MAX, Listed, Repository};
@@ -15,9 +14,9 @@ use crate::views::CollectedView;
 /// What the flags allow.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Consent {
-    /// To delete the named backup, unless it is the last. A person at a terminal is asked first.
+    /// Nothing without asking.
     Missing,
-    /// The same without the question.
+    /// To delete the named backup, unless it is the last.
     Given,
     /// To delete whatever matches.
     Forced,
@@ -109,7 +108,7 @@ pub(super) fn delete(
         Vec::new()
     };
     let will_be_refused = |id: &BackupId| id.is_of_sleep() && !free.contains(id);
-    if consent == Consent::Missing && io::stdin().is_terminal() && !meant.iter().all(will_be_refused) {
+    if consent == Consent::Missing && !meant.iter().all(will_be_refused) {
         confirm(path)?;
         // The answer may have taken long, and others may have deleted backups meanwhile.
         refuse_last(&repository, &meant)?;
