@@ -184,7 +184,7 @@ fn an_export_gives_its_sector_size_to_a_volume_whose_content_allows_it() -> Resu
             let args: Vec<&str> = [&["volume", "export", name, "--iscsi"], flags].concat();
             cairn_tests::wait::until("it is exported", timeout, || cluster.json(&args))
         };
-        for name in ["empty", "unchecked", "large"] {
+        for name in ["empty", "unchecked", "large", "unknown"] {
             cluster.create_volume(name, 4 << 20)?;
         }
         export("empty", &[])?;
@@ -196,11 +196,15 @@ fn an_export_gives_its_sector_size_to_a_volume_whose_content_allows_it() -> Resu
         export("unchecked", &[])?;
         ensure!(is_small("unchecked")?);
 
-        cairn_tests::wait::until("it is written", timeout, || {
-            let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), "large")?;
-            client.write(4096, b"EFI PART")?;
-            client.disconnect()
-        })?;
+        for (name, content) in [("large", b"EFI PART"), ("unknown", b"anything")] {
+            cairn_tests::wait::until("it is written", timeout, || {
+                let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), name)?;
+                client.write(4096, content)?;
+                client.disconnect()
+            })?;
+        }
+        export("unknown", &[])?;
+        ensure!(!is_small("unknown")?);
         ensure!(cluster.run(&["volume", "export", "large", "--iscsi"])?.code != Some(0));
         export("large", &["--ignore-sector-size"])?;
         export("large", &[])?;

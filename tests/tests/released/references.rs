@@ -113,7 +113,7 @@ fn measured(scrapes: &[String]) -> String {
         }
     }
     let mut text = format!(
-        "{MADE}# Metrics\n\nWhat an engine tells at `/metrics`. [Monitoring](../operations/monitoring.md) has alerts and dashboards.\n\n\
+        "{MADE}# Metrics\n\nWhat an engine reports at `/metrics`. [Monitoring](../operations/monitoring.md) has alerts and dashboards.\n\n\
          | metric | kind | labels | what it is |\n|---|---|---|---|\n"
     );
     for (name, help) in rows {

@@ -10,7 +10,8 @@
 //!
 //! XFS and ext4 that were made for larger sectors mount on smaller ones, so they pass.
 //!
-//! Content that passes gets 512 as the volume's setting, so that a pod later finds what an initiator has made.
+//! A volume that begins with zeros, or is partitioned for 512 bytes, gets 512 as its setting, so that a pod later finds what an initiator
+//! has made. Any other content keeps its setting, since it may depend on it in a way that is not recognised here.
 
 use std::io;
 use std::time::Duration;
@@ -47,7 +48,9 @@ enum Layout {
     Large,
     /// It has an MBR, whose first partition begins at this sector.
     Mbr(u64),
-    /// Nothing speaks against 512 bytes.
+    /// They have 512 bytes, or nothing is there yet.
+    Small,
+    /// Nothing speaks for either size.
     Other,
 }
 
@@ -55,10 +58,10 @@ enum Layout {
 pub(super) async fn admit(listener: &mpsc::Sender<Tunnelled>, volume: &VolumeRecord) -> Result<bool, Status> {
     let is_recorded: bool = volume.policy.labels.get(SECTOR_SIZE).is_some_and(|size| size == SERVED);
     if volume.sharing.iscsi.is_none() {
-        return check(listener, &volume.name).await.map(|()| !is_recorded);
+        return Ok(check(listener, &volume.name).await? == Layout::Small && !is_recorded);
     }
     // The call that created the export may have stopped before it recorded the size, or was served by release 0.1.0.
-    Ok(!is_recorded && check(listener, &volume.name).await.is_ok())
+    Ok(!is_recorded && matches!(check(listener, &volume.name).await, Ok(Layout::Small)))
 }
 
 /// Makes a target's sector size the volume's setting.
@@ -72,13 +75,13 @@ pub(super) async fn record(engine: &Engine, group: GroupId) -> Result<(), Status
 }
 
 /// Reads the volume through this engine's NBD listener, without attaching it.
-async fn check(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> Result<(), Status> {
-    match tokio::time::timeout(TIMEOUT, has_large_sectors(listener, volume)).await {
-        Ok(Ok(false)) => Ok(()),
-        Ok(Ok(true)) => Err(Reason::NeedsForce.refusal(format!(
+async fn check(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> Result<Layout, Status> {
+    match tokio::time::timeout(TIMEOUT, read_layout(listener, volume)).await {
+        Ok(Ok(Layout::Large)) => Err(Reason::NeedsForce.refusal(format!(
             "volume '{volume}' has a partition table or filesystem for sectors of 4096 bytes, but iSCSI serves 512: a host would not \
              find it, and may offer to initialise the disk. To export it all the same, add {FLAG}"
         ))),
+        Ok(Ok(layout)) => Ok(layout),
         Ok(Err(error)) => Err(Status::failed_precondition(format!(
             "volume '{volume}' cannot be read to check its sector size ({error}): try again, or add {FLAG}"
         ))),
@@ -95,7 +98,7 @@ pub(super) fn unknown_while_asleep(volume: &str) -> Status {
     ))
 }
 
-async fn has_large_sectors(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> io::Result<bool> {
+async fn read_layout(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> io::Result<Layout> {
     let (mut stream, socket) = UnixStream::pair()?;
     let connection: Tunnelled = Tunnelled {
         socket,
@@ -105,14 +108,18 @@ async fn has_large_sectors(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> 
         return Err(io::Error::other("this engine is about to stop"));
     }
     let size_bytes: u64 = nbd::enter_with(&mut stream, &format!("{volume},access=read"), Agreement::default()).await?;
-    let head: Vec<u8> = read(&mut stream, 0, size_bytes.min(8192)).await?;
+    let head: Vec<u8> = read(&mut stream, 0, size_bytes.min(WINDOW_BYTES)).await?;
     Ok(match layout(&head) {
-        Layout::Large => true,
         Layout::Mbr(first) => {
-            has_data(&mut stream, first * 4096, size_bytes).await?
-                && !has_data(&mut stream, first * 512, size_bytes).await?
+            let at_large: bool = has_data(&mut stream, first * 4096, size_bytes).await?;
+            let at_small: bool = has_data(&mut stream, first * 512, size_bytes).await?;
+            match (at_large, at_small) {
+                (true, false) => Layout::Large,
+                (false, true) => Layout::Small,
+                _ => Layout::Other,
+            }
         }
-        Layout::Other => false,
+        known => known,
     })
 }
 
@@ -144,8 +151,8 @@ async fn read(stream: &mut UnixStream, offset: u64, length: u64) -> io::Result<V
 
 fn layout(head: &[u8]) -> Layout {
     let has = |offset: usize, bytes: &[u8]| head.get(offset..offset + bytes.len()) == Some(bytes);
-    if has(512, b"EFI PART") {
-        return Layout::Other;
+    if has(512, b"EFI PART") || head.iter().all(|byte| *byte == 0) {
+        return Layout::Small;
     }
     if has(4096, b"EFI PART") {
         return Layout::Large;
@@ -181,10 +188,10 @@ mod tests {
     #[test]
     fn only_content_that_needs_large_sectors_counts() {
         let signature: (usize, &[u8]) = (510, &[0x55, 0xaa]);
-        assert_eq!(layout(&[]), Layout::Other);
+        assert_eq!(of(&[]), Layout::Small);
         assert_eq!(of(&[(0, b"XFSB"), (102, &[16, 0])]), Layout::Other);
         assert_eq!(of(&[(4096, b"EFI PART")]), Layout::Large);
-        assert_eq!(of(&[(512, b"EFI PART"), (4096, b"EFI PART")]), Layout::Other);
+        assert_eq!(of(&[(512, b"EFI PART"), (4096, b"EFI PART")]), Layout::Small);
         assert_eq!(of(&[signature, (0, &[0xeb]), (11, &[0, 16])]), Layout::Large);
         assert_eq!(of(&[signature, (0, &[0xeb]), (11, &[0, 2])]), Layout::Other);
         assert_eq!(of(&[signature, (3, b"EXFAT   "), (108, &[12])]), Layout::Large);
