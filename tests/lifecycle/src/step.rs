@@ -101,7 +101,7 @@ operations! {
     Verify           1 "backup verify vault/{volume}@{backup} --restore"
     Restore          3 "backup restore vault/{volume}@{backup} {other} --replicas 1"
     RestoreNoWait    2 "backup restore vault/{volume}@{backup} {other} --replicas 1 --no-wait"
-    DeleteBackup     1 "backup delete vault/{volume}@{backup} --force|"
+    DeleteBackup     1 "backup delete vault/{volume}@{backup} --force|--yes"
     Collect          1 "backup collect vault --keep-woken 0"
     CopyCreate       3 "copy create vault/shop {members} --fence-after 1h|0 |--keep-existing"
     CopySet          1 "copy set vault/shop {members}|--remove={volume}"
