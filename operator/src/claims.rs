@@ -90,7 +90,7 @@ fn sleep_changed(claim: &PersistentVolumeClaim) -> Timestamp {
         .unwrap_or_default()
 }
 
-/// Without what holds in this cluster only: ids, nodes, sources.
+/// Without ids and sources, which hold in this cluster only. Nodes and the attributes class are there for a restore to warn of.
 fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Claim> {
     let spec = volume.spec.as_ref()?;
     // Half a copy would count as the latest backup of the claim that takes its volume over.
@@ -121,6 +121,8 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
                 "persistentVolumeReclaimPolicy": spec.persistent_volume_reclaim_policy,
                 "claimRef": {"name": claim.name_any(), "namespace": claim.namespace()},
                 "csi": source,
+                "nodeAffinity": spec.node_affinity,
+                "volumeAttributesClassName": spec.volume_attributes_class_name,
             },
         },
     ]);

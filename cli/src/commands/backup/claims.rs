@@ -46,6 +46,8 @@ struct Found {
     corrupt: Option<BackupId>,
     /// The claim and its PersistentVolume.
     objects: [Value; 2],
+    /// What those lack of the originals, in words.
+    left_out: Option<String>,
 }
 
 impl Found {
@@ -61,6 +63,7 @@ impl Found {
             manual: None,
             corrupt: None,
             objects,
+            left_out: cairn_backup::claims::left_out(manifest),
         }
     }
 
@@ -78,6 +81,7 @@ impl Found {
         }
         let mut found: Self = Self::new(id, manifest, [claim, volume]);
         found.manual = Some(std::mem::replace(&mut found.together, self.together.clone()));
+        found.left_out.clone_from(&self.left_out);
         Some(found)
     }
 
@@ -276,7 +280,7 @@ fn check_superseded(chosen: &[Found], admitted: &[Binding], preferred: &[String]
     Ok(())
 }
 
-/// Names each PVC that has backups and is not restored, or not from its latest volume.
+/// Names each PVC that has backups and is not restored, or not from its latest volume, or not with all of its settings.
 fn warn_of_omissions(chosen: &[Found], known: &[Binding]) {
     let mut seen: BTreeSet<&str> = chosen.iter().map(Found::claim).collect();
     for Binding { claim, id, origin } in known.iter().rev() {
@@ -289,6 +293,9 @@ fn warn_of_omissions(chosen: &[Found], known: &[Binding]) {
         }
     }
     for found in chosen {
+        if let Some(what) = &found.left_out {
+            remark(&format!("warning: PVC {} does not get back {what}", found.claim()));
+        }
         if let Some(later) = found.successor(known) {
             remark(&format!(
                 "warning: PVC {} gets {}, although {later} of another volume is its newest backup",

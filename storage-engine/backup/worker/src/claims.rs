@@ -16,11 +16,35 @@ pub const OF_NAMESPACE: &str = "&namespace=";
 
 /// The PVC and the PersistentVolume that were stored with a backup.
 pub fn stored(manifest: &Manifest) -> Option<[Value; 2]> {
-    let objects: [Value; 2] = serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()?;
-    Some(objects.map(portable))
+    Some(parse(manifest)?.map(portable))
 }
 
-/// Drops the names of nodes and of an attributes class, which another cluster may not have. Only a sleep's backup stores them.
+/// What the original had and [`stored`] leaves out, such as "its strict locality".
+pub fn left_out(manifest: &Manifest) -> Option<String> {
+    unportable(&parse(manifest)?[1])
+}
+
+fn parse(manifest: &Manifest) -> Option<[Value; 2]> {
+    serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()
+}
+
+/// What [`portable`] drops of a PersistentVolume, in words.
+fn unportable(volume: &Value) -> Option<String> {
+    let spec: &Value = &volume["spec"];
+    let mut parts: Vec<String> = Vec::new();
+    if !spec["nodeAffinity"].is_null() {
+        parts.push("its strict locality".to_owned());
+    }
+    if let Some(class) = spec["volumeAttributesClassName"]
+        .as_str()
+        .filter(|class| !class.is_empty())
+    {
+        parts.push(format!("its volumeAttributesClassName '{class}'"));
+    }
+    (!parts.is_empty()).then(|| parts.join(" and "))
+}
+
+/// Drops the names of nodes and of an attributes class, which another cluster may not have.
 fn portable(mut object: Value) -> Value {
     if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
         spec.retain(|field, _| field != "nodeAffinity" && field != "volumeAttributesClassName");
@@ -100,7 +124,13 @@ mod tests {
         let note: Value = json!({"spec": {
             "storageClassName": "local", "volumeAttributesClassName": "gold", "nodeAffinity": {"required": "node1"},
         }});
-        for object in objects(&note, ("shop", "data"), "v", 4096).map(portable) {
+        let originals: [Value; 2] = objects(&note, ("shop", "data"), "v", 4096);
+        assert_eq!(
+            unportable(&originals[0]).as_deref(),
+            Some("its strict locality and its volumeAttributesClassName 'gold'")
+        );
+        for object in originals.map(portable) {
+            assert_eq!(unportable(&object), None);
             let text: String = object.to_string();
             assert!(
                 text.contains("local") && !text.contains("gold") && !text.contains("node1"),
