@@ -103,6 +103,12 @@ pub(super) async fn export(
             if multipath { "with" } else { "without" },
         )));
     }
+    if before.is_some_and(|before| would_reveal_name(before, &request)) {
+        return Err(Status::failed_precondition(format!(
+            "the target of volume '{0}' is named after it, and without a list of initiators anybody could discover that name: keep the list, or first end the export with `cairn volume unexport {0}` (iscsi.enabled: false in a Volume)",
+            volume.name,
+        )));
+    }
     let portals: Vec<Portal> = portals(engine, &catalogue, volume).await?;
     let gets_small_sectors: bool = !request.ignore_sector_size && sectors::admit(listener, volume).await?;
     let addresses: Vec<String> = portals.iter().map(|portal| portal.address.clone()).collect();
@@ -161,6 +167,13 @@ fn target_name(volume: Option<&str>, cluster: &str, (group, history): (GroupId, 
         name.push('.');
     }
     name + &end
+}
+
+/// Whether a request removes the list of initiators that hides a target with its volume's name. In [`target_name`], only such a one has
+/// a dot after the colon.
+fn would_reveal_name(before: &Export, request: &api::ExportVolumeRequest) -> bool {
+    let is_named: bool = before.target.split_once(':').is_some_and(|(_, own)| own.contains('.'));
+    is_named && !before.initiators.is_empty() && request.initiators.is_empty() && !request.keep
 }
 
 fn settings(catalogue: &Catalogue, volume: &VolumeRecord, history: Epoch, request: api::ExportVolumeRequest) -> Export {
@@ -240,6 +253,33 @@ async fn portals(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRec
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_target_with_its_volume_s_name_keeps_a_list_of_initiators() {
+        for (volume, had, wanted, keep, expected) in [
+            (Some("payroll"), 1, 0, false, true),
+            (Some("payroll"), 1, 0, true, false),
+            (Some("payroll"), 1, 2, false, false),
+            (Some("payroll"), 0, 0, false, false),
+            (None, 1, 0, false, false),
+        ] {
+            let before: Export = Export {
+                target: target_name(volume, "0123abcd-ef", (GroupId(2), Epoch(0)), true),
+                initiators: vec!["iqn.2026-12.test:host".to_owned(); had],
+                ..Export::default()
+            };
+            let request: api::ExportVolumeRequest = api::ExportVolumeRequest {
+                initiators: vec!["iqn.2026-12.test:other".to_owned(); wanted],
+                keep,
+                ..Default::default()
+            };
+            assert_eq!(
+                would_reveal_name(&before, &request),
+                expected,
+                "{volume:?} {had} {wanted} {keep}"
+            );
+        }
+    }
 
     #[test]
     fn a_target_name_is_valid_and_tells_volumes_apart() {
