@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::stored::settings_from_labels;
 
 const KEY: &str = "cairn.storage/settings";
-const DEFAULT_POOL: &str = "default";
+pub(crate) const DEFAULT_POOL: &str = "default";
 
 #[derive(Serialize, Deserialize)]
 struct Note {

@@ -75,6 +75,12 @@ pub(super) fn first_settings(shape: &Shape, own: &Placement) -> (VolumeSpec, Vol
     (named, placement)
 }
 
+/// The primary's pool, if a new standby is in another one that nobody has chosen.
+fn replaced_pool<'a>(own: &Placement, primary: &'a VolumeSpec, given: &str) -> Option<&'a str> {
+    let pool: &str = primary.pool.as_deref()?;
+    (own.pool.is_none() && !["", settings::DEFAULT_POOL, given].contains(&pool)).then_some(pool)
+}
+
 pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u64, own: &Placement) -> Result<()> {
     let (mut named, placement): (VolumeSpec, VolumeSpec) = first_settings(shape, own);
     named.size_bytes = Some(size_bytes);
@@ -86,6 +92,15 @@ pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u
         .call(&format!("cannot create standby volume '{name}'"), async |client| {
             client.create_volume(request.clone()).await
         });
+    if let Ok(volume) = &created
+        && let Some(pool) = replaced_pool(own, &placement, &volume.pool)
+    {
+        tracing::warn!(
+            volume = name,
+            pool,
+            "this cluster lacks the primary's pool, so the standby volume is in the default one"
+        );
+    }
     created.map(drop).map_err(|error| match error {
         // The snapshots of a deleted volume keep the name, until somebody deletes them.
         Error::Conflict(what) => Error::Locked(what),
@@ -298,6 +313,16 @@ fn place(cluster: &Cluster, name: &str, token: u64, group: &VolumeSpec) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_pool_that_nobody_chose_counts_as_replaced() {
+        let primary: VolumeSpec = VolumeSpec::parse([("pool", "fast")]).unwrap();
+        let mut own: Placement = Placement::default();
+        assert_eq!(replaced_pool(&own, &primary, "default"), Some("fast"));
+        assert_eq!(replaced_pool(&own, &primary, "fast"), None);
+        own.pool = Some("default".to_owned());
+        assert_eq!(replaced_pool(&own, &primary, "default"), None);
+    }
 
     #[test]
     fn refused_placement_is_owed_until_somebody_chooses_another_value() {
