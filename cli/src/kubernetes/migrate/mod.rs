@@ -122,6 +122,9 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
     if let Some(warning) = plan::manifest_warning(&claim) {
         session.say(&warning);
     }
+    if !plan::is_block(&claim) {
+        session.say("not copied: project quotas, inode flags, shared extents, access and creation times");
+    }
     confirm_blind_eviction(session, &claim, &users)?;
     view.pods = users.iter().map(|pod| name(pod).to_owned()).collect();
     view.old_volume = Some(text(&claim["spec"]["volumeName"]).to_owned());
