@@ -211,10 +211,10 @@ fn kubelet(dir: &Path) -> Check {
 fn is_shared(mountinfo: &str, dir: &Path) -> bool {
     let mounts = mountinfo
         .lines()
-        .filter_map(|line| Some((line.split(' ').nth(4)?, line)));
+        .filter_map(|line| Some((sysfs::unescape(line.split(' ').nth(4)?), line)));
     mounts
         .filter(|(point, _)| dir.starts_with(point))
-        .max_by_key(|(point, _)| point.len())
+        .max_by_key(|(point, _)| point.as_os_str().len())
         .is_some_and(|(_, line)| line.contains(" shared:"))
 }
 
@@ -260,6 +260,8 @@ mod tests {
     fn the_innermost_mount_decides() {
         let mounts: &str = "1 0 8:1 / / rw shared:1 - ext4\n2 1 8:2 / /var rw - xfs";
         assert!(is_shared(mounts, Path::new("/variable")) && !is_shared(mounts, Path::new("/var/lib")));
+        let spaced: String = format!("{mounts}\n3 1 8:3 / /my\\040pods rw - xfs");
+        assert!(!is_shared(&spaced, Path::new("/my pods/kubelet")));
     }
 
     #[test]

@@ -100,6 +100,15 @@ pub fn text(path: &Path) -> String {
         .to_owned()
 }
 
+/// A path of `mountinfo`, where the kernel writes spaces, tabs, newlines and backslashes in octal.
+pub fn unescape(field: &str) -> PathBuf {
+    let spaced: String = field
+        .replace("\\040", " ")
+        .replace("\\011", "\t")
+        .replace("\\012", "\n");
+    spaced.replace("\\134", "\\").into()
+}
+
 /// The names in a folder, in order; none if it cannot be read.
 pub fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_api::ids::DiskId;
 use cairn_api::units::ByteSize;
-use cairn_client::sysfs::{KernelDevice, Places, names, text};
+use cairn_client::sysfs::{KernelDevice, Places, names, text, unescape};
 use cairn_format::superblock::DEVICE_BYTES_MIN;
 
 use crate::disks::{DiskBackend, DiskLabel};
@@ -151,7 +151,7 @@ fn mounted(places: &Places, number: &str) -> Option<String> {
         (fields.next()? == number).then(|| fields.next().zip(fields.next()))?
     });
     Some(match mounts.min_by_key(|(root, _)| *root != "/")? {
-        ("/", place) => format!("is mounted at {}", place.replace("\\040", " ")),
+        ("/", place) => format!("is mounted at {}", unescape(place).display()),
         _ => "is mounted".to_owned(),
     })
 }

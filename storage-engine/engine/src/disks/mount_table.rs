@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_client::sysfs::{Places, text};
+use cairn_client::sysfs::{Places, text, unescape};
 
 /// The text of `/proc/self/mountinfo`, see `proc_pid_mountinfo(5)`.
 pub(crate) struct MountTable(String);
@@ -13,11 +13,6 @@ struct Entry<'a> {
     root: PathBuf,
     point: PathBuf,
     kind: &'a str,
-}
-
-/// The kernel writes a space or a backslash in a path in octal. It does so with tabs and newlines too, which no disk's path has.
-fn unescape(field: &str) -> PathBuf {
-    field.replace("\\040", " ").replace("\\134", "\\").into()
 }
 
 impl MountTable {

@@ -6,6 +6,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use cairn_client::sysfs::unescape;
+
 /// Reads a file. One that cannot be read is empty.
 pub(super) type Files<'a> = &'a dyn Fn(&Path) -> String;
 
@@ -55,11 +57,6 @@ fn group_of<'a>(groups: &'a str, controller: &str) -> Option<&'a Path> {
 fn parse_limit(text: &str) -> Option<u64> {
     text.lines()
         .find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse().ok())
-}
-
-/// The names of systemd's units may contain backslashes.
-fn unescape(path: &str) -> PathBuf {
-    path.replace("\\040", " ").replace("\\134", "\\").into()
 }
 
 #[cfg(test)]
