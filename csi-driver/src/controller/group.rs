@@ -71,7 +71,7 @@ impl ControllerService {
             SnapshotClass::Local(freeze) => freeze,
             SnapshotClass::Backup(class) => {
                 let volumes: Vec<&str> = volumes.into_iter().map(String::as_str).collect();
-                let members: Vec<csi::Snapshot> = self.backups.make(&class, &volumes, &id).await?;
+                let members: Vec<csi::Snapshot> = self.backups.make_group(&class, &volumes, &id).await?;
                 return Ok(group(&format!("{}@{id}", class.target), members));
             }
         };
@@ -177,7 +177,8 @@ impl GroupController for ControllerService {
         let id = required("group snapshot id", &request.group_snapshot_id)?;
         let (members, is_whole): (Vec<csi::Snapshot>, bool) =
             if let Some(paths) = backups_of(id, &request.snapshot_ids)? {
-                let there: Vec<csi::Snapshot> = self.backups.describe_group(&paths).await?;
+                let is_import: bool = request.snapshot_ids.iter().all(|own| backups::is_import(own));
+                let there: Vec<csi::Snapshot> = self.backups.describe_group(&paths, is_import).await?;
                 let is_whole: bool = there.len() == paths.len();
                 (there, is_whole)
             } else {

@@ -579,7 +579,7 @@ impl Controller for ControllerService {
     ) -> Result<Response<csi::GetSnapshotResponse>, Status> {
         let id: &str = required("snapshot id", &request.get_ref().snapshot_id)?;
         let snapshot: csi::Snapshot = match backups::path(id) {
-            Some(path) => self.backups.describe(&path).await?,
+            Some(path) => self.backups.describe(&path, backups::is_import(id)).await?,
             None => snapshots::told(&self.snapshot(&id.parse()?).await?),
         };
         Ok(Response::new(csi::GetSnapshotResponse {

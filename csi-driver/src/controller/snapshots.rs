@@ -123,7 +123,7 @@ impl ControllerService {
         let name = names::volume(required("snapshot's name", &request.name)?);
         let freeze: api::Freeze = match SnapshotClass::read(&request.parameters)? {
             SnapshotClass::Local(freeze) => freeze,
-            SnapshotClass::Backup(class) => return Ok(self.backups.make(&class, &[volume], &name).await?.remove(0)),
+            SnapshotClass::Backup(class) => return self.backups.make_one(&class, volume, &name).await,
         };
         let id = SnapshotId {
             volume: self.engines.volume(volume).await?.name,
@@ -197,7 +197,11 @@ impl ControllerService {
         request: &csi::ListSnapshotsRequest,
     ) -> Result<csi::ListSnapshotsResponse, Status> {
         let found = match (request.snapshot_id.as_str(), backups::path(&request.snapshot_id)) {
-            (_, Some(path)) => self.backups.describe(&path).await.map(|backup| vec![backup]),
+            (_, Some(path)) => self
+                .backups
+                .describe(&path, backups::is_import(&request.snapshot_id))
+                .await
+                .map(|backup| vec![backup]),
             ("", None) => self
                 .snapshots(&request.source_volume_id, "")
                 .await

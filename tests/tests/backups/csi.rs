@@ -201,20 +201,24 @@ fn a_backup_deletes_a_snapshot_whose_lease_has_ended() -> Result<()> {
     })
 }
 
+pub(crate) fn create_with_lost_block(cluster: &Cluster, name: &str) -> Result<()> {
+    cluster.create_volume(name, MIB)?;
+    for number in [1, 2] {
+        write(cluster, 0, name, number, &rot::marked(number))?;
+    }
+    rot::corrupt(&cluster.engines[0].config.disks[0], &rot::marked(1))?;
+    cairn(
+        cluster,
+        &format!("disk scrub {} --rate 1GiB --wait", cluster.disk_id(0)?),
+    )
+    .run()?;
+    await_volume(cluster, name, |volume| volume["lost"]["bytes"] == 4096)
+}
+
 #[test]
 fn a_backup_that_lacks_lost_blocks_fails_unless_its_class_accepts_it() -> Result<()> {
     with_fresh(&alone(), |cluster| {
-        cluster.create_volume("secret", MIB)?;
-        for number in [1, 2] {
-            write(cluster, 0, "secret", number, &rot::marked(number))?;
-        }
-        rot::corrupt(&cluster.engines[0].config.disks[0], &rot::marked(1))?;
-        cairn(
-            cluster,
-            &format!("disk scrub {} --rate 1GiB --wait", cluster.disk_id(0)?),
-        )
-        .run()?;
-        await_volume(cluster, "secret", |volume| volume["lost"]["bytes"] == 4096)?;
+        create_with_lost_block(cluster, "secret")?;
         let (controller, runtime, client) = connect(cluster)?;
         ensure!(outcome(&runtime, &client)? == Code::DataLoss);
         drop(controller);

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::csi::{start, volume_of_backup};
+use crate::csi::{create_with_lost_block, start, volume_of_backup};
 use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::group_controller_client::GroupControllerClient;
@@ -50,10 +50,14 @@ impl Sidecar {
 
     /// Asks until the group is ready or fails.
     fn create(&self) -> Result<Outcome> {
+        self.create_with(&[("target", "nas")])
+    }
+
+    fn create_with(&self, class: &[(&str, &str)]) -> Result<Outcome> {
         let request = csi::CreateVolumeGroupSnapshotRequest {
             name: "both".to_owned(),
             source_volume_ids: vec!["wal".to_owned(), "data".to_owned()],
-            parameters: [("target".to_owned(), "nas".to_owned())].into(),
+            parameters: class.iter().map(|&(key, value)| (key.into(), value.into())).collect(),
             ..Default::default()
         };
         wait::until("the backup ends", Duration::from_secs(180), || {
@@ -138,6 +142,10 @@ fn interrupt(cluster: &Cluster) -> Result<[Vec<u8>; 2]> {
         "{outcome:?}"
     );
     ensure!(!sidecar.get()?.ready_to_use && !sidecar.member(MEMBERS[1])?.ready_to_use);
+    ensure!(
+        !sidecar.member(MEMBERS[0])?.ready_to_use,
+        "the other one may yet lack blocks"
+    );
     for volume in ["data", "wal"] {
         write(cluster, 0, volume, 0, &[7; 4096])?;
     }
@@ -187,5 +195,47 @@ fn a_group_backup_never_mixes_two_instants() -> Result<()> {
         })?;
         ensure!(is_refused(sidecar.create()?) && is_refused(sidecar.get()));
         sidecar.delete_twice(cluster)
+    })
+}
+
+/// Only `wal` has lost a block.
+fn start_with_lost_block(cluster: &Cluster) -> Result<Sidecar> {
+    create_with_lost_block(cluster, "wal")?;
+    noisy(cluster, "data", MIB)?;
+    json(cluster, ADD)?;
+    Sidecar::start(cluster)
+}
+
+#[test]
+fn a_group_that_lacks_lost_blocks_is_ready_only_as_a_deliberate_import() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let first: Sidecar = start_with_lost_block(cluster)?;
+        ensure!(first.create()?.is_err_and(|status| status.code() == Code::DataLoss));
+        drop(first);
+        let sidecar: Sidecar = Sidecar::start(cluster)?;
+        ensure!(!sidecar.get()?.ready_to_use);
+        for id in MEMBERS {
+            ensure!(!sidecar.member(id)?.ready_to_use, "{id} is ready");
+            ensure!(sidecar.member(&format!("{id}?allow-lost-blocks"))?.ready_to_use);
+        }
+        let request = csi::CreateVolumeRequest {
+            parameters: [("replicas".to_owned(), "1".to_owned())].into(),
+            ..volume_of_backup("rest", "nas/wal@both?allow-lost-blocks")
+        };
+        sidecar.runtime.block_on(sidecar.volumes().create_volume(request))?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_group_that_lacks_lost_blocks_is_ready_if_its_class_allows_them() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let sidecar: Sidecar = start_with_lost_block(cluster)?;
+        sidecar.create_with(&[("target", "nas"), ("allowLostBlocks", "true")])??;
+        ensure!(sidecar.get()?.ready_to_use);
+        for id in MEMBERS {
+            ensure!(sidecar.member(id)?.ready_to_use, "{id} is not ready");
+        }
+        Ok(())
     })
 }

@@ -13,17 +13,40 @@ use cairn_api::control as api;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Manifest, Order, Repository};
 use tonic::Status;
 
-use super::{Backups, Member, check_together, committed, status};
+use super::{Backups, Member, NEEDS_ALL_BLOCKS, check_together, committed, status};
 use crate::controller::snapshot_class::{ALLOW_LOST, BackupClass};
 use crate::protocol::csi;
 
 impl Backups {
+    pub(in crate::controller) async fn make_one(
+        &self,
+        class: &BackupClass,
+        volume: &str,
+        name: &str,
+    ) -> Result<csi::Snapshot, Status> {
+        Ok(self.make(class, &[volume], name, &BTreeMap::new()).await?.remove(0))
+    }
+
     /// Returns one snapshot for each volume, of which there is at least one.
-    pub(in crate::controller) async fn make(
+    pub(in crate::controller) async fn make_group(
         &self,
         class: &BackupClass,
         volumes: &[&str],
         name: &str,
+    ) -> Result<Vec<csi::Snapshot>, Status> {
+        let mut labels: BTreeMap<String, String> = BTreeMap::new();
+        if !class.allows_lost_blocks {
+            labels.insert(NEEDS_ALL_BLOCKS.to_owned(), "true".to_owned());
+        }
+        self.make(class, volumes, name, &labels).await
+    }
+
+    async fn make(
+        &self,
+        class: &BackupClass,
+        volumes: &[&str],
+        name: &str,
+        labels: &BTreeMap<String, String>,
     ) -> Result<Vec<csi::Snapshot>, Status> {
         let ids: Vec<String> = volumes
             .iter()
@@ -34,7 +57,7 @@ impl Backups {
         let order: Order = Order {
             volumes: volumes
                 .iter()
-                .map(|&volume| (volume.to_owned(), BTreeMap::new()))
+                .map(|&volume| (volume.to_owned(), labels.clone()))
                 .collect(),
             name: name.to_owned(),
             bytes_per_s: class.bytes_per_s,

@@ -30,11 +30,26 @@ use crate::protocol::csi;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Half of what the provisioner allows a call.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
+/// The label of a backup whose group's class allows no lost blocks. The calls that poll a group or its members carry no class.
+const NEEDS_ALL_BLOCKS: &str = "cairn.storage/group-needs-all-blocks";
+/// After a backup's handle: whoever imports it accepts that its group has failed.
+const ALLOW_LOST_BLOCKS: &str = "?allow-lost-blocks";
 
 /// The backup that a snapshot's id names, if it is one's.
 pub(super) fn path(id: &str) -> Option<BackupPath> {
+    let id: &str = id.strip_suffix(ALLOW_LOST_BLOCKS).unwrap_or(id);
     let handle: &str = id.split_once(SAME_VOLUME_MODE).map_or(id, |(handle, _)| handle);
     handle.parse().ok().filter(|path: &BackupPath| path.name.is_some())
+}
+
+/// Whether a snapshot's id is known to be an import's. The ids that the driver returns have no suffix.
+pub(super) fn is_import(id: &str) -> bool {
+    id.ends_with(ALLOW_LOST_BLOCKS) || id.contains(SAME_VOLUME_MODE)
+}
+
+/// Whether a backup lacks blocks, and thereby fails its group.
+fn fails_group(manifest: &Manifest) -> bool {
+    manifest.subject.labels.contains_key(NEEDS_ALL_BLOCKS) && manifest.lost.bytes() > 0
 }
 
 /// Nothing is final to a sidecar that may have left something behind.
@@ -201,7 +216,7 @@ impl Backups {
     }
 
     /// It names no group, since Kubernetes imports no snapshot of a group that it does not know.
-    pub(super) async fn describe(&self, path: &BackupPath) -> Result<csi::Snapshot, Status> {
+    pub(super) async fn describe(&self, path: &BackupPath, is_import: bool) -> Result<csi::Snapshot, Status> {
         // The sidecar polls the members of a group while they are copied, and takes a missing one for an error.
         let pending: Option<api::Snapshot> = self.pending(path).await;
         match (
@@ -211,24 +226,76 @@ impl Backups {
             (Err(status), Some(cut)) if status.code() == Code::NotFound => {
                 Ok(told(path, cut.size_bytes, cut.created_unix_s, false))
             }
-            (found, _) => found.map(|id| told(path, id.size_bytes, id.created_unix_s, true)),
+            (found, _) => {
+                let id: BackupId = found?;
+                let is_ready: bool = is_import || !self.is_held_back(path, id.clone()).await?;
+                Ok(told(path, id.size_bytes, id.created_unix_s, is_ready))
+            }
         }
     }
 
+    /// Whether a committed backup's group has failed for lost blocks, or still may. The sidecar never polls a ready snapshot again.
+    async fn is_held_back(&self, path: &BackupPath, id: BackupId) -> Result<bool, Status> {
+        let manifest: Manifest = self.ask(path, move |_, repository, _| repository.manifest(&id)).await?;
+        if !manifest.subject.labels.contains_key(NEEDS_ALL_BLOCKS) {
+            return Ok(false);
+        }
+        let others: Vec<BackupPath> = manifest
+            .subject
+            .together
+            .iter()
+            .filter(|volume| path.volume.as_ref() != Some(*volume))
+            .map(|volume| BackupPath {
+                volume: Some(volume.clone()),
+                ..path.clone()
+            })
+            .collect();
+        if fails_group(&manifest) || others.is_empty() {
+            return Ok(fails_group(&manifest));
+        }
+        let members: Vec<Member> = self.members(&others).await?;
+        if members.iter().any(|member| matches!(member, Member::Cut(_))) {
+            return Ok(true);
+        }
+        self.ask(path, move |_, repository, _| {
+            for id in members.iter().filter_map(Member::backup) {
+                if fails_group(&repository.manifest(&id)?) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
     /// Those members of a group that are committed or being copied.
-    pub(super) async fn describe_group(&self, paths: &[BackupPath]) -> Result<Vec<csi::Snapshot>, Status> {
+    pub(super) async fn describe_group(
+        &self,
+        paths: &[BackupPath],
+        is_import: bool,
+    ) -> Result<Vec<csi::Snapshot>, Status> {
         let members: Vec<Member> = self.members(paths).await?;
         let ids: Vec<BackupId> = members.iter().filter_map(Member::backup).collect();
         let group: Vec<BackupPath> = paths.to_vec();
-        self.ask(&paths[0], move |_, repository, _| {
-            ids.iter()
-                .try_for_each(|id| check_together(id, &repository.manifest(id)?, &group))
-        })
-        .await?;
+        let has_failed: bool = self
+            .ask(&paths[0], move |_, repository, _| {
+                let mut has_failed: bool = false;
+                for id in &ids {
+                    let manifest: Manifest = repository.manifest(id)?;
+                    check_together(id, &manifest, &group)?;
+                    has_failed |= fails_group(&manifest);
+                }
+                Ok(has_failed)
+            })
+            .await?;
         Ok(paths
             .iter()
             .zip(&members)
             .filter_map(|(path, member)| member.told(path))
+            .map(|snapshot| csi::Snapshot {
+                ready_to_use: snapshot.ready_to_use && (is_import || !has_failed),
+                ..snapshot
+            })
             .collect())
     }
 
