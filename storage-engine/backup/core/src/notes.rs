@@ -41,6 +41,37 @@ impl Note {
     }
 }
 
+/// The notes about packs and layers, by their keys. One listing serves a whole pass over objects, thousands of which may be damaged.
+pub(crate) struct Notes(BTreeMap<String, Note>);
+
+impl Notes {
+    fn about(&self, key: &str) -> Option<&Note> {
+        self.0.get(&note(key))
+    }
+
+    pub(crate) fn damaged(&self) -> Generation {
+        let below = |folder: &str| {
+            self.0
+                .values()
+                .filter(|note| note.holds())
+                .filter_map(|note| ObjectId::parse(note.key.strip_prefix(folder)?))
+                .collect()
+        };
+        Generation {
+            packs: below("damaged/packs/"),
+            layers: below("damaged/layers/"),
+        }
+    }
+
+    /// The keys of a backup's objects that are noted as damaged.
+    fn of(&self, manifest: &Manifest) -> Vec<String> {
+        let damaged: Generation = self.damaged();
+        let packs = manifest.pack_ids().filter(|pack| damaged.packs.contains(pack));
+        let layers = manifest.layer_ids().filter(|part| damaged.layers.contains(part));
+        packs.map(ObjectId::pack).chain(layers.map(ObjectId::layer)).collect()
+    }
+}
+
 /// The key of the note, its time, and the amendment's number.
 fn parse_amendment(key: &str) -> Option<(&str, u64, u32)> {
     let (note, rest): (&str, &str) = key.rsplit_once('.')?;
@@ -76,8 +107,8 @@ impl Repository {
         Ok((notes, strays))
     }
 
-    fn note_about(&self, key: &str) -> Result<Option<Note>> {
-        Ok(self.notes()?.0.remove(&note(key)))
+    pub(crate) fn list_notes(&self) -> Result<Notes> {
+        Ok(Notes(self.notes()?.0))
     }
 
     /// Deletes a note, or overrules it if it is locked.
@@ -108,12 +139,13 @@ impl Repository {
     pub fn note_verified(&self, id: &BackupId, manifest: &Manifest, now_unix_s: u64) -> Result<()> {
         let key: String = format!("verified/{}/{}-{now_unix_s}", id.volume, id.session);
         self.store.create(&key, Bytes::new(), None).wait()?;
-        for key in self.noted(manifest)? {
+        let notes: Notes = self.list_notes()?;
+        for key in notes.of(manifest) {
             // Another backup may need other frames of a pack.
-            if let Some(note) = self.note_about(&key)?
+            if let Some(note) = notes.about(&key)
                 && if_intact(self.read_all(&key))?.is_some()
             {
-                self.clear(&note)?;
+                self.clear(note)?;
             }
         }
         Ok(())
@@ -122,9 +154,19 @@ impl Repository {
     /// Keeps later backups from using an object, if that is what the error is about.
     pub(crate) fn note_damage(&self, error: &Error, finder: Id) -> Result<()> {
         match error {
+            Error::Damaged { key, .. } if ObjectId::parse(key).is_some() => {
+                self.add_note(&self.list_notes()?, error, finder)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The same, for a caller that has listed the notes.
+    pub(crate) fn add_note(&self, notes: &Notes, error: &Error, finder: Id) -> Result<()> {
+        match error {
             Error::Damaged { key, how } if ObjectId::parse(key).is_some() => {
                 self.check_presence()?;
-                let overruled: Option<Note> = self.note_about(key)?.filter(|note| !note.holds());
+                let overruled: Option<&Note> = notes.about(key).filter(|note| !note.holds());
                 let own: String =
                     overruled.map_or_else(|| note(key), |note| note.amendment(note.amendments.saturating_add(1)));
                 match *how {
@@ -138,18 +180,7 @@ impl Repository {
     }
 
     pub(crate) fn damaged(&self) -> Result<Generation> {
-        let mut notes: BTreeMap<String, Note> = self.notes()?.0;
-        notes.retain(|_, note| note.holds());
-        let below = |folder: &str| {
-            notes
-                .keys()
-                .filter_map(|key| ObjectId::parse(key.strip_prefix(folder)?))
-                .collect()
-        };
-        Ok(Generation {
-            packs: below("damaged/packs/"),
-            layers: below("damaged/layers/"),
-        })
+        Ok(self.list_notes()?.damaged())
     }
 
     /// The backups whose manifests were once found damaged, or list lost blocks. Such a note only has the list read the manifest.
@@ -161,22 +192,19 @@ impl Repository {
 
     /// The keys of a backup's objects that are noted as damaged.
     pub fn noted(&self, manifest: &Manifest) -> Result<Vec<String>> {
-        let damaged: Generation = self.damaged()?;
-        let packs = manifest.pack_ids().filter(|pack| damaged.packs.contains(pack));
-        let layers = manifest.layer_ids().filter(|part| damaged.layers.contains(part));
-        Ok(packs.map(ObjectId::pack).chain(layers.map(ObjectId::layer)).collect())
+        Ok(self.list_notes()?.of(manifest))
     }
 
     /// Fails if an object of a backup is noted as damaged, and still is.
     pub(crate) fn check_notes(&self, manifest: &Manifest) -> Result<()> {
-        self.noted(manifest)?.iter().try_for_each(|key| self.recheck(key))
+        let notes: Notes = self.list_notes()?;
+        notes.of(manifest).iter().try_for_each(|key| self.recheck(&notes, key))
     }
 
     /// Reads an object that is noted as damaged, and clears the note if it is not.
-    pub(crate) fn recheck(&self, key: &str) -> Result<()> {
-        let noted: Option<Note> = self.note_about(key)?;
+    pub(crate) fn recheck(&self, notes: &Notes, key: &str) -> Result<()> {
         self.read_all(key)?;
-        let Some(note) = noted else { return Ok(()) };
+        let Some(note) = notes.about(key) else { return Ok(()) };
         if if_intact(self.record::<Id>(&note.amendment(note.amendments)).wait())?
             .flatten()
             .is_some()
@@ -187,7 +215,7 @@ impl Repository {
             });
         }
         // Who may not delete it reads the object again next time.
-        let _ = self.clear(&note);
+        let _ = self.clear(note);
         Ok(())
     }
 

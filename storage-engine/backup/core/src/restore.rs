@@ -54,10 +54,12 @@ impl Repository {
 
     /// After an error that is damage, reads each object of a backup, so that the next backup does without all that are bad.
     pub fn note_all_damage(&self, id: &BackupId, manifest: &Manifest, first: &Error) {
-        if matches!(first, Error::Damaged { .. }) {
+        if matches!(first, Error::Damaged { .. })
+            && let Ok(notes) = self.list_notes()
+        {
             // The caller reports the first, also if no more can be read or noted.
             let _ = manifest.keys().try_for_each(|key| match self.read_all(&key) {
-                Err(error @ Error::Damaged { .. }) => self.note_damage(&error, id.session),
+                Err(error @ Error::Damaged { .. }) => self.add_note(&notes, &error, id.session),
                 read => read,
             });
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::error::{Error, Result, if_intact};
 use crate::format::{Generation, Id, ObjectId};
+use crate::notes::Notes;
 use crate::repository::Repository;
 
 impl Repository {
@@ -18,7 +19,8 @@ impl Repository {
             let own: u32 = (u32::from(object.0.0[0]) + object.1) % u32::from(shares.max(1));
             due.iter().any(|share| u32::from(*share) == own)
         };
-        let damaged: Generation = self.damaged()?;
+        let notes: Notes = self.list_notes()?;
+        let damaged: Generation = notes.damaged();
         let is_noted = |&(is_pack, object): &(bool, ObjectId)| {
             if is_pack { &damaged.packs } else { &damaged.layers }.contains(&object)
         };
@@ -47,12 +49,14 @@ impl Repository {
         for (object @ (is_pack, id), user) in objects {
             let key: String = if is_pack { id.pack() } else { id.layer() };
             let read: Result<()> = if is_noted(&object) {
-                self.recheck(&key)
+                self.recheck(&notes, &key)
             } else {
                 self.read_all(&key)
             };
             match read {
-                Err(error @ Error::Damaged { .. }) => self.note_damage(&error, user).map(|()| found.push(error))?,
+                Err(error @ Error::Damaged { .. }) => {
+                    self.add_note(&notes, &error, user).map(|()| found.push(error))?
+                }
                 read => read?,
             }
         }

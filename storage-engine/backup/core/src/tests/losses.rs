@@ -133,6 +133,9 @@ fn a_verification_notes_all_damage() {
     }
     assert!(!scene.is_whole(&made));
     assert_eq!(scene.repository.noted(&made.manifest).unwrap().len(), 3);
+    scene.world.state().note_listings = 0;
+    assert_eq!(scene.repository.scrub(0, 1).unwrap().len(), 3);
+    assert_eq!(scene.world.state().note_listings, 1);
     let next: Committed = scene.back_up().unwrap();
     assert!(scene.is_whole(&next) && next.warnings.is_empty());
 }

@@ -43,6 +43,8 @@ pub(super) struct State {
     pub(super) spoiling: (&'static str, usize),
     /// Listings of this folder are empty.
     pub(super) unlisted: Option<&'static str>,
+    /// How often `damaged/` was listed.
+    pub(super) note_listings: usize,
     pub(super) running: Vec<usize>,
     /// Of each client, how many more requests it makes before it dies.
     pub(super) lives: BTreeMap<usize, u64>,
@@ -135,6 +137,7 @@ impl World {
             flipping: ("", 0),
             spoiling: ("", 0),
             unlisted: None,
+            note_listings: 0,
             running: Vec::new(),
             lives: BTreeMap::new(),
             violations: Vec::new(),
@@ -262,6 +265,7 @@ impl Store for Client {
 
     /// In pages, between which anything may happen.
     fn list(&self, folder: &str, visit: &mut dyn FnMut(Object) -> Result<()>) -> Result<()> {
+        self.world.state().note_listings += usize::from(folder == "damaged/");
         let mut from: String = folder.to_owned();
         loop {
             let state = self.step(None)?;
