@@ -265,7 +265,7 @@ impl Store for Client {
 
     /// In pages, between which anything may happen.
     fn list(&self, folder: &str, visit: &mut dyn FnMut(Object) -> Result<()>) -> Result<()> {
-        self.world.state().note_listings += usize::from(folder == "damaged/");
+        self.0.state().note_listings += usize::from(folder == "damaged/");
         let mut from: String = folder.to_owned();
         loop {
             let state = self.step(None)?;
