@@ -1,5 +1,7 @@
 //! Online changes of a volume's attributes. Every step is idempotent, so a retry completes an interrupted call.
 
+use std::time::{Duration, Instant};
+
 use cairn_api::control as api;
 use cairn_api::spec::{Mutability, VolumeSpec};
 use tonic::{Code, Status};
@@ -9,6 +11,36 @@ use super::{ControllerService, required};
 use crate::compat::after_upgrade;
 use crate::engine::Client;
 use crate::protocol::csi;
+
+/// How long a call waits for replicas: small volumes get theirs within the first one.
+const WAIT: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// How far a volume is from this count and pool, unless it has them.
+fn progress(volume: &api::Volume, replicas: Option<u32>, pool: Option<&str>) -> Option<String> {
+    // Its data is in a backup, and no replica gets any until it wakes.
+    if volume.asleep {
+        return None;
+    }
+    let mut parts: Vec<String> = Vec::new();
+    let has: u32 = u32::try_from(volume.data_replicas().count()).unwrap_or(u32::MAX);
+    match replicas {
+        Some(wanted) if wanted != has => parts.push(format!("its replica count is {has}, and is to be {wanted}")),
+        Some(2) if volume.witness().is_none() => parts.push("it has no witness yet".to_owned()),
+        _ => {}
+    }
+    if let Some(pool) = pool.filter(|pool| volume.pool != *pool || !volume.moving_to_pool.is_empty()) {
+        parts.push(format!("not all of its replicas are in pool '{pool}' yet"));
+    }
+    if parts.is_empty() {
+        return None;
+    }
+    parts.extend(volume.rebuilds.iter().map(|rebuild| {
+        let mib: u64 = rebuild.left_bytes.div_ceil(1 << 20);
+        format!("{mib} MiB are left to copy to {}", rebuild.node)
+    }));
+    Some(parts.join("; "))
+}
 
 impl ControllerService {
     /// Applies an attributes class. What it does not name stays. The count and the pool move data, and are steps of their own.
@@ -48,10 +80,31 @@ impl ControllerService {
                 (moved, _) => moved?,
             }
         }
-        match changed.replicas {
-            Some(replicas) => count(replicas).await.map(drop),
-            None => Ok(()),
+        if let Some(replicas) = changed.replicas {
+            count(replicas).await?;
         }
+        self.await_replicas(&there.name, changed.replicas, changed.pool.as_deref())
+            .await
+    }
+
+    /// Fails until the volume has this count and pool.
+    ///
+    /// The resizer keeps the PVC `InProgress` and retries after every code but `InvalidArgument`. After `Aborted`, `Unavailable` and
+    /// the like it also ignores a change of the PVC's class, so a move that is stuck could not be taken back.
+    async fn await_replicas(&self, name: &str, replicas: Option<u32>, pool: Option<&str>) -> Result<(), Status> {
+        if replicas.is_none() && pool.is_none() {
+            return Ok(());
+        }
+        let start: Instant = Instant::now();
+        while let Some(progress) = progress(&self.engines.volume(name).await?, replicas, pool) {
+            if start.elapsed() >= WAIT {
+                return Err(Status::failed_precondition(format!(
+                    "the change of volume '{name}' is still in progress: {progress}"
+                )));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
     }
 
     async fn has_space(&self, volume: &api::Volume, pool: &str, replicas: u32) -> Result<bool, Status> {
@@ -103,5 +156,34 @@ impl ControllerService {
         let update =
             |mut client: Client| async move { cairn_client::settings::update(&mut client, &volume.name, change).await };
         self.engines.ask(update).await.map(drop).map_err(after_upgrade)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_class_is_in_progress_until_the_replicas_are_there_or_the_volume_sleeps() {
+        let mut volume: api::Volume = api::Volume {
+            replicas: vec![api::Replica::default()],
+            joining: vec![api::Replica::default(); 2],
+            replicas_wanted: 3,
+            pool: "cold".to_owned(),
+            moving_to_pool: "cold".to_owned(),
+            ..Default::default()
+        };
+        let waits = |volume: &api::Volume| {
+            [(Some(3), None), (None, Some("cold"))].map(|(count, pool)| progress(volume, count, pool).is_some())
+        };
+        assert_eq!(waits(&volume), [true, true]);
+        assert_eq!(progress(&volume, None, None), None);
+        volume.asleep = true;
+        assert_eq!(waits(&volume), [false, false]);
+        volume.asleep = false;
+        volume.replicas.append(&mut volume.joining);
+        assert_eq!(waits(&volume), [false, true]);
+        volume.moving_to_pool.clear();
+        assert_eq!(waits(&volume), [false, false]);
     }
 }

@@ -157,10 +157,39 @@ fn an_attributes_class_that_is_refused_drops_no_replica() -> Result<()> {
             let code: Option<tonic::Code> = runtime.block_on(change).err().map(|status| status.code());
             let log: String = cluster.json(&["audit", "data", "--all"])?.to_string();
             ensure!(
-                code.is_some() == is_refused && code != Some(tonic::Code::NotFound),
+                // On a busy machine, the accepted change may still be in progress.
+                match code {
+                    None => !is_refused,
+                    Some(code) =>
+                        code != tonic::Code::NotFound && (is_refused || code == tonic::Code::FailedPrecondition),
+                },
                 "{other:?} gives {code:?}"
             );
             ensure!(log.contains("SetReplicas") != is_refused, "{log}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_attributes_class_is_applied_only_when_its_replicas_are_there() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        cluster.json(&["volume", "create", "data", "--size=8MiB", "--replicas=1"])?;
+        let controller: Controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
+        let endpoint: Endpoint = Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let mut client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
+        for count in [3_usize, 1] {
+            wait::until("the class is applied", Duration::from_secs(120), || {
+                runtime.block_on(client.controller_modify_volume(csi::ControllerModifyVolumeRequest {
+                    volume_id: "data".to_owned(),
+                    mutable_parameters: [("replicas".to_owned(), count.to_string())].into(),
+                    ..Default::default()
+                }))?;
+                Ok(())
+            })?;
+            let volume: serde_json::Value = cluster.volume("data")?;
+            ensure!(volume["replicas"].as_array().map(Vec::len) == Some(count), "{volume}");
         }
         Ok(())
     })
