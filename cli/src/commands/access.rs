@@ -67,10 +67,17 @@ pub(crate) fn issue(output: Output, args: &AuthorityIssueArgs) -> Result<(), Cli
         CliError::new(Kind::Usage, what, "name the cluster with --cluster")
     })?;
     let identity = named(cluster, &args.identity)?;
-    let issued = authority
-        .issue_at(&identity, args.days, &authority.hosts_for(&identity, &args.host))
-        .map_err(|error| refuse(&error))?;
     let paths: Paths = Paths::in_folder(&args.to);
+    let chain = pem::certificates(&paths.certificate).unwrap_or_default();
+    // NBD clients would reject a renewed certificate without its hosts.
+    let renewed = chain
+        .first()
+        .filter(|old| args.host.is_empty() && Identity::of(old).is_ok_and(|own| own == identity));
+    let issued = match renewed {
+        Some(old) => authority.renew(&identity, args.days, old),
+        None => authority.issue_at(&identity, args.days, &authority.hosts_for(&identity, &args.host)),
+    }
+    .map_err(|error| refuse(&error))?;
     if let Some(other) = cluster_in(&paths).filter(|other| other != cluster) {
         let what: String = format!(
             "{} has a certificate of cluster {other}, not of {cluster}",

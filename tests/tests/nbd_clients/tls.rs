@@ -232,6 +232,9 @@ fn the_commands_that_export_prints_work_with_certificates_that_cairn_makes() -> 
     };
     let (server, client) = (dir.join("server"), dir.join("client"));
     issue("engine/a", &server)?;
+    // A renewal keeps the hosts.
+    let renewal = cairn("issue").args(["engine/a", "--authority"]);
+    renewal.arg(&authority).arg("--to").arg(&server).ok()?;
     issue("volume/own", &client)?;
     for (from, to) in [
         ("certificate", "client-cert"),
