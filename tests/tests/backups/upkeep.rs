@@ -130,7 +130,7 @@ fn a_removed_target_keeps_its_key_and_an_empty_place_is_reported() -> Result<()>
         json(cluster, "create data --to nas")?;
         let typo = backup(cluster, "target add typo dir nsa --recovery-key-file key");
         refused(typo, 6, &["check the mount", "--reuse-key"])?;
-        ensure!(!cluster.dir().join("nsa/cairn.json").exists());
+        ensure!(!cluster.dir().join("nsa").exists());
         add("second dir nsa --reuse-key")?;
         fs::remove_file(cluster.dir().join("key"))?;
         json(cluster, "target remove nas")?;

@@ -188,6 +188,13 @@ fn keep_apart(key_file: &Path, directory: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
+/// An empty directory that a refusal has left would look like a file server that is not mounted.
+fn remove_empty(folders: &[&Path]) {
+    for folder in folders {
+        let _ = std::fs::remove_dir(folder);
+    }
+}
+
 /// Gives a known target new credentials. That needs no recovery key, which is meant to be kept elsewhere.
 fn renew(job: &Job<'_>, args: &TargetAddArgs, location: Location) -> Result<(), CliError> {
     let name: &str = &args.name;
@@ -222,6 +229,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         return renew(job, args, location);
     };
     let known: Option<Target> = job.targets.own.load(name).ok();
+    let mut new_folders: Vec<&Path> = Vec::new();
     match (&known, &location) {
         (Some(known), _) if known.location != location && known.location.to_string() != location.to_string() => {
             let remedy: String = format!("choose another name, or `cairn backup target remove {name}` first");
@@ -246,6 +254,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         }
         (_, Location::Dir(path)) if !path.exists() => {
             Filesystem::require_lasting(path).map_err(to_cli_error)?;
+            new_folders.extend(path.ancestors().take_while(|folder| !folder.exists()));
             contexts::make_folder(path)?;
         }
         _ => {}
@@ -265,6 +274,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         job.runtime,
         job.global.timeout,
     )
+    .inspect_err(|_| remove_empty(&new_folders))
     .map_err(to_cli_error)?;
     warnings
         .iter()
