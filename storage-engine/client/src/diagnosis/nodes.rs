@@ -142,7 +142,7 @@ fn measurements(mut add: impl FnMut(&str, &str), activity: &DiskActivity) {
 
 pub(super) fn engine(found: &mut Found, engine: &EngineActivity) {
     let node: &str = &engine.node;
-    let for_nbd: &[(&str, &str)] = &[("NODE", node), ("/etc/cairn/tls", "/etc/cairn/nbd --host ADDRESSES")];
+    let for_nbd: &[(&str, &str)] = &[("NODE", node), ("tls", "nbd --host ADDRESSES")];
     for (id, what, in_s, places) in [
         (
             "CertificateEnds",

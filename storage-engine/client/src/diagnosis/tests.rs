@@ -390,3 +390,9 @@ fn only_a_reachable_engine_is_expected_to_have_measurements() {
     seen.cluster.nodes[0].reachable = false;
     assert!(!seen.lacks_activity());
 }
+
+#[test]
+fn a_certificate_for_nbd_is_renewed_in_its_own_folder() {
+    let found: Vec<Problem> = after(|it| it.engines[0].nbd_certificate_ends_in_s = Some(1));
+    assert!(found[0].command.contains("--to /etc/cairn/nbd --host"), "{found:?}");
+}
