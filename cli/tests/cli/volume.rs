@@ -58,6 +58,14 @@ fn a_name_in_use_is_a_conflict_also_with_an_engine_that_ignores_request_ids() {
 }
 
 #[test]
+fn a_request_is_repeated_if_the_leader_dies_while_it_is_forwarded() {
+    let fake = member();
+    fake.state().creation_errors = vec![tonic::Code::Unknown];
+    run(&format!("--engine {} volume create data --size 1GiB", fake.address)).ok();
+    assert!(fake.state().volumes.contains_key("data"));
+}
+
+#[test]
 fn a_volume_with_its_own_limit_is_not_kept_for_one_without() {
     let fake = member();
     let create = |flags: &str| {

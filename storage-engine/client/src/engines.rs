@@ -342,7 +342,8 @@ impl Engines {
                         }),
                     }
                 }
-                Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => {
+                // An engine passes `Unknown` on when its own connection breaks while it forwards a request.
+                Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled => {
                     Attempt::NotNow(status.message().to_owned())
                 }
                 _ => Attempt::Refused(status),
