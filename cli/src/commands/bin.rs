@@ -42,6 +42,25 @@ fn not_there(name: &str) -> CliError {
     )
 }
 
+/// For a deletion that finds gone what it saw a moment before: its own attempt, whose reply was lost, has deleted it. Returns until when
+/// the bin has it, or 0. A volume's `snapshot_id` is 0.
+///
+/// If the deletion was to be permanent and the bin has it, somebody else has deleted it, and `not_found` stands.
+pub(super) async fn after_lost_reply(
+    context: &Context,
+    (volume_id, snapshot_id): (u64, u64),
+    is_permanent: bool,
+    not_found: CliError,
+) -> Result<u64, CliError> {
+    let all: Vec<BinEntry> = entries(&context.renewed(), None).await?;
+    let is_meant = |own: &&BinEntry| own.volume_id == volume_id && own.snapshot_id == snapshot_id;
+    match all.iter().find(is_meant) {
+        None => Ok(0),
+        Some(_) if is_permanent => Err(not_found),
+        Some(entry) => Ok(entry.until_unix_s),
+    }
+}
+
 pub(crate) async fn run(context: &Context, command: &BinCommand) -> Result<(), CliError> {
     let BinCommand::Empty { name, id, yes } = command else {
         return context.output.show(&BinView::new(&entries(context, None).await?, None));

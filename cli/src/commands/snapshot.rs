@@ -1,11 +1,11 @@
 //! `cairn snapshot …`: requests a change, then waits until it has taken effect.
 
 use cairn_api::control::{self, SnapshotState};
-use cairn_client::Pauses;
+use cairn_client::{Client, Pauses};
 use std::cell::RefCell;
 use tonic::Response;
 
-use super::creation;
+use super::{bin, creation};
 use crate::args::{Compared, SnapshotArgs, SnapshotCreateArgs, SnapshotDeleteArgs, SnapshotDiffArgs, SnapshotListArgs};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
@@ -170,6 +170,7 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
     if let Some(id) = args.id {
         crate::compat::check_id(name, get(context, volume, name).await?.snapshot_id, id)?;
     }
+    let seen_ids: Option<(u64, u64)> = present_ids(context, volume, name).await;
     let request = control::DeleteSnapshotRequest {
         check_loss: true,
         now: args.now,
@@ -181,13 +182,18 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
     let deleted = context.engines.call(&what, async |client| {
         client.delete_snapshot(request.clone()).await.map(Response::into_inner)
     });
-    let control::DeleteSnapshotReply {
-        binned_until_unix_s: until_unix_s,
-        warning,
-    } = deleted.await.map_err(list_remedy)?;
-    if !warning.is_empty() {
-        crate::output::remark(&format!("warning: {warning}"));
-    }
+    let until_unix_s: u64 = match deleted.await {
+        Ok(reply) => {
+            if !reply.warning.is_empty() {
+                crate::output::remark(&format!("warning: {}", reply.warning));
+            }
+            reply.binned_until_unix_s
+        }
+        Err(error) if let Some(ids) = seen_ids.filter(|_| error.kind == Kind::NotFound) => {
+            bin::after_lost_reply(context, ids, args.now, error).await?
+        }
+        Err(error) => return Err(list_remedy(error)),
+    };
     if !args.no_wait {
         wait_until_gone(context, volume, name).await?;
     }
@@ -197,6 +203,17 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
         name: name.to_owned(),
         complete: !args.no_wait,
     })
+}
+
+/// The IDs of the volume and the snapshot that have these names, if an engine says so at once.
+async fn present_ids(context: &Context, volume: &str, name: &str) -> Option<(u64, u64)> {
+    let request: control::GetSnapshotRequest = control::GetSnapshotRequest {
+        volume: volume.to_owned(),
+        name: name.to_owned(),
+    };
+    let ask = async |client: &mut Client| client.get_snapshot(request.clone()).await;
+    let snapshot: control::Snapshot = context.engines.glance(ask).await?.into_inner();
+    Some((snapshot.volume_id, snapshot.snapshot_id))
 }
 
 async fn wait_until_gone(context: &Context, volume: &str, name: &str) -> Result<(), CliError> {

@@ -6,7 +6,7 @@ use cairn_api::spec::VolumeSpec;
 use cairn_client::{Client, Pauses};
 use tonic::Response;
 
-use super::{creation, wait};
+use super::{bin, creation, wait};
 use crate::context::{Context, list_volumes_remedy};
 use cairn_api::units::ByteSize;
 
@@ -272,6 +272,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
     if let Some(id) = args.id {
         crate::compat::check_id(name, context.volume(name).await?.volume_id, id)?;
     }
+    let seen_id: Option<u64> = present_id(context, name).await;
     let mut of_backups: Vec<String> = match args.snapshots || args.keep_snapshots {
         true => Vec::new(),
         false => kept_for_backups(context, name).await,
@@ -304,6 +305,9 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
             }
             reply.binned_until_unix_s
         }
+        Err(error) if let Some(id) = seen_id.filter(|_| error.kind == Kind::NotFound) => {
+            bin::after_lost_reply(context, (id, 0), args.now, error).await?
+        }
         // An earlier attempt was interrupted before it deleted these snapshots, which keep the name in use.
         Err(error) if error.kind == Kind::NotFound && !of_backups.is_empty() => {
             remark(&format!(
@@ -327,6 +331,13 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         name: name.clone(),
         complete: !args.no_wait,
     })
+}
+
+/// The ID of the volume that has this name, if an engine says so at once.
+async fn present_id(context: &Context, name: &str) -> Option<u64> {
+    let request: control::GetVolumeRequest = control::GetVolumeRequest { name: name.to_owned() };
+    let get = async |client: &mut Client| client.get_volume(request.clone()).await;
+    Some(context.engines.glance(get).await?.get_ref().volume_id)
 }
 
 async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>) -> Result<(), CliError> {

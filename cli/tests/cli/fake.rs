@@ -29,6 +29,8 @@ pub(crate) struct State {
     pub(crate) not_now: u32,
     /// How the next creations of volumes end, the last one first.
     pub(crate) creation_errors: Vec<tonic::Code>,
+    /// Whether the reply to a deletion that is carried out gets lost.
+    pub(crate) loses_deletion_replies: bool,
     /// Every `InitCluster` that arrived.
     pub(crate) inits: Vec<InitClusterRequest>,
     /// Every `JoinCluster` that arrived.
@@ -104,6 +106,13 @@ fn no_snapshot(volume: &str, name: &str) -> Status {
 }
 
 impl State {
+    fn deletion_reply<T: Default>(&self) -> Answer<T> {
+        if self.loses_deletion_replies {
+            return Err(Status::unknown("transport error"));
+        }
+        Ok(Response::new(T::default()))
+    }
+
     fn volume(&mut self, name: &str) -> Result<&mut Volume, Status> {
         let volume = self.volumes.get_mut(name);
         volume.ok_or_else(|| Status::not_found(format!("there is no volume '{name}'")))
@@ -535,7 +544,7 @@ impl Control for Service {
             )));
         }
         state.volumes.remove(&request.name);
-        Ok(Response::new(DeleteVolumeReply::default()))
+        state.deletion_reply()
     }
 
     async fn create_snapshot(&self, request: Request<CreateSnapshotRequest>) -> Answer<Snapshot> {
@@ -634,9 +643,10 @@ impl Control for Service {
 
     async fn delete_snapshot(&self, request: Request<DeleteSnapshotRequest>) -> Answer<DeleteSnapshotReply> {
         let DeleteSnapshotRequest { volume, name, .. } = request.into_inner();
-        let gone = self.enter()?.snapshots.remove(&(volume.clone(), name.clone()));
+        let mut state = self.enter()?;
+        let gone = state.snapshots.remove(&(volume.clone(), name.clone()));
         gone.ok_or_else(|| no_snapshot(&volume, &name))?;
-        Ok(Response::new(DeleteSnapshotReply::default()))
+        state.deletion_reply()
     }
 
     type RestoreVolumeStream = tokio_stream::Empty<Result<RestoreReply, Status>>;
@@ -662,7 +672,7 @@ impl Control for Service {
     }
 
     async fn list_bin(&self, _: Request<ListBinRequest>) -> Answer<BinEntries> {
-        Err(Status::unimplemented(""))
+        Ok(Response::new(BinEntries::default()))
     }
 
     async fn empty_bin(&self, _: Request<BinEntries>) -> Answer<BinEntries> {

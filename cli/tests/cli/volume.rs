@@ -66,6 +66,18 @@ fn a_request_is_repeated_if_the_leader_dies_while_it_is_forwarded() {
 }
 
 #[test]
+fn a_deletion_whose_reply_is_lost_succeeds_and_a_second_one_finds_nothing() {
+    let fake = member();
+    let cairn = |line: &str| run(&format!("--engine {} {line}", fake.address));
+    cairn("volume create data --size 1GiB").ok();
+    cairn("snapshot create data --name monday").ok();
+    fake.state().loses_deletion_replies = true;
+    for line in ["snapshot delete data@monday", "volume delete data"] {
+        assert_eq!([cairn(line).code, cairn(line).code], [0, 3], "{line}");
+    }
+}
+
+#[test]
 fn a_volume_with_its_own_limit_is_not_kept_for_one_without() {
     let fake = member();
     let create = |flags: &str| {
