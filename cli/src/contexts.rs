@@ -92,8 +92,10 @@ impl Contexts {
         write_private(path, &text)
     }
 
+    /// A user may have several roles in one cluster, so the current context comes first.
     fn name_with_engine(&self, engines: &[String]) -> Option<&str> {
-        let mut contexts = self.contexts.iter();
+        let current = self.current.as_ref().and_then(|name| self.contexts.get_key_value(name));
+        let mut contexts = current.into_iter().chain(&self.contexts);
         let (name, _) = contexts.find(|(_, context)| context.engines.iter().any(|engine| engines.contains(engine)))?;
         Some(name)
     }
@@ -166,6 +168,20 @@ mod tests {
         known.contexts.insert("twin".to_owned(), known.contexts["test"].clone());
         assert!(known.learn(Some("twin"), &[], &["z".to_owned()]));
         assert_eq!(known.contexts["test"].engines, ["x", "y"]);
+    }
+
+    #[test]
+    fn of_two_contexts_with_an_engine_the_current_one_is_used() {
+        let engines: [String; 1] = ["a".to_owned()];
+        let record: ContextRecord = ContextRecord {
+            engines: engines.to_vec(),
+            identity: PathBuf::new(),
+        };
+        let known: Contexts = Contexts {
+            current: Some("viewer".to_owned()),
+            contexts: BTreeMap::from([("admin".to_owned(), record.clone()), ("viewer".to_owned(), record)]),
+        };
+        assert_eq!(known.name_in_use(None, &engines), Some("viewer"));
     }
 
     #[test]
