@@ -8,7 +8,7 @@ use cairn_api::features::Feature;
 use cairn_backup_core::{Error, Result};
 use cairn_client::{Client, Engines, Failure, Kind};
 use tokio::runtime::Handle;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 /// The pause before engines are asked again.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -33,12 +33,11 @@ fn error_of(failure: Failure) -> Error {
     if let Some(reason) = failure.reason {
         return Error::Refused(reason, what);
     }
-    match (failure.kind, failure.code) {
-        // The second is a connection that broke during the call.
-        (Kind::Unavailable, _) | (_, Some(Code::Unknown)) => Error::Unavailable(what),
-        (Kind::NotFound, _) => Error::NotFound(what),
-        (Kind::Usage, _) => Error::Invalid(what),
-        (Kind::Conflict, _) => Error::Conflict(what),
+    match failure.kind {
+        Kind::Unavailable => Error::Unavailable(what),
+        Kind::NotFound => Error::NotFound(what),
+        Kind::Usage => Error::Invalid(what),
+        Kind::Conflict => Error::Conflict(what),
         _ => Error::Failed(what),
     }
 }

@@ -91,7 +91,7 @@ pub fn was_forwarded<T>(request: &Request<T>) -> bool {
 /// Whether to look for another engine after this refusal.
 pub fn look_elsewhere(status: &Status) -> bool {
     status.metadata().contains_key(NO_LEADER)
-        || (status.code() == Code::Unavailable && std::error::Error::source(status).is_some())
+        || (matches!(status.code(), Code::Unavailable | Code::Unknown) && std::error::Error::source(status).is_some())
         || status.code() == Code::Cancelled
 }
 
@@ -436,4 +436,17 @@ fn own_copy(engine: &Engine) -> Result<Arc<Catalogue>, Status> {
         )));
     }
     Ok(view)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_that_breaks_is_no_refusal() {
+        let broken = Status::from_error(Box::new(std::io::Error::other("transport error")));
+        assert_eq!(broken.code(), Code::Unknown);
+        assert!(look_elsewhere(&broken));
+        assert!(!look_elsewhere(&Status::unknown("the leader's answer")));
+    }
 }
