@@ -91,7 +91,12 @@ pub(super) async fn mark(
         .map_err(|error| Status::invalid_argument(error.to_string()))?
         .map(ClientId::to_holder);
     let leader = match volume_leader::find(engine, &request, &asked.name).await? {
-        Found::Elsewhere(mut client) => return client.mark_lost(route::forward(request.into_inner())).await,
+        Found::Elsewhere(mut client) => {
+            return client
+                .mark_lost(route::forward(request.into_inner()))
+                .await
+                .map_err(route::relayed);
+        }
         Found::Here(leader) => leader,
     };
     if leader.volume.group != GroupId(asked.volume_id) {

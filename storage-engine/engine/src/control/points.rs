@@ -120,7 +120,10 @@ pub(super) async fn list(
     request: Request<api::GetVolumeRequest>,
 ) -> Result<Response<api::ListPointsReply>, Status> {
     match volume_leader::find(engine, &request, &request.get_ref().name).await? {
-        Found::Elsewhere(mut client) => client.list_points(route::forward(request.into_inner())).await,
+        Found::Elsewhere(mut client) => client
+            .list_points(route::forward(request.into_inner()))
+            .await
+            .map_err(route::relayed),
         Found::Here(leader) => {
             let all = moments(&leader).await?.into_iter().map(|(_, own)| own);
             Ok(Response::new(api::ListPointsReply {
@@ -141,7 +144,12 @@ pub(super) async fn create(
     }
     if has_points || route::was_forwarded(&request) {
         match volume_leader::find(engine, &request, volume).await? {
-            Found::Elsewhere(mut client) => return client.create_point(route::forward(request.into_inner())).await,
+            Found::Elsewhere(mut client) => {
+                return client
+                    .create_point(route::forward(request.into_inner()))
+                    .await
+                    .map_err(route::relayed);
+            }
             Found::Here(leader) => before_pod(engine, &leader, Point::tag_of(pod)).await?,
         }
     }

@@ -40,7 +40,12 @@ pub(super) async fn plan(
 ) -> Result<Response<api::RevertPlan>, Status> {
     let asked: &api::PlanRevertRequest = request.get_ref();
     let leader: Box<Leader> = match volume_leader::find(engine, &request, &asked.volume).await? {
-        Found::Elsewhere(mut client) => return client.plan_revert(route::forward(asked.clone())).await,
+        Found::Elsewhere(mut client) => {
+            return client
+                .plan_revert(route::forward(asked.clone()))
+                .await
+                .map_err(route::relayed);
+        }
         Found::Here(leader) => leader,
     };
     let (to, moment): points::Moment = points::choose(&leader, &asked.to, asked.unix_s).await?;
@@ -371,7 +376,10 @@ async fn turn_around(
     request: Request<api::CancelRevertRequest>,
 ) -> Result<Response<api::CancelRevertReply>, Status> {
     match volume_leader::find(engine, &request, &request.get_ref().name).await? {
-        Found::Elsewhere(mut client) => client.cancel_revert(route::forward(request.into_inner())).await,
+        Found::Elsewhere(mut client) => client
+            .cancel_revert(route::forward(request.into_inner()))
+            .await
+            .map_err(route::relayed),
         Found::Here(leader) => leader
             .ask(CoreCommand::History(leader.volume.group, HistoryStep::Cancel))
             .await

@@ -50,7 +50,11 @@ pub(super) async fn serve(
     asked.volume_id = volume.group.get();
     match volume_leader::find_of(engine, &request, Arc::clone(&catalogue), volume.clone()).await? {
         Found::Here(leader) => here(engine, &catalogue, volume, leader.thread, &asked).await,
-        Found::Elsewhere(mut client) => Ok(client.verify_volume(route::forward(asked)).await?.into_inner()),
+        Found::Elsewhere(mut client) => Ok(client
+            .verify_volume(route::forward(asked))
+            .await
+            .map_err(route::relayed)?
+            .into_inner()),
     }
 }
 

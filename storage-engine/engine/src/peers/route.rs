@@ -90,9 +90,20 @@ pub fn was_forwarded<T>(request: &Request<T>) -> bool {
 
 /// Whether to look for another engine after this refusal.
 pub fn look_elsewhere(status: &Status) -> bool {
-    status.metadata().contains_key(NO_LEADER)
-        || (matches!(status.code(), Code::Unavailable | Code::Unknown) && std::error::Error::source(status).is_some())
-        || status.code() == Code::Cancelled
+    status.metadata().contains_key(NO_LEADER) || is_broken(status) || status.code() == Code::Cancelled
+}
+
+/// Whether the connection has failed: only then has a status a source. If it broke during the call, the code is `UNKNOWN`.
+fn is_broken(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::Unknown) && std::error::Error::source(status).is_some()
+}
+
+/// The failure of a call that was passed on. Its source does not reach the client, which would take `UNKNOWN` for a refusal.
+pub(crate) fn relayed(status: Status) -> Status {
+    if is_broken(&status) {
+        return Status::unavailable(status.message());
+    }
+    status
 }
 
 /// Serves a request on the meta group's leader, wherever that is.
@@ -443,10 +454,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_that_breaks_is_no_refusal() {
-        let broken = Status::from_error(Box::new(std::io::Error::other("transport error")));
+    fn a_call_whose_connection_breaks_is_repeated() {
+        let broken: Status = Status::from_error(Box::new(std::io::Error::other("the leader was killed")));
         assert_eq!(broken.code(), Code::Unknown);
         assert!(look_elsewhere(&broken));
-        assert!(!look_elsewhere(&Status::unknown("the leader's answer")));
+        assert_eq!(relayed(broken).code(), Code::Unavailable);
+        let answer: Status = Status::unknown("the leader's own answer");
+        assert!(!look_elsewhere(&answer));
+        assert_eq!(relayed(answer).code(), Code::Unknown);
     }
 }
