@@ -68,6 +68,10 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
         // The volume may need it more than ever.
         return Verdict::Keep;
     };
+    // A volume in the bin is not rebuilt, and would be purged for the space of its donor.
+    if view.is_only_binned(volume.group) && donor.is_fenced && !donor.is_recent && !leader.has_lost_blocks {
+        return Verdict::Drop;
+    }
     let is_rebuilt: bool = volume.shape().data >= volume.replicas_wanted()
         && !volume.member_changes.is_under_way()
         && leader.lagging.is_empty();

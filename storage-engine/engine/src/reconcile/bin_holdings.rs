@@ -17,7 +17,7 @@ use crate::disks::{DiskThread, ask};
 pub(super) struct Holdings {
     /// What purging each entry may free. Less is found out, and made up for, by the next pass.
     pub(super) entries: BTreeMap<(Binned, Item), u64>,
-    /// The same for volumes whose replicas here are being shed, or whose moves are about to end.
+    /// The same for volumes whose replicas here are being shed or are fenced, or whose moves are about to end.
     pub(super) leaving: BTreeMap<(Binned, Item), u64>,
     /// What all of them free at least.
     pub(super) reclaimable: u64,
@@ -40,18 +40,18 @@ pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, insp
             continue;
         }
         let stored: u64 = status.space.allocated + status.space.snapshots;
+        let is_fenced: bool = (view.volumes.get(&group)).is_some_and(|volume| donors::is_fenced(volume, &status));
+        held.fenced += stored * u64::from(is_fenced);
         if view.is_only_binned(group) {
             let stays: bool = (view.volumes.get(&group)).is_some_and(|volume| is_staying(volume, status.replica));
             let entries = if stays { &mut held.entries } else { &mut held.leaving };
             entries.extend(view.bin_of(group).max().map(|last| (last, stored)));
-            held.needed += stored * u64::from(stays);
+            // A fenced replica goes only when its space is asked for.
+            held.needed += stored * u64::from(stays || is_fenced);
             held.reclaimable += stored;
             continue;
         }
         held.needed += stored;
-        if (view.volumes.get(&group)).is_some_and(|volume| donors::is_fenced(volume, &status)) {
-            held.fenced += stored;
-        }
         if status.history.oldest_point_unix_s.is_some()
             || view
                 .snapshots_of(group)

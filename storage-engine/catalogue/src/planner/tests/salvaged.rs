@@ -13,7 +13,7 @@ use crate::observation::{NodeReport, Observation, ReplicaReport};
 use crate::salvage::retains_fenced;
 use crate::samples::{disk, node};
 use crate::shape::WITNESS_POOL;
-use crate::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand};
+use crate::{Binned, Command, Item, MaintenanceCommand, PlacementCommand, SalvageCommand, UndoCommand};
 
 const VOLUME: GroupId = GroupId(2);
 
@@ -199,6 +199,39 @@ fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_
         )
     });
     assert_eq!(verdicts, [Verdict::Keep, Verdict::Drop, Verdict::Drop]);
+}
+
+#[test]
+fn a_fenced_replica_of_a_volume_in_the_bin_waits_for_no_rebuild() {
+    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let former: Member = salvage(&mut scene)[1];
+    scene.run(Command::Undo(UndoCommand::Bin {
+        item: Item {
+            group: VOLUME,
+            snapshot: None,
+        },
+        binned: Binned {
+            deleted_unix_s: 0,
+            until_unix_s: u64::MAX,
+        },
+        with_snapshots: None,
+    }));
+    let verdicts = [(true, false), (false, true), (false, false)].map(|(is_recent, has_lost_blocks)| {
+        let donor: Donor = Donor {
+            disk: former.disk,
+            is_fenced: true,
+            is_recent,
+            is_obstacle: false,
+            has_read_errors: false,
+        };
+        let leader = ReplicaReport {
+            has_lost_blocks,
+            ..ReplicaReport::default()
+        };
+        let view = &scene.catalogue;
+        donors::judge(view, &view.volumes[&VOLUME], donor, Some(&leader))
+    });
+    assert_eq!(verdicts, [Verdict::Keep, Verdict::Keep, Verdict::Drop]);
 }
 
 #[test]
