@@ -342,7 +342,7 @@ impl Engines {
                         }),
                     }
                 }
-                // An engine of release 0.1.0 passes `Unknown` on when its own connection breaks while it forwards a request.
+                // An engine may pass `Unknown` on when its own connection breaks while it forwards a request.
                 Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled => {
                     Attempt::NotNow(status.message().to_owned())
                 }
