@@ -4,7 +4,8 @@
 //! the cluster. It then claims only that device again, after a wipe, and nothing if the device has no stable id.
 //!
 //! The bindings are in the pool's status, which is lost with the object. So if a node has none, but has a disk of the pool that no name
-//! leads to, any of the names may have been that disk's, and all are bound to it.
+//! leads to, any of the names may have been that disk's, and all are bound to it. For that reason, a node keeps the bindings
+//! of names that have left the list until one of the new names has its own.
 
 use kube::ResourceExt;
 
@@ -20,6 +21,11 @@ pub(super) fn update(
     nodes: &[StorageNode],
     before: &[DeviceBinding],
 ) -> Vec<DeviceBinding> {
+    let names: Vec<&String> = selector
+        .listed()
+        .iter()
+        .filter(|name| !name.starts_with(BY_ID))
+        .collect();
     let mut bindings: Vec<DeviceBinding> = Vec::new();
     for (node, status) in nodes
         .iter()
@@ -31,7 +37,8 @@ pub(super) fn update(
             .filter(|own| own.node == node && is_same(&own.node_id))
             .collect();
         let stray: Option<&String> = stray(pool, selector, status).filter(|_| known.is_empty());
-        for name in selector.listed().iter().filter(|name| !name.starts_with(BY_ID)) {
+        let of_other_nodes: usize = bindings.len();
+        for &name in &names {
             let is_claimed =
                 |device: &&DeviceStatus| leads_to(name, device) && disks(pool, status).any(|disk| is_on(disk, device));
             let path: Option<&String> = status.devices.iter().find(is_claimed).map(|device| &device.path);
@@ -46,6 +53,9 @@ pub(super) fn update(
                 },
             });
             bindings.extend(known.iter().find(|own| own.name == *name).copied().cloned().or(new));
+        }
+        if bindings.len() == of_other_nodes && !names.is_empty() {
+            bindings.extend(known.into_iter().cloned());
         }
     }
     bindings

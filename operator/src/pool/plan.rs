@@ -349,38 +349,61 @@ mod tests {
         [node]
     }
 
+    fn look(names: &[&str], nodes: &[StorageNode], bound: &[DeviceBinding]) -> Plan {
+        let wish: DeviceSelector = DeviceSelector {
+            devices: names.iter().map(|name| format!("/dev/{name}")).collect(),
+            ..DeviceSelector::default()
+        };
+        plan("p", false, &Selector::new(&wish, &[]), nodes, bound)
+    }
+
+    #[test]
+    fn a_name_that_replaces_another_is_bound_to_its_own_device() {
+        let with_new = |is_claimed: bool| machine("1", &[("sda", "old", true), ("sdb", "new", is_claimed)]);
+        let mut bound: Vec<DeviceBinding> = look(&["sda"], &with_new(false), &[]).bindings;
+        // The node reports its new disk some polls after the claim.
+        for _ in 0..2 {
+            let waiting: Plan = look(&["sdb"], &with_new(false), &bound);
+            assert_eq!((waiting.claims.len(), waiting.blocked.len()), (1, 0));
+            bound = waiting.bindings;
+        }
+        let bound: Vec<DeviceBinding> = look(&["sdb"], &with_new(true), &bound).bindings;
+        assert_eq!(
+            Vec::from_iter(bound.iter().map(|own| own.device.as_str())),
+            ["/dev/disk/by-id/new"]
+        );
+        assert_eq!(look(&[], &with_new(true), &bound).bindings.len(), 0);
+    }
+
     #[test]
     fn a_listed_name_claims_no_second_device() {
-        let look = |names: &[&str], nodes: [StorageNode; 1], bound: &[DeviceBinding]| {
-            let wish: DeviceSelector = DeviceSelector {
-                devices: names.iter().map(|name| format!("/dev/{name}")).collect(),
-                ..DeviceSelector::default()
-            };
-            plan("p", false, &Selector::new(&wish, &[]), &nodes, bound)
-        };
         let counts = |plan: Plan| (plan.claims.len(), plan.blocked.len());
         for [old, new] in [["old", "new"], ["", ""]] {
             assert_eq!(
-                counts(look(&["sdb"], machine("1", &[("sdb", old, false)]), &[])),
+                counts(look(&["sdb"], &machine("1", &[("sdb", old, false)]), &[])),
                 (1, 0)
             );
-            let bound: &[DeviceBinding] = &look(&["sdb"], machine("1", &[("sdb", old, true)]), &[]).bindings;
+            let bound: &[DeviceBinding] = &look(&["sdb"], &machine("1", &[("sdb", old, true)]), &[]).bindings;
             let swapped = || machine("1", &[("sdb", new, false), ("sdc", old, true)]);
             let replaced = |id: &str| machine(id, &[("sdb", new, false)]);
-            assert_eq!(counts(look(&["sdb"], swapped(), bound)), (0, 1));
-            assert_eq!(counts(look(&["sdb"], swapped(), &[])), (0, 1), "the pool was recreated");
-            assert_eq!(counts(look(&["sdb"], replaced("1"), bound)), (0, 1));
-            assert_eq!(counts(look(&["sdb"], replaced("2"), bound)), (1, 0), "another machine");
+            assert_eq!(counts(look(&["sdb"], &swapped(), bound)), (0, 1));
+            assert_eq!(
+                counts(look(&["sdb"], &swapped(), &[])),
+                (0, 1),
+                "the pool was recreated"
+            );
+            assert_eq!(counts(look(&["sdb"], &replaced("1"), bound)), (0, 1));
+            assert_eq!(counts(look(&["sdb"], &replaced("2"), bound)), (1, 0), "another machine");
             let extended = machine("1", &[("sdb", old, true), ("sdc", new, false)]);
-            assert_eq!(counts(look(&["sdc"], extended, bound)), (1, 0), "another name");
+            assert_eq!(counts(look(&["sdc"], &extended, bound)), (1, 0), "another name");
         }
-        let bound: &[DeviceBinding] = &look(&["sdb"], machine("1", &[("sdb", "old", true)]), &[]).bindings;
+        let bound: &[DeviceBinding] = &look(&["sdb"], &machine("1", &[("sdb", "old", true)]), &[]).bindings;
         assert_eq!(
-            counts(look(&["sdb"], machine("1", &[("sdb", "old", false)]), bound)),
+            counts(look(&["sdb"], &machine("1", &[("sdb", "old", false)]), bound)),
             (1, 0),
             "wiped"
         );
         let other = machine("1", &[("sdb", "new", false)]);
-        assert_eq!(counts(look(&["sdb", "disk/by-id/new"], other, bound)), (1, 0));
+        assert_eq!(counts(look(&["sdb", "disk/by-id/new"], &other, bound)), (1, 0));
     }
 }
