@@ -139,7 +139,7 @@ pub(super) fn ask<T: DeserializeOwned>(
         let why: &str = said.lines().last().unwrap_or("it has printed no answer");
         CliError::failed(
             format!("`cairn copy {question}` has failed in pod {}: {why}", pod[0]),
-            "run the command again",
+            "",
         )
     })
 }
