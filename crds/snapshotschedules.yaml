@@ -48,7 +48,7 @@ spec:
               properties:
                 claims:
                   default: {}
-                  description: "A label selector for PVCs in this namespace. If it is empty, all PVCs with a Cairn volume are selected. Those of one\npod are taken at one instant."
+                  description: "A label selector for PVCs in this namespace. If it is empty, all PVCs with a Cairn volume are selected. The PVCs\nof one pod get a crash-consistent group snapshot."
                   properties:
                     matchExpressions:
                       items:

@@ -126,10 +126,10 @@ spec:
                         type: string
                       reason:
                         default: ""
-                        description: Why the device cannot be claimed, or only by name.
+                        description: Why the device cannot be claimed, or can only be claimed by name.
                         type: string
                       removed:
-                        description: Whether it was removed or replaced as a disk of this cluster. Pools pass it over until it is formatted.
+                        description: Whether it was removed or replaced as a disk of this cluster. Pools skip it until it is formatted.
                         type: boolean
                       rotational:
                         default: false
@@ -143,7 +143,7 @@ spec:
                         format: int64
                         type: integer
                       systemPartition:
-                        description: "Of a partition: another one of its disk that the machine uses."
+                        description: "If the device is a partition: another partition of the same disk that the machine uses."
                         type: string
                       usable:
                         description: Whether a pool may claim it.
@@ -176,7 +176,7 @@ spec:
                         description: Whether it still serves, but is about to fail. `cairn disk list` says why.
                         type: boolean
                       filesystemBytes:
-                        description: "Of a file: the size of its filesystem in bytes."
+                        description: "If the disk is a file: the size of its filesystem in bytes."
                         format: int64
                         nullable: true
                         type: integer

@@ -71,7 +71,7 @@ spec:
                         - message: "the system, the kubelet or the engine's state is there: choose a path such as /mnt/data/cairn or /var/lib/cairn-pools/NAME"
                           rule: "!self.matches('^/(bin|boot|dev|etc|lib|lib64|proc|run|sbin|sys|tmp|usr|var/(run|lock|log|tmp|lib/(cairn|containerd|kubelet)))(/|$)|^/var(/lib)?/?$')"
                     reserve:
-                      description: "What must stay free in the filesystem when a file is created or enlarged, as a size or a share. The default is 20%: by default, the kubelet evicts pods when less than 15% is free."
+                      description: "The free space to leave in the filesystem when a file is created or expanded, as a size or a percentage. The default is 20%: by default, the kubelet evicts pods when less than 15% is free."
                       maxLength: 12
                       nullable: true
                       type: string
@@ -79,7 +79,7 @@ spec:
                         - message: write a whole number with a unit, such as 10Gi, or a share from 0% to 99%
                           rule: self.matches('^([0-9]{1,6}(Mi|Gi|Ti|M|G|T)|[0-9]{1,2}%)$')
                     size:
-                      description: The size of each node's file, such as 100Gi, or a share of its filesystem, such as 50%. It can be raised later, but not lowered.
+                      description: The size of each node's file, such as 100Gi, or a percentage of its filesystem, such as 50%. It can be raised later, but not lowered.
                       maxLength: 12
                       type: string
                       x-kubernetes-validations:
@@ -134,7 +134,7 @@ spec:
                     nodeLabels:
                       additionalProperties:
                         type: string
-                      description: Labels that their nodes must have. Disks stay in the pool if a label is removed.
+                      description: Labels that a device's node must have. Disks stay in the pool if a label is removed.
                       type: object
                     nodes:
                       description: Names of the nodes whose devices match.
@@ -170,7 +170,7 @@ spec:
                         description: The node's name.
                         type: string
                       nodeId:
-                        description: The node's id in the storage cluster. Another machine of that name starts afresh.
+                        description: The node's id in the storage cluster. Another machine of the same name does not inherit the binding.
                         type: string
                     required:
                       - device

@@ -39,7 +39,7 @@ spec:
           description: Replicates PVCs through a backup target to the cluster that has a VolumeCopy of the same namespace and name.
           properties:
             spec:
-              description: The PVCs and times count on the primary, and pool, replicas and keyName on the standby.
+              description: The PVC selector, interval and fenceAfter apply on the primary; pool, replicas and keyName apply on the standby.
               properties:
                 claims:
                   default: {}
@@ -78,12 +78,12 @@ spec:
                     - Standby
                   type: string
                 interval:
-                  description: The time between two rounds, from 1s to 24h. The default is 1m.
+                  description: The interval between sync cycles, from 1s to 24h. The default is 1m.
                   nullable: true
                   pattern: ^[0-9]{1,5}[smh]$
                   type: string
                 keyName:
-                  description: The master key of those that are encrypted. The default is the key with the same name as on the primary.
+                  description: The master key of encrypted standby volumes. The default is the key with the same name as on the primary.
                   nullable: true
                   type: string
                 pool:
@@ -94,7 +94,7 @@ spec:
                   pattern: ^[a-z0-9][-.a-z0-9]*$
                   type: string
                 replicas:
-                  description: "Their replica count: 1, 2, 3 or 5. The default is the primary's."
+                  description: "The replica count of new standby volumes: 1, 2, 3 or 5. The default is the primary's."
                   maximum: 5.0
                   minimum: 1.0
                   nullable: true
@@ -118,7 +118,7 @@ spec:
               properties:
                 conditions:
                   default: []
-                  description: "Ready: the standby is no older than the interval and a minute, and has its PVCs."
+                  description: "Ready: the standby lags by at most the interval plus one minute, and has its PVCs."
                   items:
                     properties:
                       lastTransitionTime:
@@ -145,7 +145,7 @@ spec:
                   type: array
                 diverged:
                   default: []
-                  description: This cluster's snapshots with writes that a forced promotion has left behind.
+                  description: This cluster's snapshots with writes that a forced promotion did not carry over.
                   items:
                     type: string
                   type: array
@@ -156,7 +156,7 @@ spec:
                   type: integer
                 path:
                   default: ""
-                  description: What `cairn copy` calls it.
+                  description: The copy's name in `cairn copy` commands.
                   type: string
                 role:
                   default: ""

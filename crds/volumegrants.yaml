@@ -27,7 +27,7 @@ spec:
               properties:
                 allowRecreated:
                   default: false
-                  description: Also grants namespaces that are created again under those names, by whomever. It has no effect with uids.
+                  description: Also grants access to namespaces that are recreated under those names, by anyone. It has no effect with uids.
                   type: boolean
                 claims:
                   description: Only the PVCs of these names, with their snapshots and backups. All, unless set.
@@ -38,7 +38,7 @@ spec:
                   nullable: true
                   type: array
                 to:
-                  description: The namespaces that may, by their exact names. A name means the first namespace that has it, not one that is created again.
+                  description: The exact names of the namespaces that are granted access. A name refers to the first namespace that has it, not to a recreated one.
                   items:
                     maxLength: 63
                     pattern: ^[a-z0-9][-a-z0-9]*$

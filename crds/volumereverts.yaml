@@ -39,7 +39,7 @@ spec:
               description: The PVC, and exactly one of time, volumeSnapshot and snapshot.
               properties:
                 allowDifferentInstants:
-                  description: Revert even if the PVCs go back to different instants, or their pod writes other Cairn PVCs that are not named. A database on several of them may then not recover.
+                  description: Revert even if the PVCs return to different points in time, or their pod writes to other Cairn PVCs that are not named. A database on several of them may then not recover.
                   type: boolean
                 claim:
                   description: The PVC's name.
@@ -48,13 +48,13 @@ spec:
                   pattern: ^[a-z0-9][-.a-z0-9]*$
                   type: string
                 keepDays:
-                  description: Delete the snapshots that this revert takes after so many days, or with this object. The default is 7 with otherClaims, and otherwise to keep them.
+                  description: Delete the snapshots that this revert takes after this many days, or with this object. The default is 7 with otherClaims, and otherwise to keep them.
                   maximum: 3650.0
                   minimum: 1.0
                   nullable: true
                   type: integer
                 otherClaims:
-                  description: More PVCs, of which all are reverted or none. Each goes back to its own snapshot of that name, or to its own last recovery point or snapshot by that time. These must be of one instant, as those of a group snapshot are.
+                  description: Additional PVCs; either all are reverted or none. Each reverts to its own snapshot of that name, or to its own last recovery point or snapshot by that time. These must be from the same instant, as in a group snapshot.
                   items:
                     maxLength: 253
                     minLength: 1
@@ -120,18 +120,18 @@ spec:
                   type: array
                 plan:
                   default: ""
-                  description: When that was taken, and what the revert changes.
+                  description: When the chosen snapshot was taken, and what the revert changes.
                   type: string
                 progress:
-                  description: "With otherClaims or keepDays: how far it is."
+                  description: "With otherClaims or keepDays: the revert's progress."
                   nullable: true
                   properties:
                     failure:
-                      description: Why it has failed, or is being taken back.
+                      description: Why the request has failed, or is being undone.
                       nullable: true
                       properties:
                         exitCode:
-                          description: The exit code of `kubectl cairn` for it.
+                          description: The exit code of `kubectl cairn` for this failure.
                           maximum: 255.0
                           minimum: 0.0
                           type: integer
@@ -147,7 +147,7 @@ spec:
                         - remedy
                       type: object
                     phase:
-                      description: What is done next. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
+                      description: The next step. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
                       enum:
                         - Planning
                         - Planned
@@ -171,7 +171,7 @@ spec:
                     - since
                   type: object
                 reverts:
-                  description: "With otherClaims or keepDays: each PVC."
+                  description: "With otherClaims or keepDays: the revert of each PVC."
                   items:
                     description: The revert of one PVC.
                     properties:
@@ -182,17 +182,17 @@ spec:
                         description: The snapshot or recovery point, by its name in Cairn; empty if the PVC stays as it is.
                         type: string
                       time:
-                        description: When that was taken.
+                        description: When that snapshot or recovery point was taken.
                         type: string
                       trimBytes:
-                        description: What is discarded.
+                        description: The bytes that the revert discards.
                         minimum: 0.0
                         type: integer
                       volume:
                         description: Its volume.
                         type: string
                       writeBytes:
-                        description: What is written back.
+                        description: The bytes that the revert writes.
                         minimum: 0.0
                         type: integer
                     required:

@@ -27,7 +27,7 @@ spec:
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: Brings deleted and Terminating PVCs of its namespace back once, bound to their volumes.
+          description: Recovers deleted and Terminating PVCs of its namespace once, bound to their volumes.
           properties:
             spec:
               description: What to undelete, and whether PVCs and pods may be deleted for it.
@@ -45,11 +45,11 @@ spec:
                     adopt: false
                     claims: []
                     volumes: []
-                  description: Which deleted PVCs; all by default.
+                  description: Selects the deleted PVCs; all by default.
                   properties:
                     adopt:
                       default: false
-                      description: Include PVCs of an earlier namespace of this name. Only a request in Cairn's namespace may.
+                      description: Include PVCs of an earlier namespace of this name. Only a request in Cairn's namespace may set this.
                       type: boolean
                     before:
                       description: Only what was deleted before this time.
@@ -57,7 +57,7 @@ spec:
                       nullable: true
                       type: string
                     claimNamespace:
-                      description: The PVCs' namespace, which is created if it is gone. Only a request in Cairn's namespace may name another than its own.
+                      description: The PVCs' namespace, which is created if it is gone. Only a request in Cairn's namespace may name a namespace other than its own.
                       maxLength: 63
                       minLength: 1
                       nullable: true
@@ -99,7 +99,7 @@ spec:
               properties:
                 conditions:
                   default: []
-                  description: Ready says what it waits for.
+                  description: "Ready: its message says what the request is waiting for."
                   items:
                     properties:
                       lastTransitionTime:
@@ -126,18 +126,18 @@ spec:
                   type: array
                 ownerUid:
                   default: ""
-                  description: The uid of the namespace that gets them.
+                  description: The uid of the namespace that receives the PVCs.
                   type: string
                 progress:
-                  description: How far it is.
+                  description: The request's progress.
                   nullable: true
                   properties:
                     failure:
-                      description: Why it has failed, or is being taken back.
+                      description: Why the request has failed, or is being undone.
                       nullable: true
                       properties:
                         exitCode:
-                          description: The exit code of `kubectl cairn` for it.
+                          description: The exit code of `kubectl cairn` for this failure.
                           maximum: 255.0
                           minimum: 0.0
                           type: integer
@@ -153,7 +153,7 @@ spec:
                         - remedy
                       type: object
                     phase:
-                      description: What is done next. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
+                      description: The next step. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
                       enum:
                         - Planning
                         - Planned
@@ -178,7 +178,7 @@ spec:
                   type: object
                 volumes:
                   default: []
-                  description: What comes back. After a conflict, what there is to choose from.
+                  description: The volumes to recover. After a conflict, the candidates to choose from.
                   items:
                     description: The volume of a deleted PVC.
                     properties:
@@ -190,7 +190,7 @@ spec:
                         minimum: 0.0
                         type: integer
                       displaces:
-                        description: The uid of the Terminating or newer PVC that has to go first, with its pods.
+                        description: The uid of the Terminating or newer PVC that must be deleted first, with its pods.
                         nullable: true
                         type: string
                       expires:
@@ -208,11 +208,11 @@ spec:
                         description: The name that its PersistentVolume has, or gets.
                         type: string
                       sizeBytes:
-                        description: Its size.
+                        description: The volume's size in bytes.
                         minimum: 0.0
                         type: integer
                       usedBytes:
-                        description: What its content takes.
+                        description: The space that its data uses, in bytes.
                         minimum: 0.0
                         nullable: true
                         type: integer
@@ -232,7 +232,7 @@ spec:
                   type: array
                 warnings:
                   default: []
-                  description: What else happens, and what does not come back.
+                  description: Side effects, and what is not recovered.
                   items:
                     type: string
                   type: array

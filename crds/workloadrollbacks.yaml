@@ -30,18 +30,18 @@ spec:
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: Rolls a workload in its namespace back once, with all its PVCs or none. Deleting it halfway takes it back.
+          description: Rolls a workload in its namespace back once, with all its PVCs or none. Deleting it midway undoes it.
           properties:
             spec:
               description: The workload, and where it goes back to. By default that is the revision before the last rollout.
               properties:
                 allowDifferentInstants:
                   default: false
-                  description: "With to: revert even if the PVCs of a pod go back to different instants. A database on several of them may then not recover."
+                  description: "With `to`: revert even if the PVCs of a pod return to different points in time. A database on several of them may then not recover."
                   type: boolean
                 confirmed:
                   default: false
-                  description: Carry the plan out. Until then nothing changes, and after an hour the request fails.
+                  description: Execute the plan. Until this is set nothing changes, and after an hour the request fails.
                   type: boolean
                 force:
                   default: false
@@ -61,12 +61,12 @@ spec:
                   type: string
                 revision:
                   default: ""
-                  description: The number or name of the revision to go back to.
+                  description: The number or name of the revision to roll back to.
                   maxLength: 253
                   type: string
                 to:
                   default: ""
-                  description: The time, or Cairn's name of the snapshot, that the data goes back to. Without revision, the pod template stays.
+                  description: The time, or the snapshot's name in Cairn, to revert the data to. Without `revision`, the pod template is unchanged.
                   maxLength: 253
                   type: string
               required:
@@ -82,7 +82,7 @@ spec:
               properties:
                 conditions:
                   default: []
-                  description: Ready says what it waits for.
+                  description: "Ready: its message says what the rollback is waiting for."
                   items:
                     properties:
                       lastTransitionTime:
@@ -112,7 +112,7 @@ spec:
                   nullable: true
                   type: string
                 plan:
-                  description: What changes.
+                  description: The planned changes.
                   nullable: true
                   properties:
                     current:
@@ -133,11 +133,11 @@ spec:
                       description: Some pods ran an earlier revision, so a failure leaves the workload at zero replicas.
                       type: boolean
                     replicas:
-                      description: What the workload is scaled up to.
+                      description: The replica count that the workload is scaled up to.
                       minimum: 0.0
                       type: integer
                     reverts:
-                      description: Each PVC.
+                      description: The revert of each PVC.
                       items:
                         description: The revert of one PVC.
                         properties:
@@ -148,17 +148,17 @@ spec:
                             description: The snapshot or recovery point, by its name in Cairn; empty if the PVC stays as it is.
                             type: string
                           time:
-                            description: When that was taken.
+                            description: When that snapshot or recovery point was taken.
                             type: string
                           trimBytes:
-                            description: What is discarded.
+                            description: The bytes that the revert discards.
                             minimum: 0.0
                             type: integer
                           volume:
                             description: Its volume.
                             type: string
                           writeBytes:
-                            description: What is written back.
+                            description: The bytes that the revert writes.
                             minimum: 0.0
                             type: integer
                         required:
@@ -171,7 +171,7 @@ spec:
                         type: object
                       type: array
                     revision:
-                      description: The revision to go back to; empty if only the data does.
+                      description: The revision to roll back to; empty if only the data is reverted.
                       type: string
                     undoSnapshot:
                       description: The snapshot of each PVC's content before the rollback. It is deleted after seven days, or with this object.
@@ -196,15 +196,15 @@ spec:
                     - warnings
                   type: object
                 progress:
-                  description: How far it is.
+                  description: The rollback's progress.
                   nullable: true
                   properties:
                     failure:
-                      description: Why it has failed, or is being taken back.
+                      description: Why the request has failed, or is being undone.
                       nullable: true
                       properties:
                         exitCode:
-                          description: The exit code of `kubectl cairn` for it.
+                          description: The exit code of `kubectl cairn` for this failure.
                           maximum: 255.0
                           minimum: 0.0
                           type: integer
@@ -220,7 +220,7 @@ spec:
                         - remedy
                       type: object
                     phase:
-                      description: What is done next. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
+                      description: The next step. Succeeded and Failed are final. TakingBack and Restarting follow a refusal, or the deletion of the request.
                       enum:
                         - Planning
                         - Planned
@@ -255,14 +255,14 @@ spec:
                           type: string
                         type: array
                       name:
-                        description: What its pods are labelled with.
+                        description: The revision's name, as in the label of its pods.
                         type: string
                       number:
-                        description: As in `kubectl rollout history`.
+                        description: The revision's number, as in `kubectl rollout history`.
                         minimum: 0.0
                         type: integer
                       time:
-                        description: When it was last left, which is the time of its data.
+                        description: When the workload last left this revision, which is the time of its data.
                         type: string
                     required:
                       - images

@@ -39,7 +39,7 @@ spec:
               description: Where backups are kept.
               properties:
                 allowLocalSleep:
-                  description: Lets volumes sleep in the directory even if it is not on a file server such as NFS. Its disk then has their only data.
+                  description: Lets volumes sleep in the directory even if it is not on a file server such as NFS. Its disk then has the only copy of their data.
                   nullable: true
                   type: boolean
                 directory:
@@ -56,7 +56,7 @@ spec:
                   nullable: true
                   type: string
                 keepWokenDays:
-                  description: Deletes the backup that a volume has slept in once no cluster has claimed it for so many days. By default it is kept. If this cluster was duplicated or may be rolled back, this can destroy a sleeping volume's only copy.
+                  description: Deletes the backup that a volume has slept in once no cluster has marked it as needed for this many days. By default it is kept. If this cluster was duplicated or may be rolled back, this can destroy a sleeping volume's only copy.
                   maximum: 3660.0
                   minimum: 1.0
                   nullable: true
@@ -126,7 +126,7 @@ spec:
                   type: string
                 missingBackups:
                   default: 0
-                  description: The number of backups that the store did not show at the last garbage collection, and that were not deleted.
+                  description: The number of backups that were missing from the target at the last garbage collection, but were not deleted.
                   format: int64
                   type: integer
                 nextShare:
@@ -145,7 +145,7 @@ spec:
                         format: int64
                         type: integer
                       claim:
-                        description: NAMESPACE/NAME of the PVC that it had.
+                        description: NAMESPACE/NAME of the volume's former PVC.
                         type: string
                       volume:
                         description: Its name in `cairn backup`.
@@ -158,7 +158,7 @@ spec:
                   type: array
                 unaccountedBytes:
                   default: 0
-                  description: The bytes that the last garbage collection kept because such backups may need them.
+                  description: The bytes that the last garbage collection kept because missing backups may need them.
                   format: int64
                   type: integer
                 wokenBackups:

@@ -58,7 +58,7 @@ spec:
                         - message: a master key's name has 1 to 63 letters, digits, '.', '_' and '-'
                           rule: self.matches('^[A-Za-z0-9._-]{1,63}$')
                     kms:
-                      description: AWS KMS. If it is set, it wraps new keys, and the others only unwrap theirs.
+                      description: AWS KMS. If it is set, it wraps new data keys, and the other services only unwrap the keys that they wrapped.
                       nullable: true
                       properties:
                         endpoint:
@@ -129,7 +129,7 @@ spec:
                     annotations:
                       additionalProperties:
                         type: string
-                      description: Further annotations of the pods.
+                      description: Additional annotations of the pods.
                       type: object
                     balanceAfterSeconds:
                       description: How long rebalancing waits after disks have changed; 0 for never. The default is 1800.
@@ -154,7 +154,7 @@ spec:
                       nullable: true
                       type: boolean
                     env:
-                      description: Further environment variables of the engine's container. Those that the operator sets take precedence.
+                      description: Additional environment variables of the engine's container. Those that the operator sets take precedence.
                       items:
                         description: EnvVar represents an environment variable present in a Container.
                         properties:
@@ -236,13 +236,13 @@ spec:
                         - name
                       x-kubernetes-list-type: map
                     flattenRateMiB:
-                      description: MiB per second and disk at which clones are flattened; 0 for no limit. The default is 32.
+                      description: The rate at which clones are flattened, in MiB/s per disk; 0 for no limit. The default is 32.
                       maximum: 4096.0
                       minimum: 0.0
                       nullable: true
                       type: integer
                     followAfterSeconds:
-                      description: How long a volume that follows its pod is used on a node before a replica moves there; 0 for never. The default is 600.
+                      description: How long a volume with `follow` locality is used on a node before a replica moves there; 0 for never. The default is 600.
                       maximum: 604800.0
                       minimum: 0.0
                       nullable: true
@@ -256,7 +256,7 @@ spec:
                     labels:
                       additionalProperties:
                         type: string
-                      description: Further labels of the pods. Cairn's own take precedence.
+                      description: Additional labels of the pods. Cairn's own take precedence.
                       type: object
                     logFormat:
                       description: "The log format: human, which is the default, or json."
@@ -266,13 +266,13 @@ spec:
                         - message: logFormat must be human or json
                           rule: self in ['human', 'json']
                     lostAfterSeconds:
-                      description: When a missing disk is declared lost, and its replicas are rebuilt elsewhere; 0 for never. The default is 600.
+                      description: Seconds until a missing disk is declared lost, and its replicas are rebuilt elsewhere; 0 for never. The default is 600.
                       maximum: 604800.0
                       minimum: 0.0
                       nullable: true
                       type: integer
                     overcommitPercent:
-                      description: The sizes of a pool's replicas may add up to so many percent of its capacity. The default is 0, for no limit.
+                      description: The limit on the total size of a pool's replicas, as a percentage of its capacity. The default is 0, for no limit.
                       maximum: 10000.0
                       minimum: 0.0
                       nullable: true
@@ -294,17 +294,17 @@ spec:
                     - message: warningPercent (80 by default) must be below alarmPercent (90 by default)
                       rule: "(has(self.warningPercent) ? self.warningPercent : 80) < (has(self.alarmPercent) ? self.alarmPercent : 90)"
                 failover:
-                  description: What the operator does about the pods of a failed node. A change holds at once.
+                  description: Failover of the pods of a failed node. A change takes effect immediately.
                   nullable: true
                   properties:
                     delaySeconds:
-                      description: "How long a node's kubelet must have been silent. The default is also the minimum: kubelets report every 10 seconds."
+                      description: "How long a node's kubelet must have sent no heartbeat before a failover. The default is also the minimum: kubelets report every 10 seconds."
                       maximum: 86400.0
                       minimum: 12.0
                       nullable: true
                       type: integer
                     enabled:
-                      description: If false, the operator fails no pod over. It still fences the shared filesystems of a pod that somebody else deletes on an unreachable node. The default is true.
+                      description: If false, the operator does not fail over any pod. It still fences the shared filesystems of a pod that somebody else deletes on an unreachable node. The default is true.
                       nullable: true
                       type: boolean
                   type: object
@@ -357,7 +357,7 @@ spec:
                   description: Labels of the nodes that run an engine. The default is all nodes. Every node whose pods use volumes needs an engine, even without disks. A running engine stays until no volume needs its node.
                   type: object
                 pauseUpgradeAfter:
-                  description: Any change that replaces the engines pauses once so many are new. Raise or remove it to go on, or undo the change.
+                  description: A rolling replacement of the engines pauses after this many have been replaced. To continue, raise or remove this field, or undo the change.
                   maximum: 65535.0
                   minimum: 0.0
                   nullable: true

@@ -29,7 +29,7 @@ spec:
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: Limits what its namespace may create; it never refuses a write. Of several, the lowest limit counts.
+          description: Limits what its namespace may create; it never refuses a write. If there are several, the lowest limit applies.
           properties:
             spec:
               description: The limits. What is absent is not limited, and sizes are like 500Gi.
@@ -54,7 +54,7 @@ spec:
                   pattern: ^([0-9]{1,18}|[0-9]{1,6}([KMGT]i|[kMGT]))$
                   type: string
                 capacity:
-                  description: Size times replicas, in all pools.
+                  description: Volume size multiplied by the replica count, in all pools.
                   maxLength: 20
                   nullable: true
                   pattern: ^([0-9]{1,18}|[0-9]{1,6}([KMGT]i|[kMGT]))$
@@ -87,11 +87,11 @@ spec:
                     maxLength: 20
                     pattern: ^([0-9]{1,18}|[0-9]{1,6}([KMGT]i|[kMGT]))$
                     type: string
-                  description: Size times replicas, by pool.
+                  description: Volume size multiplied by the replica count, by pool.
                   nullable: true
                   type: object
                 snapshotSpace:
-                  description: Space that only snapshots keep, times replicas.
+                  description: Space that only snapshots use, multiplied by the replica count.
                   maxLength: 20
                   nullable: true
                   pattern: ^([0-9]{1,18}|[0-9]{1,6}([KMGT]i|[kMGT]))$
@@ -118,7 +118,7 @@ spec:
               properties:
                 conditions:
                   default: []
-                  description: Ready says that the engines enforce it. Headroom is false from 80% of a limit on.
+                  description: "Ready: the engines enforce the quota. Headroom: false once usage reaches 80% of a limit."
                   items:
                     properties:
                       lastTransitionTime:
@@ -147,7 +147,7 @@ spec:
                   additionalProperties:
                     type: string
                   default: {}
-                  description: By resource.
+                  description: The namespace's usage, by resource.
                   type: object
               type: object
           required:

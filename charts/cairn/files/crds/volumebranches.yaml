@@ -30,7 +30,7 @@ spec:
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: Creates PVCs in its namespace once, from another namespace that has granted it. Deleting it leaves the PVCs.
+          description: Creates PVCs in its namespace once, from another namespace that has granted access. Deleting it leaves the PVCs.
           properties:
             spec:
               description: The source namespace, and at most one of claims, volumeSnapshot and backup.
@@ -55,7 +55,7 @@ spec:
                   pattern: ^[a-z0-9][-.a-z0-9]*$
                   type: string
                 claims:
-                  description: The PVCs to clone at one instant. The default is all that have a Cairn volume, up to 64.
+                  description: The PVCs to clone as a crash-consistent group. The default is all that have a Cairn volume, up to 64.
                   items:
                     maxLength: 253
                     type: string
@@ -77,7 +77,7 @@ spec:
                   pattern: ^[a-z0-9][-.a-z0-9]*$
                   type: string
                 volumeMode:
-                  description: The volume mode that the source PVC had, if that is gone and its Backup does not say. The default is Filesystem. No volume is created with another mode than its backup's.
+                  description: The source PVC's volume mode, if that PVC is gone and its Backup does not record it. The default is Filesystem. A volume is never created with a different mode from its backup's.
                   maxLength: 32
                   nullable: true
                   type: string
@@ -131,7 +131,7 @@ spec:
                   type: array
                 created:
                   default: false
-                  description: Whether all of them have been created.
+                  description: Whether all new PVCs have been created.
                   type: boolean
                 skipped:
                   default: []

@@ -75,7 +75,7 @@ spec:
                       type: boolean
                     ignoreSectorSize:
                       default: false
-                      description: Whether the volume is exported with 512-byte sectors although it has a partition table or filesystem for 4096, which a host then does not find.
+                      description: Whether to export with 512-byte sectors even if the volume has a partition table or filesystem for 4096-byte sectors, which a host then does not recognise.
                       type: boolean
                     initiators:
                       description: The iSCSI names of the initiators that may log in. The default is all.
