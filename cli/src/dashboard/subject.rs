@@ -225,10 +225,10 @@ pub(super) fn snapshot(source: &Arc<Source>, fields: &Fields) -> Result<Subject,
     Ok(Subject {
         name: format!("{}@{}", snapshot.volume, snapshot.name),
         id: snapshot.snapshot_id.to_string(),
-        remarks: vec![format!(
-            "It was taken at {}.",
-            cairn_backup::time_text(snapshot.created_unix_s)
-        )],
+        remarks: vec![match snapshot.created_unix_s {
+            0 => "A salvage has found it, so its age is unknown.".to_owned(),
+            unix_s => format!("It was taken at {}.", cairn_backup::time_text(unix_s)),
+        }],
         ..Subject::default()
     })
 }

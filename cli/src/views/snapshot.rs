@@ -22,7 +22,7 @@ pub struct SnapshotView {
     pub snapshot_id: u64,
     /// `creating`, `ready`, `deleting` or `unknown`.
     pub state: String,
-    /// When it was asked for, in seconds since 1970.
+    /// When it was asked for, in seconds since 1970; 0 if a salvage has found it on a disk.
     pub created_unix_s: u64,
     /// The volume's size then; 0 while it is not made.
     pub size_bytes: u64,
@@ -65,6 +65,13 @@ impl SnapshotView {
             frozen: snapshot.frozen,
         }
     }
+
+    fn created(&self) -> String {
+        match self.created_unix_s {
+            0 => "unknown".to_owned(),
+            unix_s => utc(unix_s),
+        }
+    }
 }
 
 /// A time in seconds since 1970 as `2026-01-31 23:59:59Z`.
@@ -98,7 +105,7 @@ impl View for SnapshotView {
             ("Snapshot", format!("{} (number {})", self.name, self.snapshot_id)),
             ("Volume", self.volume.clone()),
             ("State", self.state.clone()),
-            ("Created", utc(self.created_unix_s)),
+            ("Created", self.created()),
             ("Size", ByteSize(self.size_bytes).to_string()),
             ("Kept", size(self.kept_bytes)),
             ("Exclusive", size(self.exclusive_bytes)),
@@ -145,7 +152,7 @@ impl View for SnapshotListView {
                 snapshot.volume.clone(),
                 snapshot.name.clone(),
                 snapshot.state.clone(),
-                utc(snapshot.created_unix_s),
+                snapshot.created(),
                 ByteSize(snapshot.size_bytes).to_string(),
                 size(snapshot.kept_bytes),
                 size(snapshot.exclusive_bytes),
@@ -212,6 +219,7 @@ mod tests {
         };
         let list = SnapshotListView::new(&[snapshot]);
         assert!(list.table().ends_with("1 GiB  4 KiB          -"), "{}", list.table());
+        assert!(list.table().contains("ready  unknown"), "{}", list.table());
         let json = serde_json::to_value(&list).unwrap();
         assert_eq!(json["snapshots"][0]["exclusive_bytes"], serde_json::Value::Null);
         assert_eq!(json["snapshots"][0]["export"], "data@monday");

@@ -85,7 +85,10 @@ fn table(scene: &Scene<'_>, all: &[Snapshot], volume: Option<&str>) -> Markup {
                     @let name = volume.map_or_else(|| format!("{}@{}", snapshot.volume, snapshot.name), |_| snapshot.name.clone());
                     tr data-key=(id) {
                         th scope="row" { (name) }
-                        td .wide { (span(now_s.saturating_sub(snapshot.created_unix_s))) " ago" }
+                        td .wide {
+                            @if snapshot.created_unix_s == 0 { "unknown" }
+                            @else { (span(now_s.saturating_sub(snapshot.created_unix_s))) " ago" }
+                        }
                         td .number { (size(snapshot.exclusive_bytes)) }
                         td { div .actions {
                             (scene.action("restore", "Restore", &name, &own)) (scene.action("delete-snapshot", "Delete", &name, &own))
