@@ -375,6 +375,10 @@ impl Engines {
         };
         match tokio::time::timeout(time, connecting).await {
             Ok(Ok(channel)) => Ok(Client::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)),
+            // Among several engines, the next one may admit this user.
+            Ok(Err(error)) if self.addresses.len() == 1 && address.starts_with("unix:") && is_denied(&error) => Err(
+                Attempt::Refused(Status::unauthenticated(format!("this user may not open {address}"))),
+            ),
             Ok(Err(error)) => Err(match stranger(address, &self.connector, &error) {
                 Some(status) => Attempt::Refused(status),
                 None => Attempt::Silent(root_cause(&error)),
@@ -438,6 +442,13 @@ fn stranger(address: &str, connector: &Connector, error: &(dyn Error + 'static))
 /// Whether the engine has ended the connection because it does not know who asks. It has no other way to say so to who speaks without TLS.
 fn wants_certificate(status: &Status) -> bool {
     status.code() == Code::PermissionDenied && status.message().starts_with("h2 protocol error")
+}
+
+/// Whether the permissions of a socket, or of its directory, have refused the connection.
+fn is_denied(error: &(dyn Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |error| (*error).source())
+        .filter_map(|error| error.downcast_ref::<std::io::Error>())
+        .any(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
 /// The innermost cause of a transport error: the outer ones only say "transport error".

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixListener;
 
 use anyhow::{Result, ensure};
 use cairn_tests::config::Credentials;
@@ -33,20 +34,28 @@ fn refuses_other_users(has_certificate: bool) -> Result<()> {
     fs::set_permissions(&home, fs::Permissions::from_mode(0o755))?;
     let program = home.path().join("cairn");
     fs::copy(&cluster.binaries().cli, &program)?;
-    for words in ["volume delete data --force --now", "authority token administrator/x"] {
-        let ran = Tool::new("setpriv")
+    let as_nobody = |engine: &str, words: &str| {
+        Tool::new("setpriv")
             .args(["--reuid", "65534", "--regid", "65534", "--clear-groups"])
             .arg(&program)
             .env("CAIRN_CONFIG", home.path().join("config.toml"))
-            .args(["--engine", &cluster.engines[0].control_address()])
+            .args(["--engine", engine])
             .args(words.split(' '))
-            .run()?;
+            .run()
+    };
+    for words in ["volume delete data --force --now", "authority token administrator/x"] {
+        let ran = as_nobody(&cluster.engines[0].control_address(), words)?;
         ensure!(
             ran.code != Some(0) && ran.text().contains("asks for a certificate"),
             "{words}: {}",
             ran.text()
         );
     }
+    let socket = home.path().join("control.sock");
+    let _listener = UnixListener::bind(&socket)?;
+    fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))?;
+    let said: String = as_nobody(&format!("unix:{}", socket.display()), "volume list")?.text();
+    ensure!(said.contains("may not open") && said.contains("as root"), "{said}");
     cluster.volume("data").map(drop)
 }
 
