@@ -54,7 +54,10 @@ impl View for IscsiView {
         };
         properties(&[
             ("Target", format!("{target}, LUN 0")),
-            ("Sectors", "512 bytes, which an empty volume keeps for good".to_owned()),
+            (
+                "Sectors",
+                "512 bytes; without --ignore-sector-size, an empty volume keeps that size".to_owned(),
+            ),
             ("Portals", self.portals.join(", ")),
             ("Multipath", if self.multipath { "yes" } else { "no" }.to_owned()),
             (
