@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cairn_support::apt::{self, RSYNC, ZIP};
-use cairn_support::{go, progress, root};
+use cairn_support::{go, progress};
 use cairn_tests::{Binaries, Tool};
 use serde_json::Value;
 
@@ -24,7 +24,9 @@ type Built = (Platform, PathBuf);
 pub(super) fn write(folder: &Folder, work: &Path, registry: &str) -> Result<()> {
     apt::ensure(&[RSYNC, ZIP])?;
     let version: &str = &folder.version;
-    let (source, changes): (Source, String) = (source::export(work, version)?, source::changes(root(), version)?);
+    let source: Source = source::export(work, version)?;
+    let changelog: String = fs::read_to_string(source.dir.join("CHANGELOG.md"))?;
+    let changes: &str = source::changes(&changelog, version)?;
     let toolchain = Toolchain::install()?;
     let built: Vec<Built> = PLATFORMS
         .into_iter()

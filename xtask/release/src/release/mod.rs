@@ -25,9 +25,9 @@ use folder::Folder;
 
 /// What `cargo xtask release` takes.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  cargo xtask release --version 1.0.0\n  \
-    cargo xtask release --version 1.0.0 --try arm64,kubernetes\n  \
-    cargo xtask release --version 1.0.0 --push registry.example.com/storage")]
+#[command(after_help = "Examples:\n  cargo xtask release --version 0.2.0\n  \
+    cargo xtask release --version 0.2.0 --try arm64,kubernetes\n  \
+    cargo xtask release --version 0.2.0 --push registry.example.com/storage")]
 pub struct Options {
     /// What the programs, the image and the chart say that they are: 1.0.0, or 1.0.0-rc.1.
     #[arg(long, value_parser = parse_version, required = false, required_unless_present = "update_pins")]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use cairn_support::root;
 use cairn_tests::Tool;
 
@@ -66,41 +66,15 @@ pub(super) fn export(work: &Path, version: &str) -> Result<Source> {
     })
 }
 
-/// The subjects of the commits since the last tag but this release's own, as Markdown.
-pub(super) fn changes(repository: &Path, version: &str) -> Result<String> {
-    /// More would not fit the page of a release.
-    const LINES_MAX: usize = 500;
-    let last: Option<String> = git(
-        repository,
-        &[
-            "describe",
-            "--tags",
-            "--abbrev=0",
-            "--match=v[0-9]*",
-            &format!("--exclude=v{version}"),
-        ],
-    )
-    .ok();
-    let range: String = last
-        .as_ref()
-        .map_or_else(|| "HEAD".to_owned(), |tag| format!("{tag}..HEAD"));
-    let subjects: String = git(repository, &["log", "--no-merges", "--format=%s", &range])?;
-    let mut text: String = format!(
-        "## Changes since {}\n\nUp to commit {}, the newest first.\n\n",
-        last.as_deref().unwrap_or("the beginning"),
-        git(repository, &["rev-parse", "HEAD"])?
-    );
-    for subject in subjects.lines().take(LINES_MAX) {
-        text += &format!(
-            "- {}\n",
-            "\\<[*_#&`".chars().fold(subject.to_owned(), |text, sign| text
-                .replace(sign, &format!("\\{sign}")))
-        );
-    }
-    if let more @ 1.. = subjects.lines().skip(LINES_MAX).count() {
-        text += &format!("- and {more} earlier ones\n");
-    }
-    Ok(text)
+/// The section of the changelog for this version, without its heading. A release candidate has that of its release.
+pub(super) fn changes<'a>(changelog: &'a str, version: &str) -> Result<&'a str> {
+    let release: &str = version.split_once('-').map_or(version, |(release, _)| release);
+    let (_, changes): (&str, &str) = changelog
+        .split("\n## ")
+        .filter_map(|section| section.split_once('\n'))
+        .find(|(heading, _)| heading.split(' ').next() == Some(release))
+        .with_context(|| format!("CHANGELOG.md has no section `## {release}`: write it, and commit it"))?;
+    Ok(changes.trim_start())
 }
 
 #[cfg(test)]
@@ -108,24 +82,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_begin_behind_the_last_release() {
-        let dir = tempfile::tempdir().unwrap();
-        let run = |args: &[&str]| {
-            git(
-                dir.path(),
-                &[&["-c", "user.name=a", "-c", "user.email=a@localhost"], args].concat(),
-            )
-            .unwrap()
-        };
-        run(&["init"]);
-        for (subject, tag) in [("Old", "v1.0.0"), ("Mend <b>", "other"), ("New", "v1.1.0")] {
-            run(&["commit", "--allow-empty", "-m", subject]);
-            run(&["tag", tag]);
-        }
-        let notes: String = changes(dir.path(), "1.1.0").unwrap();
-        assert!(
-            notes.contains("since v1.0.0") && notes.ends_with("\n\n- New\n- Mend \\<b>\n"),
-            "{notes}"
-        );
+    fn notes_are_the_version_s_section_of_the_changelog() {
+        let changelog = "# Changelog\n\n## 1.0.10 (unreleased)\n\n### New\n\n- Ten\n\n## 1.0.1\n\n- One\n";
+        assert_eq!(changes(changelog, "1.0.10-rc.1").unwrap(), "### New\n\n- Ten\n");
+        assert_eq!(changes(changelog, "1.0.1").unwrap(), "- One\n");
+        assert!(changes(changelog, "1.0.0").is_err());
+    }
+
+    #[test]
+    fn the_changelog_has_this_version() {
+        let changelog = fs::read_to_string(root().join("CHANGELOG.md")).unwrap();
+        assert!(changes(&changelog, env!("CARGO_PKG_VERSION")).is_ok());
     }
 }
