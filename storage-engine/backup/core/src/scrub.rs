@@ -55,7 +55,7 @@ impl Repository {
             };
             match read {
                 Err(error @ Error::Damaged { .. }) => {
-                    self.add_note(&notes, &error, user).map(|()| found.push(error))?
+                    self.add_note(&notes, &error, user).map(|()| found.push(error))?;
                 }
                 read => read?,
             }
