@@ -153,7 +153,7 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
             6,
             &["nothing was deleted", "--yes"],
         )?;
-        json(cluster, "verify nas/data@first")?;
+        json(cluster, "show nas/data@first")?;
         json(cluster, "delete nas/data@first --yes")?;
         refused(backup(cluster, "delete nas/data@second --yes"), 6, &["the last backup"])?;
         refused(
