@@ -35,31 +35,66 @@ use crate::records::{CloneOrigin, Cluster, ReplicaRecord, SnapshotRecord, Volume
 use crate::remains::Remains;
 use crate::sharing::Sharing;
 
+/// Why a volume is not to be salvaged.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case and its fields")]
+pub enum Unsalvageable {
+    #[error(
+        "no replica of volume '{name}' is on a disk that responds{only}. Start a node that has one, read one of its disks with `cairn disk export`, or restore a backup"
+    )]
+    NoReplica { name: String, only: &'static str },
+    #[error("volume '{name}' has a quorum, on {nodes}, and needs no salvage: see `cairn volume explain {name}`")]
+    HasQuorum { name: String, nodes: String },
+    #[error(
+        "volume '{name}' cannot be salvaged: the remaining replica was being rebuilt, and has less than the backup '{backup}' that \
+         the volume was restored from. Start another of its nodes, or restore a backup"
+    )]
+    BehindBackup { name: String, backup: String },
+    #[error(
+        "volume '{name}' cannot be salvaged: it is a clone that still reads from '{origin}', and no disk that responds has both. Start \
+         another of its nodes, or delete it"
+    )]
+    ApartFromSource { name: String, origin: String },
+    #[error("volume '{name}' cannot be salvaged from there: {why}. Its replicas are on {nodes}")]
+    NotFromThere {
+        name: String,
+        why: &'static str,
+        nodes: String,
+    },
+    #[error(
+        "the replicas of volume '{name}' differ: choose the one to keep with --from NODE. `cairn runbook ReplicasDiffer` says how"
+    )]
+    ReplicasDiffer { name: String },
+    #[error(
+        "volume '{name}' cannot change to that version while its clone '{clone}' reads from the one in use: wait until the clone is \
+         flattened, or delete it"
+    )]
+    VersionInUse { name: String, clone: String },
+}
+
 /// The replica that a volume is to go on from: the most recent one that is left, or the one on `from`. `found` includes the replicas
 /// of its [`sources`].
-///
-/// # Errors
-/// Why the volume is not to be salvaged, for people.
 pub fn choose<'a>(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
     found: &'a [Remains],
     from: Option<NodeId>,
-) -> Result<&'a Remains, String> {
+) -> Result<&'a Remains, Unsalvageable> {
     let (name, known): (&str, Vec<Member>) = (&volume.name, volume.salvageable());
     let left: Vec<&Remains> = found
         .iter()
         .filter(|one| known.contains(&one.member) && !one.is_discarded && !one.is_empty())
         .collect();
     if left.iter().all(|one| one.member.is_witness()) {
-        let only: &str = if left.is_empty() {
+        let only: &'static str = if left.is_empty() {
             ""
         } else {
             ", apart from its witness, which does not have its data"
         };
-        return Err(format!(
-            "no replica of volume '{name}' is on a disk that responds{only}. Start a node that has one, read one of its disks with `cairn disk export`, or restore a backup"
-        ));
+        return Err(Unsalvageable::NoReplica {
+            name: name.to_owned(),
+            only,
+        });
     }
     let do_replicas_differ: bool = !volume.member_changes.set_aside.is_empty();
     if do_replicas_differ {
@@ -67,9 +102,10 @@ pub fn choose<'a>(
     }
     let is_needed: bool = do_replicas_differ || volume.member_changes.is_salvaging();
     if let Some(nodes) = quorum(catalogue, &left).filter(|_| !is_needed) {
-        return Err(format!(
-            "volume '{name}' has a quorum, on {nodes}, and needs no salvage: see `cairn volume explain {name}`"
-        ));
+        return Err(Unsalvageable::HasQuorum {
+            name: name.to_owned(),
+            nodes,
+        });
     }
     let asked = left
         .iter()
@@ -85,32 +121,31 @@ pub fn choose<'a>(
         .filter(|_| usable.is_empty() && !baseless.is_empty())
     {
         if origin.base().is_backup() {
-            return Err(format!(
-                "volume '{name}' cannot be salvaged: the remaining replica was being rebuilt, and has less than the backup '{}' that \
-                 the volume was restored from. Start another of its nodes, or restore a backup",
-                origin.name
-            ));
+            return Err(Unsalvageable::BehindBackup {
+                name: name.to_owned(),
+                backup: origin.name.clone(),
+            });
         }
-        return Err(format!(
-            "volume '{name}' cannot be salvaged: it is a clone that still reads from '{}', and no disk that responds has both. Start \
-             another of its nodes, or delete it",
-            origin.name
-        ));
+        return Err(Unsalvageable::ApartFromSource {
+            name: name.to_owned(),
+            origin: origin.name.clone(),
+        });
     }
     usable
         .into_iter()
         .max_by_key(|one| (one.recency(), one.is_voter()))
         .ok_or_else(|| {
             let members: Vec<Member> = left.iter().map(|one| one.member).collect();
-            let why: &str = if apart.is_empty() {
+            let why: &'static str = if apart.is_empty() {
                 "that node has no data replica that responds"
             } else {
                 "a clone that is not flattened must be on the same disk as its source, and the two would be apart"
             };
-            format!(
-                "volume '{name}' cannot be salvaged from there: {why}. Its replicas are on {}",
-                nodes_of(catalogue, &members)
-            )
+            Unsalvageable::NotFromThere {
+                name: name.to_owned(),
+                why,
+                nodes: nodes_of(catalogue, &members),
+            }
         })
 }
 
@@ -120,22 +155,19 @@ fn check_version(
     volume: &VolumeRecord,
     left: &[&Remains],
     from: Option<NodeId>,
-) -> Result<(), String> {
+) -> Result<(), Unsalvageable> {
     let name: &str = &volume.name;
     let Some(from) = from else {
-        return Err(format!(
-            "the replicas of volume '{name}' differ: choose the one to keep with --from NODE. `cairn runbook ReplicasDiffer` says how"
-        ));
+        return Err(Unsalvageable::ReplicasDiffer { name: name.to_owned() });
     };
     let is_set_aside = |one: &Remains| volume.member_changes.set_aside.contains(&one.member.replica);
     let changes_version: bool = left.iter().any(|one| one.member.node == from && is_set_aside(one));
     let can_flatten: bool = left.iter().any(|one| !one.member.is_witness() && !is_set_aside(one));
     match unflattened_clones(catalogue, volume).next() {
-        Some(clone) if changes_version && can_flatten => Err(format!(
-            "volume '{name}' cannot change to that version while its clone '{}' reads from the one in use: wait until the clone is \
-             flattened, or delete it",
-            clone.name
-        )),
+        Some(clone) if changes_version && can_flatten => Err(Unsalvageable::VersionInUse {
+            name: name.to_owned(),
+            clone: clone.name.clone(),
+        }),
         _ => Ok(()),
     }
 }

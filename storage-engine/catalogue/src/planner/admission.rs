@@ -1,7 +1,7 @@
 //! Admission control: refuses a clone, restore, move or removal that could not finish.
 //!
 //! The work must find destinations and free space after all work that was already admitted (`forecast`). The caller
-//! serializes admissions until it has committed the work. Every refusal is a message for the user.
+//! serializes admissions until it has committed the work.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_core::event::{Member, MemberKind};
 
+pub use super::errors::{Blocked, Rejection, Unmet};
 use super::needs::{self, Need};
-pub use super::targets::NOT_DROPPED_YET;
 use super::targets::Targets;
 use super::{counts, forecast, room};
 use crate::catalogue::Catalogue;
@@ -25,7 +25,12 @@ use crate::shape::{Shape, WITNESS_COUNT, WITNESS_POOL};
 
 /// Admits a clone if each disk of its source has room for what it inherits. Of a disk that does not answer nothing is known.
 /// What a snapshot holds is estimated from above, unless it was `measured`.
-pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measured: Option<u64>) -> Result<(), String> {
+pub fn clone(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    source: &Source,
+    measured: Option<u64>,
+) -> Result<(), Rejection> {
     let Some(volume) = catalogue.volumes.get(&source.group) else {
         return Ok(());
     };
@@ -50,29 +55,26 @@ pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measure
         refuse_failing(seen, own)?;
         let owed: u64 = targets.owed.all(own.disk.id);
         if targets.spare_bytes(own, owed) < bytes {
-            return Err(format!(
-                "a clone of '{}' copies up to {} on the disks of its source, and disk {} of node {} has {} free, of \
-                 which {} is reserved for unfinished work, and keeps a tenth to spare: free up space, or move the \
-                 source to larger disks",
-                volume.name,
-                ByteSize(bytes),
-                own.disk.path,
-                own.node.name,
-                ByteSize(own.free_bytes),
-                ByteSize(owed)
-            ));
+            return Err(Rejection::NoSpaceForClone {
+                volume: volume.name.clone(),
+                needed: ByteSize(bytes),
+                disk: own.disk.path.clone(),
+                node: own.node.name.clone(),
+                free: ByteSize(own.free_bytes),
+                owed: ByteSize(owed),
+            });
         }
     }
     Ok(())
 }
 
 /// Admits a revert that writes so many bytes. What they replace stays in a snapshot.
-pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, bytes: u64) -> Result<(), String> {
+pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, bytes: u64) -> Result<(), Rejection> {
     reverts(catalogue, seen, &[(volume, bytes)])
 }
 
 /// Admits several together.
-pub fn reverts(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeRecord, u64)]) -> Result<(), String> {
+pub fn reverts(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeRecord, u64)]) -> Result<(), Rejection> {
     // A revert is a recovery, and writes only where the volume's clients do. So a failing disk is no reason to refuse it.
     let as_if_sound: Observation = Observation {
         failing: [].into(),
@@ -87,11 +89,15 @@ pub fn room_on_own_disks(
     seen: &Observation,
     volume: &VolumeRecord,
     bytes: u64,
-) -> Result<(), String> {
+) -> Result<(), Rejection> {
     room_for_writes(catalogue, seen, &[(volume, bytes)])
 }
 
-fn room_for_writes(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeRecord, u64)]) -> Result<(), String> {
+fn room_for_writes(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    writes: &[(&VolumeRecord, u64)],
+) -> Result<(), Rejection> {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let mut sums: BTreeMap<DiskId, u64> = BTreeMap::new();
     for (volume, bytes) in writes {
@@ -106,13 +112,12 @@ fn room_for_writes(catalogue: &Catalogue, seen: &Observation, writes: &[(&Volume
         let free: u64 = own.free_bytes.saturating_sub(targets.owed.all(own.disk.id));
         if free < bytes {
             refuse_failing(seen, own)?;
-            return Err(format!(
-                "it writes {}, and disk {} of node {} has {} free: free up space first",
-                ByteSize(bytes),
-                own.disk.path,
-                own.node.name,
-                ByteSize(free)
-            ));
+            return Err(Rejection::NoSpaceForWrites {
+                needed: ByteSize(bytes),
+                disk: own.disk.path.clone(),
+                node: own.node.name.clone(),
+                free: ByteSize(free),
+            });
         }
     }
     Ok(())
@@ -126,7 +131,7 @@ pub fn without_room_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -
 }
 
 /// Admits a move to a pool if every replica finds a place there.
-pub fn pool_move(catalogue: &Catalogue, seen: &Observation, id: GroupId, pool: &str) -> Result<(), String> {
+pub fn pool_move(catalogue: &Catalogue, seen: &Observation, id: GroupId, pool: &str) -> Result<(), Rejection> {
     let change = PolicyChange {
         pool: Some(pool.to_owned()),
         ..PolicyChange::default()
@@ -147,33 +152,34 @@ pub fn can_arrive(
     id: GroupId,
     pool: &str,
     command: &Command,
-) -> Result<(), String> {
+) -> Result<(), Rejection> {
     let sent: Catalogue = forecast::after(catalogue, command)?;
-    let group: Group<'_> = sent.group(id).ok_or("it is being deleted")?;
+    let group: Group<'_> = sent.group(id).ok_or(Rejection::BeingDeleted)?;
     let mut targets: Targets<'_> = forecast::promised(&sent, seen, |other| other.id == id);
     let mut fates = forecast::play(&mut targets, &group, |_| true).into_iter();
-    let refusal: Option<String> = fates.find_map(|fate| fate.successor.err().filter(|_| fate.need <= Need::Pool));
+    let refusal: Option<Blocked> = fates.find_map(|fate| fate.successor.err().filter(|_| fate.need <= Need::Pool));
     refusal.map_or(Ok(()), |why| {
-        Err(format!(
-            "not every replica of {} can move to pool '{pool}', since {why}",
-            sent.group_name(id)
-        ))
+        Err(Rejection::NoPlaceInPool {
+            group: sent.group_name(id),
+            pool: pool.to_owned(),
+            why: Box::new(why),
+        })
     })
 }
 
 /// A failing disk counts as having no free space, which must not be given as the reason.
-fn refuse_failing(seen: &Observation, own: &Candidate<'_>) -> Result<(), String> {
+fn refuse_failing(seen: &Observation, own: &Candidate<'_>) -> Result<(), Rejection> {
     if seen.failing.contains(&own.disk.id) {
-        return Err(format!(
-            "it would write to disk {} of node {}, which is failing: wait until that is evacuated, or add a disk that can take its replicas",
-            own.disk.path, own.node.name
-        ));
+        return Err(Rejection::FailingDisk {
+            disk: own.disk.path.clone(),
+            node: own.node.name.clone(),
+        });
     }
     Ok(())
 }
 
 /// The catalogue as it would be with one more request to drain a node.
-pub(super) fn with_drain(catalogue: &Catalogue, node: NodeId, retires: bool) -> Result<Catalogue, String> {
+pub(super) fn with_drain(catalogue: &Catalogue, node: NodeId, retires: bool) -> Result<Catalogue, Rejection> {
     let mut drained: Catalogue = catalogue.clone();
     drained
         .nodes
@@ -183,7 +189,7 @@ pub(super) fn with_drain(catalogue: &Catalogue, node: NodeId, retires: bool) -> 
                 .requests
                 .insert(String::new(), DrainRequest { retires, valid_s: 1 });
         })
-        .ok_or("the cluster has no such node")?;
+        .ok_or(Rejection::NoSuchNode)?;
     Ok(drained)
 }
 
@@ -197,17 +203,17 @@ pub(super) fn evacuation(
     drained: &Catalogue,
     seen: &Observation,
     node: NodeId,
-) -> Vec<(GroupId, Result<Option<NodeId>, String>)> {
+) -> Vec<(GroupId, Result<Option<NodeId>, Unmet>)> {
     let mut targets: Targets<'_> = forecast::promised(drained, seen, |group| group.is_on(node));
-    let mut results: Vec<(GroupId, Result<Option<NodeId>, String>)> = Vec::new();
+    let mut results: Vec<(GroupId, Result<Option<NodeId>, Unmet>)> = Vec::new();
     for group in drained
         .groups()
         .filter(|group| group.is_on(node) && !can_shed(drained, group))
     {
         let fates = forecast::play(&mut targets, &group, |_| true).into_iter();
         for fate in fates.filter(|fate| fate.member.node == node && fate.need <= Need::Drain) {
-            let told = |why: String| needs::unmet(drained, group.id, fate.need, &fate.member, &why);
-            results.push((group.id, fate.successor.clone().map_err(told)));
+            let told = |why: Blocked| needs::unmet(drained, group.id, fate.need, &fate.member, why);
+            results.push((group.id, fate.successor.map_err(told)));
         }
     }
     results
@@ -222,20 +228,20 @@ pub fn rebuilds(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> (usi
     for (group, successor) in evacuation(catalogue, seen, node) {
         match successor {
             Ok(successor) => placed += usize::from(successor.is_some()),
-            Err(why) => waiting.push((group, why)),
+            Err(why) => waiting.push((group, why.to_string())),
         }
     }
     (placed, waiting)
 }
 
 /// Admits a retirement if every replica of the node finds another place.
-pub fn retirement(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> Result<(), String> {
+pub fn retirement(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> Result<(), Rejection> {
     let mut results = evacuation(&with_drain(catalogue, node, true)?, seen, node).into_iter();
-    results.try_for_each(|(_, successor)| successor.map(drop))
+    Ok(results.try_for_each(|(_, successor)| successor.map(drop))?)
 }
 
 /// Whether each replica that has to leave the disk in this catalogue finds another place. All regions are meant.
-fn can_leave(changed: &Catalogue, seen: &Observation, disk: DiskId) -> Result<(), String> {
+fn can_leave(changed: &Catalogue, seen: &Observation, disk: DiskId) -> Result<(), Rejection> {
     let is_there = |member: &Member| member.disk.whole() == disk.whole();
     let mut targets: Targets<'_> = forecast::promised(changed, seen, |group| group.all().any(is_there));
     for group in changed
@@ -248,8 +254,8 @@ fn can_leave(changed: &Catalogue, seen: &Observation, disk: DiskId) -> Result<()
             Need::Pool
         };
         for fate in forecast::play(&mut targets, &group, |_| true) {
-            if let (true, Err(why)) = (is_there(&fate.member) && fate.need <= least, &fate.successor) {
-                return Err(needs::unmet(changed, group.id, fate.need, &fate.member, why));
+            if let (true, Err(why)) = (is_there(&fate.member) && fate.need <= least, fate.successor) {
+                return Err(needs::unmet(changed, group.id, fate.need, &fate.member, why).into());
             }
         }
     }
@@ -257,7 +263,7 @@ fn can_leave(changed: &Catalogue, seen: &Observation, disk: DiskId) -> Result<()
 }
 
 /// Admits the removal of a disk, which has these regions, if every replica on it finds another place.
-pub fn disk_removal(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> Result<(), String> {
+pub fn disk_removal(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> Result<(), Rejection> {
     let mut leaving: Catalogue = catalogue.clone();
     for region in regions {
         leaving = forecast::after(&leaving, &PlacementCommand::EmptyDisk(*region).into())?;
@@ -266,7 +272,7 @@ pub fn disk_removal(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId
 }
 
 /// Admits another pool for a disk if every replica on it finds another place in its own pool.
-pub fn pool_change(catalogue: &Catalogue, seen: &Observation, disk: DiskId, pool: &str) -> Result<(), String> {
+pub fn pool_change(catalogue: &Catalogue, seen: &Observation, disk: DiskId, pool: &str) -> Result<(), Rejection> {
     let mut changed: Catalogue = catalogue.clone();
     changed.nodes.update_all(|node| {
         for own in node.disks.iter_mut().filter(|own| own.id.whole() == disk.whole()) {
@@ -281,8 +287,8 @@ fn first_step<Step: Default>(
     catalogue: &Catalogue,
     seen: &Observation,
     group: &Group<'_>,
-    step: impl Fn(&mut Targets<'_>, &Group<'_>) -> Result<Step, String>,
-) -> Result<Step, String> {
+    step: impl Fn(&mut Targets<'_>, &Group<'_>) -> Result<Step, Blocked>,
+) -> Result<Step, Blocked> {
     let attempt = |group: &Group<'_>| {
         step(
             &mut forecast::promised(catalogue, seen, |other| other.id == group.id),
@@ -308,7 +314,7 @@ pub fn more_replicas(
     seen: &Observation,
     group: &Group<'_>,
     more: usize,
-) -> Result<Vec<(NodeId, DiskId)>, String> {
+) -> Result<Vec<(NodeId, DiskId)>, Blocked> {
     let changes = MemberChanges {
         removed: group.changes.removed.clone(),
         ..MemberChanges::default()
@@ -329,7 +335,7 @@ pub fn count_with_witness(
     seen: &Observation,
     group: &Group<'_>,
     to: u32,
-) -> Result<Command, String> {
+) -> Result<Command, Blocked> {
     let is_due: bool = !group.changes.is_under_way() && Shape::of(&group.members) != Shape::wanted(to as usize);
     let (coming, going): counts::Step = match is_due {
         true => first_step(catalogue, seen, group, |targets, group| {
@@ -348,23 +354,19 @@ pub fn count_with_witness(
 }
 
 /// Admits a disk replacement as far as pools and spread go. Gives the bytes that the new disk needs beyond what the old one holds.
-pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: DiskId) -> Result<u64, String> {
+pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: DiskId) -> Result<u64, Rejection> {
     let is_concerned = |group: &Group<'_>| group.changes.is_on(&group.members, old);
     let targets: Targets<'_> = forecast::promised(catalogue, seen, is_concerned);
     let (Some(from), Some(to)) = (targets.layout.disks.get(&old), targets.layout.disks.get(&new)) else {
         return Ok(0);
     };
     if to.node.drain.retires() {
-        return Err(format!(
-            "node {0} is being retired: choose another disk, or run `cairn node return {0}`",
-            to.node.name
-        ));
+        return Err(Rejection::NodeRetiring {
+            node: to.node.name.clone(),
+        });
     }
     if catalogue.is_leaving(new) {
-        return Err(format!(
-            "disk {0} is being removed: choose another disk, or run `cairn disk remove {0} --cancel`",
-            new.whole()
-        ));
+        return Err(Rejection::DiskLeaving { disk: new.whole() });
     }
     let mut bytes: u64 = targets.owed.all(new);
     for group in catalogue.groups().filter(is_concerned) {
@@ -375,22 +377,20 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
             check_pool(catalogue, volume, from, to)?;
         }
         if !volume.policy.allows_zone(to.node.zone()) {
-            return Err(format!(
-                "node {} is outside the zones of volume '{}': choose a disk in {}",
-                to.node.name,
-                volume.name,
-                volume.policy.terms.zones.join(" or ")
-            ));
+            return Err(Rejection::OutsideZones {
+                node: to.node.name.clone(),
+                volume: volume.name.clone(),
+                zones: volume.policy.terms.zones.join(" or "),
+            });
         }
         let (beside, replicas) = (targets.beside(&group, member), group.planned().count());
         let is_spread = |own: &Candidate<'_>| targets.layout.is_spread(own, &beside, replicas);
         if volume.policy.is_strict && is_spread(from) && !is_spread(to) {
-            return Err(format!(
-                "the spread of volume '{}' is strict, and it would stop without the {1} of node {2}: choose a disk of another {1}",
-                volume.name,
-                targets.layout.domain_kind(),
-                to.node.name
-            ));
+            return Err(Rejection::StrictSpread {
+                volume: volume.name.clone(),
+                domain: targets.layout.domain_kind().to_owned(),
+                node: to.node.name.clone(),
+            });
         }
         if member.is_witness() {
             continue;
@@ -428,17 +428,17 @@ fn check_pool(
     volume: &VolumeRecord,
     from: &Candidate<'_>,
     to: &Candidate<'_>,
-) -> Result<(), String> {
+) -> Result<(), Rejection> {
     let pool: &str = catalogue.pool_of(volume);
     if to.disk.pool == pool || to.disk.pool == from.disk.pool {
         return Ok(());
     }
-    Err(format!(
-        "disk {} is in pool '{1}', and volume '{2}' belongs in pool '{pool}': choose a disk of that pool, or run `cairn volume move {2} --pool {1}`",
-        to.disk.id.whole(),
-        to.disk.pool,
-        volume.name
-    ))
+    Err(Rejection::WrongPool {
+        disk: to.disk.id.whole(),
+        pool: to.disk.pool.clone(),
+        volume: volume.name.clone(),
+        wanted: pool.to_owned(),
+    })
 }
 
 /// The move that somebody asks for: of the group's replica on `from`, to the node `to` or to the best other one.
@@ -448,24 +448,25 @@ pub fn requested_move(
     id: GroupId,
     from: NodeId,
     to: Option<NodeId>,
-) -> Result<Command, String> {
-    let group: Group<'_> = catalogue.group(id).ok_or("it is being deleted")?;
+) -> Result<Command, Rejection> {
+    let group: Group<'_> = catalogue.group(id).ok_or(Rejection::BeingDeleted)?;
     let Some(member) = group.members.iter().find(|member| member.node == from) else {
         let name = |member: &Member| catalogue.node_name(member.node);
-        return Err(format!(
-            "its replicas are on {}",
-            Vec::from_iter(group.members.iter().map(name)).join(", ")
-        ));
+        return Err(Rejection::NoReplicaThere {
+            nodes: Vec::from_iter(group.members.iter().map(name)).join(", "),
+        });
     };
     if let Some(to) = to.filter(|to| *to != from && group.is_on(*to)) {
-        return Err(format!("{} has a replica of it already", catalogue.node_name(to)));
+        return Err(Rejection::HasReplica {
+            node: catalogue.node_name(to),
+        });
     }
     if !seen.has_quorum(&group) {
-        return Err(counts::NO_QUORUM.to_owned());
+        return Err(Blocked::NoQuorum.into());
     }
     let is_current = |own: &&Member| !own.is_witness() && seen.trouble(&group, own).is_none();
     if member.is_witness() && group.members.iter().filter(is_current).count() < WITNESS_COUNT {
-        return Err(counts::SINGLE_REPLICA.to_owned());
+        return Err(Blocked::SingleReplica.into());
     }
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |other| other.id == id);
     let is_meant = |node: NodeId| to.map_or(node != from, |to| node == to);
@@ -475,18 +476,17 @@ pub fn requested_move(
             replica: member.replica,
             place: target.place(),
         }),
-        Err(_) if to == Some(from) => Err(format!(
-            "the replica is on {} already, which has no other disk for it: name another node with --to",
-            catalogue.node_name(from)
-        )),
-        Err(why) => Err(why),
+        Err(_) if to == Some(from) => Err(Rejection::NoOtherDisk {
+            node: catalogue.node_name(from),
+        }),
+        Err(why) => Err(why.into()),
     }
 }
 
 /// Whether every replica has a place in the zones that this command gives a volume.
-pub fn zone_change(catalogue: &Catalogue, seen: &Observation, id: GroupId, command: &Command) -> Result<(), String> {
+pub fn zone_change(catalogue: &Catalogue, seen: &Observation, id: GroupId, command: &Command) -> Result<(), Rejection> {
     let changed: Catalogue = forecast::after(catalogue, command)?;
-    let group: Group<'_> = changed.group(id).ok_or("it is being deleted")?;
+    let group: Group<'_> = changed.group(id).ok_or(Rejection::BeingDeleted)?;
     if let Some(warm) = changed
         .volumes
         .get(&id)
@@ -507,6 +507,6 @@ pub fn zone_change(catalogue: &Catalogue, seen: &Observation, id: GroupId, comma
         .try_for_each(|fate| {
             fate.successor
                 .map(drop)
-                .map_err(|why| needs::unmet(&changed, id, fate.need, &fate.member, &why))
+                .map_err(|why| needs::unmet(&changed, id, fate.need, &fate.member, why).into())
         })
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_core::event::Member;
 
+use super::errors::SINGLE_REPLICA;
 use super::needs::{self, Need};
 use super::targets::Targets;
 use super::{Planner, Proposal, counts};
@@ -80,7 +81,7 @@ impl Planner {
             return Some("the new replica's disk is missing, or is to be emptied");
         }
         if counts::holds_second_copy(group, new) {
-            return Some(counts::SINGLE_REPLICA);
+            return Some(SINGLE_REPLICA);
         }
         targets
             .seen

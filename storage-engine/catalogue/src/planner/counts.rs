@@ -12,6 +12,7 @@ use cairn_api::ids::{DiskId, NodeId, ReplicaId};
 use cairn_core::event::{Member, MemberKind};
 
 use super::Proposal;
+use super::errors::Blocked;
 use super::targets::Targets;
 use crate::catalogue::Catalogue;
 use crate::command::{Command, PlacementCommand};
@@ -24,14 +25,6 @@ use crate::shape::{Shape, WITNESS_COUNT};
 
 /// Records that one plan completes: each costs a commit, behind which rebuilds wait.
 const RECORDS_MAX: usize = 64;
-
-/// Why no member of a group can change.
-pub(super) const NO_QUORUM: &str =
-    "the volume has no quorum, which is needed to build a new replica: bring its nodes back";
-
-/// Why a witness cannot move.
-pub(super) const SINGLE_REPLICA: &str =
-    "the volume needs its second replica first: until then the witness holds the second copy";
 
 /// Whether the member is a witness beside a single data replica, with no other on its way. A successor could never catch up, because
 /// only a second data replica lets a witness do without what the present one has stored.
@@ -106,9 +99,9 @@ pub(super) fn excess(shape: Shape, count: usize) -> Shape {
 }
 
 /// The next step towards `count`; `None` while it waits for its turn.
-pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> Result<Option<Command>, String> {
+pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> Result<Option<Command>, Blocked> {
     if targets.seen.leader(group).is_none() {
-        return Err(NO_QUORUM.to_owned());
+        return Err(Blocked::NoQuorum);
     }
     if !next_kinds(&group.members, count).is_empty() && !targets.can_send(group) {
         return Ok(None);
@@ -120,7 +113,7 @@ pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> 
 /// The places of the members that come, and the members that go.
 pub(super) type Step = (Vec<(NodeId, DiskId)>, Vec<ReplicaId>);
 
-pub(super) fn step(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> Result<Step, String> {
+pub(super) fn step(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> Result<Step, Blocked> {
     let (shape, kinds): (Shape, Vec<MemberKind>) = (Shape::of(&group.members), next_kinds(&group.members, count));
     if !kinds.is_empty() {
         match targets.add(group, &kinds) {
@@ -159,10 +152,10 @@ fn command(
     count: u32,
     coming: Vec<(NodeId, DiskId)>,
     going: Vec<ReplicaId>,
-) -> Result<Command, String> {
+) -> Result<Command, Blocked> {
     let taken = |command: Command| match decide(targets.catalogue, &command) {
         Ok(_) => Ok(command),
-        Err(refusal) => Err(refusal.to_string()),
+        Err(refusal) => Err(Blocked::Refused(refusal)),
     };
     let may_regrow: bool = going.is_empty() && group.changes.generation() > 0;
     let usual: PlacementCommand = PlacementCommand::SetCount {
@@ -212,7 +205,7 @@ pub(super) fn vacate(targets: &Targets<'_>, group: &Group<'_>, member: &Member) 
 }
 
 /// So many members that can go: first those that are in trouble or drained, then those that share a zone, last the leader.
-pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, mut excess: Shape) -> Result<Vec<ReplicaId>, String> {
+pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, mut excess: Shape) -> Result<Vec<ReplicaId>, Blocked> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let leader: Option<Member> = seen.leader(group).map(|(leader, _)| leader);
     let mut departing: Vec<Member> = group.members.clone();
@@ -249,7 +242,7 @@ pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, mut excess: Shap
             .filter(|own| seen.trouble(group, own).is_some() || catalogue.is_permitted(own.node));
         if lacking.count() * 2 >= after.members.len() {
             let loss: Option<String> = quorum::loss(catalogue, seen, &after, &BTreeSet::new());
-            return Err(loss.unwrap_or_else(|| "too few of the other replicas are up to date".to_owned()));
+            return Err(loss.map_or(Blocked::TooFewUpToDate, Blocked::QuorumLoss));
         }
     }
     Ok(going)

@@ -7,6 +7,7 @@ use cairn_api::units::ByteSize;
 use cairn_core::event::Member;
 
 use super::endangered::endangered;
+use super::errors::Rejection;
 use super::targets::Targets;
 use super::{PAUSED, Planner, admission, counts, forecast, needs};
 use crate::catalogue::Catalogue;
@@ -322,7 +323,7 @@ pub fn what_if_drained(
     seen: &Observation,
     node: NodeId,
     retires: bool,
-) -> Result<WhatIf, String> {
+) -> Result<WhatIf, Rejection> {
     let mut result: WhatIf = if retires {
         WhatIf::default()
     } else {
@@ -341,7 +342,7 @@ pub fn what_if_drained(
             Ok(None) => result
                 .moved
                 .insert(group, format!("{name} would continue with fewer members")),
-            Err(why) => result.blocked.insert(group, why),
+            Err(why) => result.blocked.insert(group, why.to_string()),
         };
     }
     let record = catalogue.nodes.get(&node).into_iter();

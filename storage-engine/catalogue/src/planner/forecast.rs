@@ -11,10 +11,11 @@ use cairn_api::ids::{NodeId, ReplicaId};
 use cairn_core::event::Member;
 
 use super::counts;
+use super::errors::Blocked;
 use super::needs::{self, Need};
 use super::targets::Targets;
 use crate::catalogue::Catalogue;
-use crate::change::carry_out;
+use crate::change::{Refusal, carry_out};
 use crate::command::Command;
 use crate::decide::decide;
 use crate::group::Group;
@@ -27,12 +28,12 @@ pub(super) struct Fate {
     pub(super) need: Need,
     pub(super) member: Member,
     /// The node of its successor, `None` if the meta group shrinks instead, or why it has to stay.
-    pub(super) successor: Result<Option<NodeId>, String>,
+    pub(super) successor: Result<Option<NodeId>, Blocked>,
 }
 
 /// The catalogue as it would be after a command.
-pub(super) fn after(catalogue: &Catalogue, command: &Command) -> Result<Catalogue, String> {
-    let (_, changes) = decide(catalogue, command).map_err(|refusal| refusal.to_string())?;
+pub(super) fn after(catalogue: &Catalogue, command: &Command) -> Result<Catalogue, Refusal> {
+    let (_, changes) = decide(catalogue, command)?;
     let mut after: Catalogue = catalogue.clone();
     carry_out(&mut after, catalogue.applied, &changes);
     Ok(after)
@@ -70,9 +71,9 @@ pub(super) fn play(targets: &mut Targets<'_>, group: &Group<'_>, is_meant: impl 
         let place = if targets.seen.has_quorum(group) {
             needs::place_for(targets, &after, need, &member)
         } else {
-            Err(counts::NO_QUORUM.to_owned())
+            Err(Blocked::NoQuorum)
         };
-        let successor: Result<Option<NodeId>, String> = match place {
+        let successor: Result<Option<NodeId>, Blocked> = match place {
             Ok((node, disk)) => {
                 targets.count(&after, &member, disk);
                 after.members.retain(|other| *other != member);

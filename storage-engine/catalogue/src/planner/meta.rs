@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use cairn_api::ids::GroupId;
 use cairn_core::event::MemberKind;
 
+use super::errors::Blocked;
 use super::targets::Targets;
 use super::{Proposal, balance, counts};
 use crate::catalogue::Catalogue;
@@ -17,6 +18,22 @@ use crate::command::MaintenanceCommand;
 use crate::group::Group;
 use crate::records::NodeRecord;
 use crate::shape::Shape;
+
+/// What is wrong with the meta group, and why the planner cannot correct it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MetaProblem {
+    #[error("the meta group has {members} of {wanted} members, but {why}")]
+    Size {
+        members: usize,
+        wanted: usize,
+        why: Blocked,
+    },
+    #[error(
+        "the meta group would stop without zone '{zone}', which has {there} of its {members} members, and no node of another zone can \
+         take one: add a node there"
+    )]
+    Zone { zone: String, there: usize, members: usize },
+}
 
 /// The nodes that can hold a member for good.
 fn eligible(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
@@ -39,7 +56,7 @@ pub(super) fn unmet(catalogue: &Catalogue) -> Option<usize> {
 }
 
 /// The next step towards the right size and spread, or what is wrong and why it stays so.
-pub(super) fn plan<'a>(targets: &mut Targets<'a>, group: &Group<'a>) -> Result<Option<Proposal>, String> {
+pub(super) fn plan<'a>(targets: &mut Targets<'a>, group: &Group<'a>) -> Result<Option<Proposal>, MetaProblem> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let is_drained: bool = catalogue
         .nodes
@@ -57,7 +74,7 @@ pub(super) fn plan<'a>(targets: &mut Targets<'a>, group: &Group<'a>) -> Result<O
             counts::surplus(targets, group, counts::excess(Shape::of(&group.members), wanted))
                 .map(|going| (Vec::new(), going))
         };
-        change.map_err(|why| format!("the meta group has {members} of {wanted} members, but {why}"))
+        change.map_err(|why| MetaProblem::Size { members, wanted, why })
     });
     if let Some(Ok((coming, going))) = resized {
         let command = MaintenanceCommand::SetMetaMembers { coming, going };
@@ -71,7 +88,7 @@ pub(super) fn plan<'a>(targets: &mut Targets<'a>, group: &Group<'a>) -> Result<O
 }
 
 /// With three zones or more, the meta group is expected to survive the loss of any one.
-fn check_zones(catalogue: &Catalogue, group: &Group<'_>) -> Result<(), String> {
+fn check_zones(catalogue: &Catalogue, group: &Group<'_>) -> Result<(), MetaProblem> {
     let zones: BTreeSet<&str> = eligible(catalogue)
         .map(NodeRecord::zone)
         .filter(|zone| !zone.is_empty())
@@ -84,10 +101,11 @@ fn check_zones(catalogue: &Catalogue, group: &Group<'_>) -> Result<(), String> {
             .filter(|node| node.zone() == *zone && group.is_on(node.id))
             .count();
         if there * 2 >= members {
-            return Err(format!(
-                "the meta group would stop without zone '{zone}', which has {there} of its {members} members, and no node of another zone can \
-                 take one: add a node there"
-            ));
+            return Err(MetaProblem::Zone {
+                zone: (*zone).to_owned(),
+                there,
+                members,
+            });
         }
     }
     Ok(())

@@ -15,7 +15,7 @@
 //! | `permits` | whether a node may go offline (drain approval) |
 //! | `forecast`, [`admission`] | whether requested work can end |
 //! | `displacement` | which snapshot in the bin yields its place to a new one, or to recovery points |
-//! | `explain`, `laggards` | nothing: they describe these decisions to users |
+//! | `explain`, `laggards`, `errors` | nothing: they describe these decisions to users |
 //!
 //! Each pass takes the catalogue, an [`Observation`] and the time, and returns commands. Everything that must survive a change of
 //! leader is in the catalogue. A [`Planner`] mostly remembers since when a condition has held. A new leader restarts those timers, so
@@ -27,6 +27,7 @@ mod cancel;
 mod counts;
 pub mod displacement;
 mod endangered;
+mod errors;
 mod explain;
 mod filling;
 mod follow;

@@ -18,6 +18,7 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_core::event::Member;
 
+use super::errors::{Blocked, Unmet};
 use super::targets::Targets;
 use super::{Planner, Proposal, counts, meta, obstacles};
 use crate::bin::spare_replica;
@@ -266,7 +267,7 @@ pub(super) fn place_for<'a>(
     group: &Group<'a>,
     need: Need,
     member: &Member,
-) -> Result<(NodeId, DiskId), String> {
+) -> Result<(NodeId, DiskId), Blocked> {
     let pool: Option<&str> = pool_for(targets, group, need, member);
     targets
         .best(group, member, pool, |own| need.is_met_by(own))
@@ -274,8 +275,7 @@ pub(super) fn place_for<'a>(
 }
 
 /// Says that a need cannot be met.
-pub(super) fn unmet(catalogue: &Catalogue, group: GroupId, need: Need, member: &Member, why: &str) -> String {
-    let (name, node) = (catalogue.group_name(group), catalogue.node_name(member.node));
+pub(super) fn unmet(catalogue: &Catalogue, group: GroupId, need: Need, member: &Member, why: Blocked) -> Unmet {
     let purge: Option<String> = (catalogue.volumes.get(&group))
         .filter(|_| catalogue.is_only_binned(group))
         .map(|volume| {
@@ -284,11 +284,13 @@ pub(super) fn unmet(catalogue: &Catalogue, group: GroupId, need: Need, member: &
                 volume.name
             )
         });
-    format!(
-        "the replica of {name} on {node} has to move, since {}, but {why}{}",
-        need.reason(),
-        purge.unwrap_or_default()
-    )
+    Unmet {
+        group: catalogue.group_name(group),
+        node: catalogue.node_name(member.node),
+        reason: need.reason(),
+        why: Box::new(why),
+        remedy: purge.unwrap_or_default(),
+    }
 }
 
 impl Planner {
@@ -361,7 +363,7 @@ impl Planner {
                     return Vec::from_iter(shedding(catalogue, group.id, &member));
                 }
                 Err(why) => {
-                    let text: String = unmet(catalogue, group.id, need, &member, &why);
+                    let text: String = unmet(catalogue, group.id, need, &member, why).to_string();
                     self.findings.waiting.entry(group.id).or_insert(text);
                     if lacks_place(targets, group, need, &member) {
                         *self.findings.unplaced.entry(member.node).or_default() += 1;
@@ -384,7 +386,7 @@ impl Planner {
             return None;
         }
         let planned: Result<Option<Proposal>, String> = if group.volume.is_none() && needs.is_empty() {
-            meta::plan(targets, group)
+            meta::plan(targets, group).map_err(|problem| problem.to_string())
         } else {
             let (count, shape): (u32, Shape) = (counts::unmet(group)?, Shape::of(&group.members));
             let is_wanted = |member: &Member| {
@@ -436,12 +438,17 @@ impl Planner {
 }
 
 /// The commands that meet a need; none while it waits for its turn.
-fn meet<'a>(targets: &mut Targets<'a>, group: &Group<'a>, need: Need, member: &Member) -> Result<Vec<Command>, String> {
+fn meet<'a>(
+    targets: &mut Targets<'a>,
+    group: &Group<'a>,
+    need: Need,
+    member: &Member,
+) -> Result<Vec<Command>, Blocked> {
     if targets.seen.leader(group).is_none() {
-        return Err(counts::NO_QUORUM.to_owned());
+        return Err(Blocked::NoQuorum);
     }
     if counts::holds_second_copy(group, member) {
-        return Err(counts::SINGLE_REPLICA.to_owned());
+        return Err(Blocked::SingleReplica);
     }
     let pool: Option<&str> = pool_for(targets, group, need, member);
     if need == Need::Failing && targets.evacuated.is_some_and(|disk| disk != member.disk.whole()) {

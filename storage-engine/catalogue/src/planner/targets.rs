@@ -11,6 +11,7 @@ use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::units::ByteSize;
 use cairn_core::event::{Member, MemberKind};
 
+use super::errors::Blocked;
 use super::room::{self, Owed};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, PlacementCommand};
@@ -33,10 +34,6 @@ const MOVES_MAX: usize = 2;
 const SMALL_MOVES_MAX: usize = 8;
 /// as long as they copy no more than this together.
 const SMALL_BYTES_MAX: u64 = 256 << 20;
-
-/// Why a disk that is free otherwise cannot take a replica.
-pub const NOT_DROPPED_YET: &str =
-    "the disks that could take it still hold a removed replica of it: wait until that is deleted, or add a node";
 
 /// The moves into a disk, or out of it.
 #[derive(Clone, Copy, Default)]
@@ -166,9 +163,9 @@ impl<'a> Targets<'a> {
         member: &Member,
         pool: Option<&str>,
         is_wanted: impl Fn(&Candidate<'a>) -> bool,
-    ) -> Result<Vec<&Candidate<'a>>, String> {
+    ) -> Result<Vec<&Candidate<'a>>, Blocked> {
         if !group.changes.set_aside.is_empty() {
-            return Err("its replicas differ: see `cairn runbook ReplicasDiffer`".to_owned());
+            return Err(Blocked::ReplicasDiffer);
         }
         let beside = self.beside(group, member);
         let mut found = self.layout.candidates(&beside);
@@ -176,7 +173,7 @@ impl<'a> Targets<'a> {
             .source(group)
             .filter(|_| self.is_lost(group, member) && !member.is_witness());
         let pool: Option<&str> = pool.filter(|_| source.is_none());
-        let mut keep = |holds: &dyn Fn(&Candidate<'a>) -> bool, otherwise: &dyn Fn() -> String| {
+        let mut keep = |holds: &dyn Fn(&Candidate<'a>) -> bool, otherwise: &dyn Fn() -> Blocked| {
             found.retain(|own| holds(own));
             if found.is_empty() { Err(otherwise()) } else { Ok(()) }
         };
@@ -189,26 +186,16 @@ impl<'a> Targets<'a> {
         };
         keep(
             &|own| pool.is_none_or(|pool| layout::is_in_pool(member.kind, &own.disk.pool, pool)) && is_free(own),
-            &|| self.why_no_node(group, member, &in_pool()),
+            &|| self.why_no_node(group, member, in_pool()),
         )?;
-        keep(&|own| !group.occupies(own.disk.id), &|| {
-            self.why_occupied(group).to_owned()
-        })?;
+        keep(&|own| !group.occupies(own.disk.id), &|| self.why_occupied(group))?;
         keep(
             &|own| !own.node.drain.is_permitted && !own.node.drain.retires() && is_wanted(own),
-            &|| {
-                format!(
-                    "the nodes in question are drained, or have no healthy disk{}: return one, or add one",
-                    in_pool()
-                )
-            },
+            &|| Blocked::Drained { in_pool: in_pool() },
         )?;
         if let Some(source) = source {
-            keep(&|own| self.holds(source, own.disk.id), &|| {
-                format!(
-                    "it still reads from volume '{}', which has to be rebuilt first",
-                    source.name
-                )
+            keep(&|own| self.holds(source, own.disk.id), &|| Blocked::SourceNotRebuilt {
+                volume: source.name.clone(),
             })?;
         }
         self.keep_promises(group, &beside, &in_pool(), &mut keep)?;
@@ -221,23 +208,22 @@ impl<'a> Targets<'a> {
     }
 
     /// While rebuilds are paused, no fenced replica makes way, so waiting does not help.
-    fn why_occupied(&self, group: &Group<'_>) -> &'static str {
+    fn why_occupied(&self, group: &Group<'_>) -> Blocked {
         let is_fenced = |member: &Member| group.volume.is_some_and(|volume| was_fenced(volume, member.replica));
         if self.catalogue.rebuilds().is_paused && group.changes.removed.iter().any(is_fenced) {
-            "the disks that could take it hold its fenced replicas, and rebuilds are paused: export those replicas (`cairn runbook \
-             FencedReplicasKept`), then run `cairn cluster rebuilds --resume`"
+            Blocked::FencedReplicasKept
         } else {
-            NOT_DROPPED_YET
+            Blocked::NotDroppedYet
         }
     }
 
-    fn why_no_node(&self, group: &Group<'_>, member: &Member, in_pool: &str) -> String {
+    fn why_no_node(&self, group: &Group<'_>, member: &Member, in_pool: String) -> Blocked {
         match group.members.iter().find(|own| own.is_witness()) {
-            Some(witness) if !member.is_witness() && self.could_replace_witness(group) => format!(
-                "the only other node with free space{in_pool} is {}, which has the volume's witness: add a node",
-                self.catalogue.node_name(witness.node)
-            ),
-            _ => format!("no other node has a healthy disk with free space{in_pool}: add one"),
+            Some(witness) if !member.is_witness() && self.could_replace_witness(group) => Blocked::OnlyWitnessNode {
+                in_pool,
+                node: self.catalogue.node_name(witness.node),
+            },
+            _ => Blocked::NoNode { in_pool },
         }
     }
 
@@ -259,8 +245,8 @@ impl<'a> Targets<'a> {
         &self,
         group: &Group<'_>,
         member: &Member,
-        mut keep: impl FnMut(&dyn Fn(&Candidate<'a>) -> bool, &dyn Fn() -> String) -> Result<(), String>,
-    ) -> Result<(), String> {
+        mut keep: impl FnMut(&dyn Fn(&Candidate<'a>) -> bool, &dyn Fn() -> Blocked) -> Result<(), Blocked>,
+    ) -> Result<(), Blocked> {
         let Some(volume) = group.volume.filter(|_| !member.is_witness()) else {
             return Ok(());
         };
@@ -271,12 +257,10 @@ impl<'a> Targets<'a> {
             owed_bytes if is_last_copy => own.free_bytes.saturating_sub(owed_bytes),
             owed_bytes => self.spare_bytes(own, owed_bytes),
         };
-        let reserve: &str = if is_last_copy { "" } else { " and a tenth to spare" };
-        keep(&|own| usable_bytes(own) > bytes, &|| {
-            format!(
-                "no disk that could take it has {} free{reserve}, after other unfinished work: add a disk, or free up space",
-                ByteSize(bytes)
-            )
+        let reserve: &'static str = if is_last_copy { "" } else { " and a tenth to spare" };
+        keep(&|own| usable_bytes(own) > bytes, &|| Blocked::NoSpace {
+            needed: ByteSize(bytes),
+            reserve,
         })
     }
 
@@ -286,21 +270,22 @@ impl<'a> Targets<'a> {
         group: &Group<'_>,
         beside: &[&Candidate<'a>],
         in_pool: &str,
-        mut keep: impl FnMut(&dyn Fn(&Candidate<'a>) -> bool, &dyn Fn() -> String) -> Result<(), String>,
-    ) -> Result<(), String> {
+        mut keep: impl FnMut(&dyn Fn(&Candidate<'a>) -> bool, &dyn Fn() -> Blocked) -> Result<(), Blocked>,
+    ) -> Result<(), Blocked> {
         let Some(policy) = group.volume.map(|volume| &volume.policy) else {
             return Ok(());
         };
-        keep(&|own| policy.allows_zone(own.node.zone()), &|| {
-            format!(
-                "no further node in its zones ({}) has a disk{in_pool}: add one",
-                policy.terms.zones.join(", ")
-            )
+        keep(&|own| policy.allows_zone(own.node.zone()), &|| Blocked::NoNodeInZones {
+            zones: policy.terms.zones.join(", "),
+            in_pool: in_pool.to_owned(),
         })?;
         let (replicas, kind): (usize, &str) = (group.planned().count(), self.layout.domain_kind());
         keep(
             &|own| !policy.is_strict || self.layout.is_spread(own, beside, replicas),
-            &|| format!("its spread is strict, and no further {kind} has a disk{in_pool}: add one"),
+            &|| Blocked::StrictSpread {
+                domain: kind.to_owned(),
+                in_pool: in_pool.to_owned(),
+            },
         )
     }
 
@@ -363,9 +348,9 @@ impl<'a> Targets<'a> {
         member: &Member,
         pool: Option<&str>,
         is_wanted: impl Fn(&Candidate<'a>) -> bool,
-    ) -> Result<&Candidate<'a>, String> {
+    ) -> Result<&Candidate<'a>, Blocked> {
         let candidates = self.candidates(group, member, pool, is_wanted)?;
-        layout::best(&candidates, &self.beside(group, member)).ok_or_else(|| "there is no disk".to_owned())
+        layout::best(&candidates, &self.beside(group, member)).ok_or(Blocked::NoDisk)
     }
 
     /// Whether the node of the group's witness could have a data replica instead, once the witness is gone.
@@ -400,7 +385,7 @@ impl<'a> Targets<'a> {
         member: &Member,
         pool: Option<&str>,
         is_wanted: impl Fn(&Candidate<'a>) -> bool,
-    ) -> Result<Option<(Command, DiskId)>, String> {
+    ) -> Result<Option<(Command, DiskId)>, Blocked> {
         let (beside, bytes) = (self.beside(group, member), self.seen.copied_bytes(group, member));
         let mut candidates = self.candidates(group, member, pool, is_wanted)?;
         let spread = layout::best(&candidates, &beside).map(|own| own.shared(&beside));
@@ -422,10 +407,10 @@ impl<'a> Targets<'a> {
     }
 
     /// The command for a move, if the catalogue takes it.
-    fn command(&self, group: &Group<'_>, member: &Member, place: (NodeId, DiskId)) -> Result<Command, String> {
+    fn command(&self, group: &Group<'_>, member: &Member, place: (NodeId, DiskId)) -> Result<Command, Blocked> {
         let taken = |command: Command| match decide(self.catalogue, &command) {
             Ok(_) => Ok(command),
-            Err(refusal) => Err(refusal.to_string()),
+            Err(refusal) => Err(Blocked::Refused(refusal)),
         };
         let may_rebuild: bool = self.is_lost(group, member);
         let (group, replica): (GroupId, ReplicaId) = (group.id, member.replica);
@@ -436,7 +421,7 @@ impl<'a> Targets<'a> {
     }
 
     /// Places for more members of these kinds, all or none. They count for the rest of the plan.
-    pub(super) fn add(&mut self, group: &Group<'_>, more: &[MemberKind]) -> Result<Vec<(NodeId, DiskId)>, String> {
+    pub(super) fn add(&mut self, group: &Group<'_>, more: &[MemberKind]) -> Result<Vec<(NodeId, DiskId)>, Blocked> {
         let larger: Group<'_> = self.places(group, more)?;
         let added: &[Member] = &larger.members[group.members.len()..];
         added.iter().for_each(|member| self.count(&larger, member, member.disk));
@@ -444,7 +429,7 @@ impl<'a> Targets<'a> {
     }
 
     /// The group with more members of these kinds, each in its best place.
-    pub(super) fn places<'g>(&self, group: &Group<'g>, more: &[MemberKind]) -> Result<Group<'g>, String> {
+    pub(super) fn places<'g>(&self, group: &Group<'g>, more: &[MemberKind]) -> Result<Group<'g>, Blocked> {
         let unplaced = |(number, &kind): (u64, &MemberKind)| Member {
             kind,
             ..Member::data(ReplicaId(u64::MAX - number), NodeId::NIL, DiskId::NIL)

@@ -72,7 +72,7 @@ fn the_first_difference_counts_and_only_a_chosen_salvage_ends_it() {
     let choose = |catalogue: &Catalogue, from| {
         salvage::choose(catalogue, &catalogue.volumes[&group], &found, from).map(|one| one.member)
     };
-    assert!(choose(&catalogue, None).unwrap_err().contains("--from"));
+    assert!(choose(&catalogue, None).unwrap_err().to_string().contains("--from"));
     let survivor = choose(&catalogue, Some(node(2))).unwrap();
     assert!(commit(&mut catalogue, SalvageCommand::Begin { group, survivor }));
     assert_eq!(catalogue.volumes[&group].difference(), None);
@@ -101,12 +101,18 @@ fn the_most_recent_replica_is_chosen_unless_there_is_a_quorum() {
     assert!(
         choose(&found, None)
             .unwrap_err()
+            .to_string()
             .contains("has a quorum, on n1, n2, n3")
     );
     assert_eq!(choose(&found[..2], None), Ok(node(2)));
     assert_eq!(choose(&found[..2], Some(node(1))), Ok(node(1)));
-    assert!(choose(&found[..2], Some(node(4))).unwrap_err().contains("on n1, n2"));
-    assert!(choose(&[], None).unwrap_err().contains("disk export"));
+    assert!(
+        choose(&found[..2], Some(node(4)))
+            .unwrap_err()
+            .to_string()
+            .contains("on n1, n2")
+    );
+    assert!(choose(&[], None).unwrap_err().to_string().contains("disk export"));
     let told: String = salvage::consequences(&catalogue, volume, &found[..2], &found[0]).join(" ");
     assert!(told.contains("n2 responds, and has later writes"), "{told}");
 }
@@ -122,12 +128,16 @@ fn neither_a_witness_nor_a_new_replica_without_data_is_chosen() {
         "it was never written"
     );
     found[0].spec.members.pop();
-    let refusal: String = salvage::choose(&catalogue, &volume, &found, None).unwrap_err();
+    let refusal: String = salvage::choose(&catalogue, &volume, &found, None)
+        .unwrap_err()
+        .to_string();
     assert!(refusal.starts_with("no replica of volume 'v'"), "{refusal}");
 
     found[0].last.1 = LogIndex(20);
     (found[0].member.kind, volume.replicas[2].kind) = (MemberKind::Witness, MemberKind::Witness);
-    let refusal: String = salvage::choose(&catalogue, &volume, &found, None).unwrap_err();
+    let refusal: String = salvage::choose(&catalogue, &volume, &found, None)
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("apart from its witness"), "{refusal}");
 }
 
@@ -154,10 +164,10 @@ fn a_replica_that_reads_from_a_backup_is_chosen_only_while_that_is_kept() {
             key_owner: None,
         });
         let chosen: &Remains = salvage::choose(&catalogue, &volume, &found, None)?;
-        Ok::<String, String>(salvage::consequences(&catalogue, &volume, &found, chosen).concat())
+        Ok::<String, salvage::Unsalvageable>(salvage::consequences(&catalogue, &volume, &found, chosen).concat())
     };
     assert!(told(false).unwrap().contains("needs the backup 'vault/v@monday' again"));
-    assert!(told(true).unwrap_err().contains("restore a backup"));
+    assert!(told(true).unwrap_err().to_string().contains("restore a backup"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Admits work that needs space one request at a time, so that two never count on the same bytes
 //! ([`cairn_catalogue::planner::admission`]).
 
+use std::error::Error;
 use std::sync::Arc;
 
 use cairn_api::ids::LogIndex;
@@ -32,6 +33,11 @@ pub(super) async fn turn(engine: &Arc<Engine>) -> Result<Turn<'_>, Status> {
         seen,
         _held: held,
     })
+}
+
+/// The status of a request that the cluster's present state does not allow.
+pub(super) fn rejected(why: impl Error) -> Status {
+    Status::failed_precondition(why.to_string())
 }
 
 /// A copy of the catalogue, on which several commands are tried before the first is proposed.

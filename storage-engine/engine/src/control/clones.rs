@@ -15,7 +15,7 @@ use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, SnapshotPhase, Source, VolumeRecord};
 use tonic::Status;
 
-use super::admission::Turn;
+use super::admission::{Turn, rejected};
 use super::diff;
 use super::encryption::DataKey;
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
@@ -151,8 +151,7 @@ pub(super) async fn plan(
     admit_content(engine, catalogue, request).await?;
     let admit = |measured: Option<u64>| admission::clone(catalogue, &turn.seen, &asked.source, measured);
     if admit(None).is_err() {
-        admit(diff::data_bytes(engine, &request.source_volume, &request.source_snapshot).await)
-            .map_err(Status::failed_precondition)?;
+        admit(diff::data_bytes(engine, &request.source_volume, &request.source_snapshot).await).map_err(rejected)?;
     }
     // A clone reads its source's blocks from the same disks.
     let places: Vec<(NodeId, DiskId)> = volume.replicas.iter().map(|one| (one.node, one.disk)).collect();

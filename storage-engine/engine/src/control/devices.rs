@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
+use super::admission::rejected;
 use super::directory::DirectoryDisk;
 use crate::config::DiskConfig;
 use crate::devices::{Device, Own, whose};
@@ -264,7 +265,7 @@ async fn change_pool(
     if engine.cluster().is_some() {
         let catalogue: Arc<Catalogue> = route::current_catalogue_or_no_quorum(engine).await?;
         let seen: Observation = observe::everything(engine, &catalogue).await;
-        admission::pool_change(&catalogue, &seen, disk, &pool).map_err(Status::failed_precondition)?;
+        admission::pool_change(&catalogue, &seen, disk, &pool).map_err(rejected)?;
     }
     let added = memory::Added {
         id: disk,

@@ -14,7 +14,7 @@ use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, PlacementCommand, donors};
 use tonic::Status;
 
-use super::admission::{Turn, turn};
+use super::admission::{Turn, rejected, turn};
 use crate::peers::{convert, observe};
 use crate::state::Engine;
 
@@ -44,7 +44,7 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
         .all(|region| catalogue.is_leaving(*region) || catalogue.is_taken_out(*region))
     {
         let turn: Turn<'_> = turn(engine).await?;
-        admission::disk_removal(&turn.catalogue, &turn.seen, &regions).map_err(Status::failed_precondition)?;
+        admission::disk_removal(&turn.catalogue, &turn.seen, &regions).map_err(rejected)?;
         if !request.force {
             refuse_last_copy(&turn.catalogue, &turn.seen, &regions)?;
         }

@@ -165,9 +165,8 @@ pub(super) async fn what_if(
     let seen = observe::everything(engine, &catalogue).await;
     let result: WhatIf = match (asked.drain, without.first()) {
         (false, _) => planner::what_if(&catalogue, &seen, &without),
-        (true, Some(node)) if without.len() == 1 => {
-            planner::what_if_drained(&catalogue, &seen, *node, asked.retire).map_err(Status::not_found)?
-        }
+        (true, Some(node)) if without.len() == 1 => planner::what_if_drained(&catalogue, &seen, *node, asked.retire)
+            .map_err(|why| Status::not_found(why.to_string()))?,
         (true, _) => return Err(Status::invalid_argument("a drain is of one node: name exactly one")),
     };
     let names: BTreeSet<String> = without.iter().map(|node| catalogue.node_name(*node)).collect();

@@ -12,7 +12,7 @@ use cairn_catalogue::{Catalogue, Command, Group, MaintenanceCommand, PlacementCo
 use tokio::sync::MutexGuard;
 use tonic::Status;
 
-use super::admission::{Turn, turn};
+use super::admission::{Turn, rejected, turn};
 use super::{differences, exempt, replicas, settings};
 use crate::meta::group::MetaError;
 use crate::peers::{lookup, pools, volume_state};
@@ -66,7 +66,7 @@ async fn to_pool(
             ..PlacementRequest::of_volume(group.planned().filter(|member| !member.is_witness()).count(), pool)
         };
         pools::check_nodes(&turn.catalogue, &turn.seen, &wish)?;
-        admission::pool_move(&turn.catalogue, &turn.seen, group.id, pool).map_err(Status::failed_precondition)?;
+        admission::pool_move(&turn.catalogue, &turn.seen, group.id, pool).map_err(rejected)?;
         let bytes = |volume: &VolumeRecord| volume.size_bytes.saturating_mul(volume.replicas_wanted() as u64);
         _admitted = super::overcommit::admit(engine, |_| Some((pool.to_owned(), bytes(group.volume?)))).await?;
     }
@@ -108,8 +108,8 @@ async fn to_node(
         return Ok(());
     }
     let turn: Turn<'_> = turn(engine).await?;
-    let command: Command = admission::requested_move(&turn.catalogue, &turn.seen, group.id, old, new)
-        .map_err(Status::failed_precondition)?;
+    let command: Command =
+        admission::requested_move(&turn.catalogue, &turn.seen, group.id, old, new).map_err(rejected)?;
     engine.meta.execute(&command).await?;
     set_policy(
         engine,

@@ -21,7 +21,7 @@ use cairn_catalogue::{Catalogue, Command, Fate, PlacementCommand, ReplicaMove, V
 use cairn_client::regions;
 use tonic::{Code, Status};
 
-use super::admission::{Turn, turn};
+use super::admission::{Turn, rejected, turn};
 use super::disk_removal::{reasons_to_keep, refuse_last_copy};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
@@ -79,8 +79,7 @@ async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId, force: bool) -> R
         let command = Command::ReplaceDisk { old, new };
         let (_, changes) = decide(&catalogue, &command).map_err(|refusal| Status::from(MetaError::from(refusal)))?;
         if !changes.is_empty() {
-            let owed: u64 =
-                admission::replacement(&catalogue, &turn.seen, old, new).map_err(Status::failed_precondition)?;
+            let owed: u64 = admission::replacement(&catalogue, &turn.seen, old, new).map_err(rejected)?;
             check(engine, &catalogue, (old, new), owed, taken.entry(new).or_default()).await?;
             if !force {
                 refuse_crowding(&catalogue, old, new)?;

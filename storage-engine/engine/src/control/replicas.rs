@@ -119,7 +119,7 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
     Ok(())
 }
 
-fn cannot_get(name: &str, wanted: usize, why: &str) -> Status {
+fn cannot_get(name: &str, wanted: usize, why: &admission::Blocked) -> Status {
     Status::failed_precondition(format!("volume '{name}' cannot get {wanted} replicas, since {why}"))
 }
 

@@ -23,7 +23,7 @@ use cairn_core::membership::generation_of;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
-use super::admission::{Trial, Turn, turn};
+use super::admission::{Trial, Turn, rejected, turn};
 use super::volume_leader::{self, Found, Leader};
 use super::{attach, exempt, points, sharing, snapshots};
 use crate::clock::now_unix_s;
@@ -99,7 +99,7 @@ async fn dry_run(engine: &Arc<Engine>, leader: &Leader, write_bytes: u64, keeps_
     let Leader { catalogue, volume, .. } = leader;
     admit(engine, catalogue, &[(volume, keeps_target)]).await?;
     let seen: Observation = observe::everything(engine, catalogue).await;
-    admission::revert(catalogue, &seen, volume, write_bytes).map_err(Status::failed_precondition)
+    admission::revert(catalogue, &seen, volume, write_bytes).map_err(rejected)
 }
 
 /// Checks the volumes' states, and that their limits allow all the snapshots that the reverts add. The flag says whether a revert has
@@ -147,7 +147,7 @@ pub(super) async fn admit_all(
     }
     admit(engine, &catalogue, &reverts).await?;
     let seen: Observation = observe::everything(engine, &catalogue).await;
-    admission::reverts(&catalogue, &seen, &writes).map_err(Status::failed_precondition)?;
+    admission::reverts(&catalogue, &seen, &writes).map_err(rejected)?;
     Ok(api::AdmitRevertsReply {})
 }
 
@@ -218,8 +218,7 @@ pub(super) async fn revert(
             admit(engine, &catalogue, &[(volume, request.to.is_empty())]).await?;
         }
         let turn: Turn<'_> = turn(engine).await?;
-        admission::revert(&turn.catalogue, &turn.seen, volume, request.write_bytes)
-            .map_err(Status::failed_precondition)?;
+        admission::revert(&turn.catalogue, &turn.seen, volume, request.write_bytes).map_err(rejected)?;
         drop(turn);
         let detached: Epoch = require_detached(engine, &catalogue, volume).await?;
         // The revert attaches the volume, and detaches it again.

@@ -19,6 +19,7 @@ use cairn_catalogue::{
 use cairn_core::event::{Command as CoreCommand, Member, MemberChange, Salvage};
 use tonic::{Request, Status};
 
+use super::admission::rejected;
 use super::salvaged_copy;
 use crate::disks::ask;
 use crate::peers::remains::{self, Left};
@@ -43,7 +44,7 @@ pub(super) async fn volume(
     };
     let group: GroupId = volume.group;
     let found: Vec<Remains> = replicas_left(engine, &catalogue, volume).await?;
-    let chosen: &Remains = salvage::choose(&catalogue, volume, &found, from).map_err(Status::failed_precondition)?;
+    let chosen: &Remains = salvage::choose(&catalogue, volume, &found, from).map_err(rejected)?;
     let survivor: Member = chosen.member;
     let mut consequences: Vec<String> = salvage::consequences(&catalogue, volume, &found, chosen);
     consequences.extend(further_consequences(engine, &catalogue, volume, survivor).await);

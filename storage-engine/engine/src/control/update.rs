@@ -10,7 +10,7 @@ use cairn_catalogue::planner::{admission, record_of};
 use cairn_catalogue::{Catalogue, Command, TenancyCommand, Update, VolumeRecord};
 use tonic::Status;
 
-use super::admission::{Turn, turn};
+use super::admission::{Turn, rejected, turn};
 use super::{exempt, inheritance, settings, terms};
 use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, volume_state};
@@ -92,7 +92,7 @@ async fn apply(
         if new.zones != old.zones {
             let Turn { catalogue, seen, .. } = zone_turn.insert(turn(engine).await?);
             let command: Command = TenancyCommand::SetTerms(volume.group, old.clone(), new.clone()).into();
-            admission::zone_change(catalogue, seen, volume.group, &command).map_err(Status::failed_precondition)?;
+            admission::zone_change(catalogue, seen, volume.group, &command).map_err(rejected)?;
         }
     }
     let actor: Actor = match standby_token {

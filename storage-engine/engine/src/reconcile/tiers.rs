@@ -112,7 +112,11 @@ async fn cool(engine: &Arc<Engine>, view: &Catalogue, mut volumes: Vec<&VolumeRe
             &command,
         ) {
             Ok(()) => _ = engine.meta.execute(&command).await?,
-            Err(why) => tracing::debug!(volume = volume.name, why, "an idle volume stays in its pool"),
+            Err(why) => tracing::debug!(
+                volume = volume.name,
+                why = why.to_string(),
+                "an idle volume stays in its pool"
+            ),
         }
     }
     Ok(())

@@ -56,7 +56,7 @@ fn clones_and_restores_count_each_other() {
         replicas: None,
         restore_bytes: 2 * GIB,
     });
-    let refusal: String = admit(&scene).unwrap_err();
+    let refusal: String = admit(&scene).unwrap_err().to_string();
     assert!(
         refusal.contains("node n2") && refusal.contains("5 GiB is reserved"),
         "{refusal}"
@@ -70,11 +70,14 @@ fn a_pool_move_counts_those_that_have_not_begun() {
     scene.stored_bytes = 4 * GIB;
     admission::pool_move(&scene.catalogue, &scene.seen(), FIRST.next(), "cold").unwrap();
     scene.send(FIRST, "cold");
-    let refusal: String = admission::pool_move(&scene.catalogue, &scene.seen(), FIRST.next(), "cold").unwrap_err();
+    let refusal: String = admission::pool_move(&scene.catalogue, &scene.seen(), FIRST.next(), "cold")
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("has 4 GiB free"), "{refusal}");
     assert!(
         admission::replacement(&scene.catalogue, &scene.seen(), disk(1), disk(4))
             .unwrap_err()
+            .to_string()
             .contains("belongs in pool 'default'")
     );
 }
@@ -91,7 +94,10 @@ fn a_retirement_and_more_replicas_need_room_and_a_dry_run_says_the_same() {
             [3 - blocked, blocked, 0]
         );
         assert_eq!(
-            admission::retirement(catalogue, seen, node(4)).err().as_ref(),
+            admission::retirement(catalogue, seen, node(4))
+                .err()
+                .map(|why| why.to_string())
+                .as_ref(),
             told.blocked.values().next()
         );
     }

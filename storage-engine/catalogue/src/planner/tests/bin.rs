@@ -97,7 +97,9 @@ fn a_disk_that_leaves_sheds_a_spare_replica_and_waits_for_a_last_one() {
         });
     }
     scene.pool(&[5, 6], "other");
-    let refusal = admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(4)]).unwrap_err();
+    let refusal: String = admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(4)])
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("`cairn bin empty v1`"), "{refusal}");
     scene.run(PlacementCommand::EmptyDisk(disk(4)));
     settle(&mut scene);

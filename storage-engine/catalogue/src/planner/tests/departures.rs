@@ -95,7 +95,9 @@ fn a_leaving_disk_is_emptied_before_it_is_taken_out_and_never_kept_again() {
     }
     assert!(scene.catalogue.is_out_for_good(disk(3)) && !scene.catalogue.is_leaving(disk(3)));
     assert_eq!(scene.catalogue.groups_on(disk(3)).count(), 0);
-    let refusal: String = admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(2)]).unwrap_err();
+    let refusal: String = admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(2)])
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("its disk is being removed"), "{refusal}");
 }
 

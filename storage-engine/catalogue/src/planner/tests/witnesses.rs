@@ -182,7 +182,7 @@ fn a_count_is_raised_while_the_removed_replicas_are_not_deleted_yet() {
         scene.run(command);
         scene.look(0);
         assert!(
-            scene.waiting().contains(admission::NOT_DROPPED_YET),
+            scene.waiting().contains(&admission::Blocked::NotDroppedYet.to_string()),
             "{}",
             scene.waiting()
         );
