@@ -5,7 +5,8 @@
 //! | `losses` | which disks are lost, and when unreachable nodes indicate an outage instead |
 //! | `room` | how much space unfinished work still needs |
 //! | `targets` | where a replica can move, and how many moves run concurrently |
-//! | `needs` | which replicas must move, the most urgent first |
+//! | `needs` | which replicas must move, and why |
+//! | `mandatory` | which of those moves begin now, the most urgent first |
 //! | `counts`, `meta` | when a volume, or the meta group, gets more members or fewer |
 //! | `obstacles` | which former replicas must make way for a rebuild |
 //! | `cancel`, `optional` | which moves are cancelled |
@@ -34,6 +35,7 @@ mod follow;
 mod forecast;
 mod laggards;
 mod losses;
+mod mandatory;
 mod meta;
 mod needs;
 mod obstacles;
@@ -169,7 +171,7 @@ impl Planner {
 
     /// Whether [`Self::plan`] may have something to do.
     pub fn is_plan_due(&self, catalogue: &Catalogue, now: Duration) -> bool {
-        now >= self.next_plan || self.nodes != catalogue.nodes || needs::is_any(catalogue)
+        now >= self.next_plan || self.nodes != catalogue.nodes || mandatory::is_any(catalogue)
     }
 
     /// Notes how far the replicas are that catch up, for [`Self::explain`].
