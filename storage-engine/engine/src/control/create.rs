@@ -38,7 +38,7 @@ use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause between two looks. A creation takes about 100 ms.
+/// The pause between two questions for the leader of a new volume, which the catalogue does not record.
 const PAUSE: Duration = Duration::from_millis(20);
 /// After so long somebody may be away, and engines are asked.
 const USUAL_MAX: Duration = Duration::from_secs(2);
@@ -426,7 +426,9 @@ pub(super) async fn until_it_serves(engine: &Arc<Engine>, group: GroupId) -> Res
             if is_over || (is_there && is_made && leads) {
                 return Ok(message);
             }
+            tokio::time::sleep(if is_late { LATE_PAUSE } else { PAUSE }).await;
+        } else {
+            engine.meta.wait_for_change(&view, begun + USUAL_MAX).await;
         }
-        tokio::time::sleep(if is_late { LATE_PAUSE } else { PAUSE }).await;
     }
 }

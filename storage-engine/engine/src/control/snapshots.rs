@@ -28,8 +28,6 @@ use crate::state::Engine;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two questions whether a disk hangs.
 const HUNG_PAUSE: Duration = Duration::from_secs(1);
-/// The pause between two looks: making a snapshot takes two commits.
-const PAUSE: Duration = Duration::from_millis(10);
 
 /// On the meta leader: commits, and waits until the volume's leader has made it.
 pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
@@ -83,7 +81,10 @@ pub(super) async fn until_taken(
             hung::of_volume(engine, &view, volume).await?;
             asked = Instant::now();
         }
-        tokio::time::sleep(PAUSE).await;
+        engine
+            .meta
+            .wait_for_change(&view, deadline.min(asked + HUNG_PAUSE))
+            .await;
     }
 }
 
@@ -193,15 +194,14 @@ pub(super) async fn delete(
     let deadline = Instant::now() + TIMEOUT;
     standing::record_change(engine, &catalogue, group).await;
     // One that clones need is hidden, and goes when they are whole.
-    let is_there = || {
-        engine
-            .meta
-            .view()
-            .snapshot_by_name(group, &request.name)
+    let is_there = |view: &Catalogue| {
+        view.snapshot_by_name(group, &request.name)
             .is_some_and(|own| own.id == snapshot)
     };
-    while is_there() && Instant::now() < deadline {
-        tokio::time::sleep(PAUSE).await;
+    let mut view: Arc<Catalogue> = engine.meta.view();
+    while is_there(&view) && Instant::now() < deadline {
+        engine.meta.wait_for_change(&view, deadline).await;
+        view = engine.meta.view();
     }
     Ok(api::DeleteSnapshotReply {
         warning: warning(&catalogue, volume, record),

@@ -17,6 +17,7 @@ use cairn_catalogue::{Catalogue, Command, Outcome, Refusal, codec, decide, gener
 use cairn_core::event::{Command as CoreCommand, CommandError, Member};
 use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::store::{RETRY_PAUSE, Store, StoreError};
 use crate::disks::{AskError, DiskThread, ask};
@@ -278,6 +279,17 @@ impl Meta {
     /// Hears of every new view.
     pub fn watch_view(&self) -> watch::Receiver<Arc<Catalogue>> {
         self.view.clone()
+    }
+
+    /// Waits until a view other than `known` is published, but not beyond `deadline`.
+    pub(crate) async fn wait_for_change(&self, known: &Arc<Catalogue>, deadline: Instant) {
+        let mut views: watch::Receiver<Arc<Catalogue>> = self.watch_view();
+        let changed = views.wait_for(|view| !Arc::ptr_eq(view, known));
+        let has_stopped: bool = matches!(timeout_at(deadline, changed).await, Ok(Err(_)));
+        // Once the applying thread has stopped, returning at once would make the caller's loop spin.
+        if has_stopped {
+            sleep_until(deadline).await;
+        }
     }
 
     /// Who leads, as known here.
