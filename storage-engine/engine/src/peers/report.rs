@@ -25,30 +25,23 @@ pub(crate) async fn replica(
     group: GroupId,
     replica: ReplicaId,
     dropped: bool,
-) -> Result<(), String> {
+) -> Result<(), Status> {
     let request = api::ReportReplicaRequest {
         volume_id: group.get(),
         replica_id: replica.get(),
         dropped,
         witness: Vec::new(),
     };
-    send(engine, request).await
+    report_replica(engine, Request::new(request)).await.map(drop)
 }
 
 /// Tells the meta leader what a replica knows better than the salvaged catalogue.
-pub(crate) async fn correction(engine: &Arc<Engine>, remains: &Remains) -> Result<(), String> {
+pub(crate) async fn correction(engine: &Arc<Engine>, remains: &Remains) -> Result<(), Status> {
     let request = api::ReportReplicaRequest {
         witness: codec::encode_remains(remains),
         ..Default::default()
     };
-    send(engine, request).await
-}
-
-async fn send(engine: &Arc<Engine>, request: api::ReportReplicaRequest) -> Result<(), String> {
-    match report_replica(engine, Request::new(request)).await {
-        Ok(_) => Ok(()),
-        Err(status) => Err(format!("not reported: {}", status.message())),
-    }
+    report_replica(engine, Request::new(request)).await.map(drop)
 }
 
 /// Tells the meta leader how far a replica is that comes, or that one which goes is gone.
@@ -58,17 +51,14 @@ pub(crate) async fn step(
     replica: ReplicaId,
     step: MoveStep,
     revision: LogIndex,
-) -> Result<(), String> {
+) -> Result<(), Status> {
     let request = api::AdvanceSwapRequest {
         volume_id: group.get(),
         replica_id: replica.get(),
         step: step.name().to_owned(),
         revision: revision.get(),
     };
-    advance_swap(engine, Request::new(request))
-        .await
-        .map(drop)
-        .map_err(|status| format!("not reported: {}", status.message()))
+    advance_swap(engine, Request::new(request)).await.map(drop)
 }
 
 /// Tells the meta leader of a replica, wherever the leader is.

@@ -86,7 +86,10 @@ impl Task for DonorDriver {
             if !may_go {
                 continue;
             }
-            match replicas::drop(engine, disk, &name, volume.group, status.replica).await {
+            match replicas::drop(engine, disk, &name, volume.group, status.replica)
+                .await
+                .map_err(|error| error.to_string())
+            {
                 Ok(()) => {
                     // This one's space may be enough, so the next one waits for a new measurement.
                     engine.fenced_wanted.lock().await.remove(&disk);

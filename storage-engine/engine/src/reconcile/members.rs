@@ -9,6 +9,7 @@ use cairn_catalogue::steps::{self, Step};
 use cairn_catalogue::{Catalogue, Group, MemberChanges, MoveStep};
 use cairn_core::event::{GroupStatus, Member, Role};
 
+use super::error::StepError;
 use super::watch::Task;
 use crate::disks::ask;
 use crate::peers::{report, survey};
@@ -50,7 +51,9 @@ impl Task for MoveDriver {
             };
             is_busy = true;
             if status.role == Role::Leader
-                && let Err(problem) = advance(engine, &view, disk, &group, status).await
+                && let Err(problem) = advance(engine, &view, disk, &group, status)
+                    .await
+                    .map_err(|error| error.to_string())
                 && self.problems.get(&id) != Some(&problem)
             {
                 tracing::info!(
@@ -72,7 +75,7 @@ async fn advance(
     disk: DiskId,
     group: &Group<'_>,
     mut status: GroupStatus,
-) -> Result<(), String> {
+) -> Result<(), StepError> {
     // What the catalogue has taken counts at once: the copy here may take a second to show it.
     let mut changes: MemberChanges = group.changes.clone();
     loop {
@@ -87,14 +90,14 @@ async fn advance(
         match next {
             None => return Ok(()),
             Some(Step::Report(replica, step)) => {
-                report::step(engine, group.id, replica, step, LogIndex(0)).await?;
+                report::step(engine, group.id, replica, step, LogIndex(0))
+                    .await
+                    .map_err(StepError::NotReported)?;
                 changes.advance(replica, step);
             }
             Some(Step::Change(change)) => {
-                let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
-                ask(&thread, (*change).clone(), CHANGE_TIMEOUT)
-                    .await
-                    .map_err(|error| error.to_string())?;
+                let thread = engine.disks.thread_of(disk).ok_or(StepError::DiskNotServing)?;
+                ask(&thread, (*change).clone(), CHANGE_TIMEOUT).await?;
                 tracing::info!(group = view.group_name(group.id), ?change, "changed members");
                 let mut all = survey::local_groups(engine, Some(&[group.id].into()))
                     .await
@@ -116,7 +119,7 @@ async fn settle(
     status: &GroupStatus,
     replica: ReplicaId,
     end: MoveStep,
-) -> Result<(), String> {
+) -> Result<(), StepError> {
     let (group, members) = (status.spec.group, &status.membership);
     let live = members
         .voters
@@ -128,7 +131,9 @@ async fn settle(
     if !steps::is_known(members, revision) {
         return Ok(());
     }
-    report::step(engine, group, replica, end, members.revision).await?;
+    report::step(engine, group, replica, end, members.revision)
+        .await
+        .map_err(StepError::NotReported)?;
     engine.signals.wake();
     Ok(())
 }

@@ -16,6 +16,7 @@ mod core_settings;
 mod disk_ends;
 mod disk_health;
 mod donors;
+mod error;
 mod expand;
 mod failure_detector;
 pub(crate) mod group_snapshots;

@@ -9,6 +9,7 @@ use cairn_catalogue::duties::{self, Duty};
 use cairn_catalogue::{Catalogue, MoveStep, VolumeRecord, salvage};
 use cairn_core::event::{Command as CoreCommand, GroupStatus, Member};
 
+use super::error::StepError;
 use super::init;
 use crate::disks::ask;
 use crate::peers::{report, route};
@@ -60,9 +61,9 @@ impl LocalReplicas {
                     Ok(())
                 }
                 Duty::Make | Duty::Join => make(engine, disk, duty, group, replica).await,
-                Duty::Drop if !is_present && may_have_successor() => {
-                    report::replica(engine, group, replica, true).await
-                }
+                Duty::Drop if !is_present && may_have_successor() => report::replica(engine, group, replica, true)
+                    .await
+                    .map_err(StepError::NotReported),
                 Duty::Drop => drop(engine, disk, &name, group, replica).await,
                 // It waits for other engines, so it has a task of its own.
                 Duty::Donate => continue,
@@ -87,7 +88,9 @@ impl LocalReplicas {
             if let Some(remains) = salvage::correction(view, member, status) {
                 let (name, result) = (
                     view.group_name(status.spec.group),
-                    report::correction(engine, &remains).await,
+                    report::correction(engine, &remains)
+                        .await
+                        .map_err(StepError::NotReported),
                 );
                 results.push((
                     status.spec.group,
@@ -137,27 +140,29 @@ async fn make(
     duty: Duty,
     group: GroupId,
     replica: ReplicaId,
-) -> Result<(), String> {
-    let current = route::current_catalogue(engine)
-        .await
-        .map_err(|status| status.message().to_owned())?;
+) -> Result<(), StepError> {
+    let current = route::current_catalogue(engine).await.map_err(StepError::NoCatalogue)?;
     let Some(spec) = duties::to_make(&current, group, replica) else {
         return Ok(());
     };
-    let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
+    let thread = engine.disks.thread_of(disk).ok_or(StepError::DiskNotServing)?;
     ask(&thread, CoreCommand::CreateGroup { spec, replica }, COMMAND_TIMEOUT)
         .await
-        .map_err(|error| format!("not made: {error}"))?;
+        .map_err(StepError::NotCreated)?;
     if group == GroupId::META {
         init::attach_meta_group(engine, disk, &thread)
             .await
-            .map_err(|error| format!("not attached: {error}"))?;
+            .map_err(StepError::NotAttached)?;
     }
     tracing::info!(group = current.group_name(group), %replica, %disk, "made a replica");
     if duty == Duty::Join {
-        report::step(engine, group, replica, MoveStep::Join, LogIndex(0)).await
+        report::step(engine, group, replica, MoveStep::Join, LogIndex(0))
+            .await
+            .map_err(StepError::NotReported)
     } else {
-        report::replica(engine, group, replica, false).await
+        report::replica(engine, group, replica, false)
+            .await
+            .map_err(StepError::NotReported)
     }
 }
 
@@ -167,14 +172,16 @@ pub(super) async fn drop(
     name: &str,
     group: GroupId,
     replica: ReplicaId,
-) -> Result<(), String> {
-    let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
+) -> Result<(), StepError> {
+    let thread = engine.disks.thread_of(disk).ok_or(StepError::DiskNotServing)?;
     if group == GroupId::META {
         engine.meta.detach(disk);
     }
     ask(&thread, CoreCommand::DropGroup(group), COMMAND_TIMEOUT)
         .await
-        .map_err(|error| format!("not dropped: {error}"))?;
+        .map_err(StepError::NotDropped)?;
     tracing::info!(group = name, %replica, %disk, "dropped a replica");
-    report::replica(engine, group, replica, true).await
+    report::replica(engine, group, replica, true)
+        .await
+        .map_err(StepError::NotReported)
 }

@@ -15,6 +15,7 @@ use cairn_catalogue::{Catalogue, SnapshotKind, SnapshotPhase, SnapshotRecord};
 use cairn_core::event::{Command, CommandReply, HistoryStep, Role};
 use tonic::Request;
 
+use super::error::StepError;
 use super::watch::Task;
 use crate::disks::DiskSet;
 use crate::disks::ask;
@@ -72,7 +73,9 @@ impl Task for SnapshotDriver {
                 disk,
                 generation: status.membership.generation(),
             };
-            if let Err(problem) = volume(engine, &view, leader, group).await
+            if let Err(problem) = volume(engine, &view, leader, group)
+                .await
+                .map_err(|error| error.to_string())
                 && self.problems.get(&group) != Some(&problem)
             {
                 tracing::info!(volume = view.group_name(group), problem, "snapshots have to wait");
@@ -84,14 +87,14 @@ impl Task for SnapshotDriver {
 }
 
 /// What is to be done for one volume, in the order of the numbers: a later one spends those before it.
-async fn volume(engine: &Arc<Engine>, view: &Catalogue, leader: Leader, group: GroupId) -> Result<(), String> {
+async fn volume(engine: &Arc<Engine>, view: &Catalogue, leader: Leader, group: GroupId) -> Result<(), StepError> {
     // The salvage would delete a snapshot that it has not found on the survivor.
     if view
         .volumes
         .get(&group)
         .is_some_and(|volume| volume.member_changes.is_salvaging())
     {
-        return Err("its salvage is incomplete".to_owned());
+        return Err(StepError::SalvageIncomplete);
     }
     for snapshot in view.snapshots_of(group) {
         match snapshot.phase {
@@ -105,14 +108,12 @@ async fn volume(engine: &Arc<Engine>, view: &Catalogue, leader: Leader, group: G
     Ok(())
 }
 
-async fn ask_core(disks: &DiskSet, disk: DiskId, command: Command) -> Result<CommandReply, String> {
-    let thread = disks.thread_of(disk).ok_or("its disk does not serve")?;
-    ask(&thread, command, ENTRY_TIMEOUT)
-        .await
-        .map_err(|error| error.to_string())
+async fn ask_core(disks: &DiskSet, disk: DiskId, command: Command) -> Result<CommandReply, StepError> {
+    let thread = disks.thread_of(disk).ok_or(StepError::DiskNotServing)?;
+    Ok(ask(&thread, command, ENTRY_TIMEOUT).await?)
 }
 
-async fn make(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> Result<(), String> {
+async fn make(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> Result<(), StepError> {
     let (group, snapshot) = (record.group, record.id);
     let command: Command = match record.kind {
         SnapshotKind::Plain => Command::CreateSnapshot { group, snapshot },
@@ -124,13 +125,13 @@ async fn make(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> 
         return delete(engine, leader, record).await;
     }
     let CommandReply::Committed(index) = reply else {
-        return Err(format!("the core answered a snapshot with {reply:?}"));
+        return Err(StepError::UnexpectedReply(Box::new(reply)));
     };
     let size_bytes = match ask_core(&engine.disks, leader.disk, Command::Snapshots(group)).await? {
         CommandReply::Snapshots(found) => found.iter().find(|one| one.id == snapshot).map(|one| one.size_blocks),
         _ => None,
     };
-    let size_bytes = size_bytes.ok_or("the snapshot is not there any more")? * BLOCK_BYTES;
+    let size_bytes = size_bytes.ok_or(StepError::SnapshotGone)? * BLOCK_BYTES;
     let made = api::ReportSnapshotRequest {
         volume_id: group.get(),
         snapshot_id: snapshot.get(),
@@ -144,7 +145,7 @@ async fn make(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> 
     Ok(())
 }
 
-async fn delete(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> Result<(), String> {
+async fn delete(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -> Result<(), StepError> {
     let (group, snapshot) = (record.group, record.id);
     ask_core(&engine.disks, leader.disk, Command::DeleteSnapshot { group, snapshot }).await?;
     let deleted = api::ReportSnapshotRequest {
@@ -159,9 +160,9 @@ async fn delete(engine: &Arc<Engine>, leader: Leader, record: &SnapshotRecord) -
     Ok(())
 }
 
-async fn tell(engine: &Arc<Engine>, request: api::ReportSnapshotRequest) -> Result<(), String> {
-    match report_snapshot(engine, Request::new(request)).await {
-        Ok(_) => Ok(()),
-        Err(status) => Err(format!("not reported: {}", status.message())),
-    }
+async fn tell(engine: &Arc<Engine>, request: api::ReportSnapshotRequest) -> Result<(), StepError> {
+    report_snapshot(engine, Request::new(request))
+        .await
+        .map(drop)
+        .map_err(StepError::NotReported)
 }
