@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use cairn_api::client::ClientId;
+use cairn_api::client::{ClientError, ClientId};
 use cairn_api::ids::{Epoch, GroupId, SnapshotId};
 
 /// Who opens an export, by the export's name.
@@ -62,8 +62,21 @@ impl fmt::Display for Pin {
     }
 }
 
+/// Why the name of an export cannot be parsed.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum NameError {
+    #[error(
+        "'{0}' after the volume's name is not 'client=NAME,generation=NUMBER', 'access=read', 'priority=background' or 'catalogue=local'"
+    )]
+    Suffix(String),
+    #[error("'{0}' is not a valid generation: it must be a number")]
+    Generation(String),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
 /// The volume's name in the name of an export, and who opens it.
-pub(super) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
+pub(super) fn parse_export(export: &str) -> Result<(&str, Opener), NameError> {
     let Some((volume, rest)) = export.split_once(',') else {
         return Ok((export, Opener::Anybody));
     };
@@ -78,20 +91,18 @@ pub(super) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
     Ok((volume, opener))
 }
 
-fn parse_client(rest: &str) -> Result<ClientId, String> {
+fn parse_client(rest: &str) -> Result<ClientId, NameError> {
     let parts: Option<(&str, &str)> = rest
         .strip_prefix("client=")
         .or_else(|| rest.strip_prefix("shared="))
         .and_then(|rest| rest.split_once(",generation="));
     let Some((client, generation)) = parts else {
-        return Err(format!(
-            "'{rest}' after the volume's name is not 'client=NAME,generation=NUMBER', 'access=read', 'priority=background' or 'catalogue=local'"
-        ));
+        return Err(NameError::Suffix(rest.to_owned()));
     };
     let generation: u64 = generation
         .parse()
-        .map_err(|_| format!("'{generation}' is not a valid generation: it must be a number"))?;
-    ClientId::new(client, generation).map_err(|error| error.to_string())
+        .map_err(|_| NameError::Generation(generation.to_owned()))?;
+    Ok(ClientId::new(client, generation)?)
 }
 
 #[cfg(test)]

@@ -259,7 +259,7 @@ impl<'a> Lookups<'a> {
 
     async fn look(&mut self, export: &str) -> Result<DeviceInfo, Miss> {
         self.last = None;
-        let (name, opener) = parse_export(export).map_err(Refusal::Refused)?;
+        let (name, opener) = parse_export(export).map_err(|error| Refusal::Refused(error.to_string()))?;
         let catalogue: Arc<Catalogue> = self.catalogue_for(name, opener).await?;
         let (volume, snapshot) = find(&catalogue, name, self.identity.as_ref())?;
         let snapshot_id: Option<SnapshotId> = snapshot.map(|snapshot| snapshot.id);

@@ -79,7 +79,7 @@ pub enum NbdError {
         /// The path.
         path: PathBuf,
         /// Why not.
-        reason: String,
+        reason: sockets::BindError,
     },
 }
 
