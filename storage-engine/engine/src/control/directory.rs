@@ -134,7 +134,7 @@ impl DirectoryDisk {
             tokio::task::block_in_place(|| Ok((Space::of(&file)?, file.metadata()?.blocks() * 512)))
                 .map_err(|error| self.failed(&error))?;
         if allocated_bytes < size_bytes {
-            let reason = |reason: String| self.refuse(format_args!("has a sparse file, and {reason}"));
+            let reason = |reason: directory::Unsuitable| self.refuse(format_args!("has a sparse file, and {reason}"));
             space.check(size_bytes, allocated_bytes, self.reserve).map_err(reason)?;
             tokio::task::block_in_place(|| directory::fill_holes(&file)).map_err(|error| self.failed(&error))?;
         }

@@ -31,6 +31,26 @@ const REFUSED: [(u32, &str); 2] = [
     (0x6573_5546, "FUSE, which may ignore flushes"),
 ];
 
+/// Why a directory cannot hold a disk. Each message follows the directory's name.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Unsuitable {
+    #[error("cannot be examined: {0}")]
+    Unreadable(Errno),
+    #[error("is on {0}. Choose a directory on one of {durable}", durable = DURABLE.map(|(_, name)| name).join(", "))]
+    Filesystem(String),
+    #[error(
+        "has no room for a disk of {wanted}: {free} of its filesystem's {size} are free, and the reserve is {reserve}, so \
+         at most {fitting} fit. Lower the size or the reserve, or free up space"
+    )]
+    NoSpace {
+        wanted: ByteSize,
+        size: ByteSize,
+        free: ByteSize,
+        reserve: Amount,
+        fitting: ByteSize,
+    },
+}
+
 /// The space of a filesystem.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
@@ -49,7 +69,7 @@ impl Space {
     }
 
     /// Refuses a file of `wanted_bytes` that would leave less than the reserve. It has `allocated_bytes` already.
-    pub(crate) fn check(self, wanted_bytes: u64, allocated_bytes: u64, reserve: Amount) -> Result<(), String> {
+    pub(crate) fn check(self, wanted_bytes: u64, allocated_bytes: u64, reserve: Amount) -> Result<(), Unsuitable> {
         let reserve_bytes: u64 = reserve.of(self.size_bytes).max(disk::SPARE_BYTES);
         let fitting_bytes: u64 = allocated_bytes + self.free_bytes.saturating_sub(reserve_bytes);
         if wanted_bytes <= fitting_bytes {
@@ -57,16 +77,19 @@ impl Space {
         }
         let [wanted, size, free, fitting] =
             [wanted_bytes, self.size_bytes, self.free_bytes, fitting_bytes].map(ByteSize);
-        Err(format!(
-            "has no room for a disk of {wanted}: {free} of its filesystem's {size} are free, and the reserve is {reserve}, so \
-             at most {fitting} fit. Lower the size or the reserve, or free up space"
-        ))
+        Err(Unsuitable::NoSpace {
+            wanted,
+            size,
+            free,
+            reserve,
+            fitting,
+        })
     }
 }
 
 /// Refuses a path on a filesystem that cannot hold a disk.
-pub(crate) fn check_filesystem(path: &Path) -> Result<(), String> {
-    let status = statfs(path).map_err(|error| format!("cannot be examined: {error}"))?;
+pub(crate) fn check_filesystem(path: &Path) -> Result<(), Unsuitable> {
+    let status = statfs(path).map_err(Unsuitable::Unreadable)?;
     #[allow(
         clippy::cast_possible_truncation,
         clippy::unnecessary_cast,
@@ -80,10 +103,7 @@ pub(crate) fn check_filesystem(path: &Path) -> Result<(), String> {
     let found: String = name_in(&VOLATILE)
         .or_else(|| name_in(&REFUSED))
         .unwrap_or_else(|| format!("a filesystem of type {magic:#x}"));
-    Err(format!(
-        "is on {found}. Choose a directory on one of {}",
-        DURABLE.map(|own| own.1).join(", ")
-    ))
+    Err(Unsuitable::Filesystem(found))
 }
 
 /// One mount of a filesystem. A bind mount has the device of its source, and the kernel reuses the ids of mounts, so it takes both.
@@ -156,7 +176,7 @@ mod tests {
             free_bytes: free_gib << 30,
         };
         assert_eq!(space(50).check(30 << 30, 0, Amount::RESERVE), Ok(()));
-        let refusal: String = space(50).check(31 << 30, 0, Amount::RESERVE).unwrap_err();
+        let refusal: String = space(50).check(31 << 30, 0, Amount::RESERVE).unwrap_err().to_string();
         assert!(refusal.contains("at most 30 GiB fit"), "{refusal}");
         assert_eq!(space(25).check(35 << 30, 30 << 30, Amount::RESERVE), Ok(()));
         assert!(space(5).check(31 << 30, 30 << 30, Amount::RESERVE).is_err());

@@ -77,6 +77,25 @@ pub enum Phase {
     Draining,
 }
 
+/// Why an engine cannot serve.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
+pub enum NotReady {
+    #[error("in no cluster yet: run `cairn cluster init`")]
+    Uninitialised,
+    #[error("reading its disks")]
+    Recovering,
+    #[error("stopping")]
+    Draining,
+    #[error("no disk serves")]
+    NoDisk,
+    #[error("the meta group has no leader")]
+    NoMetaLeader,
+    /// Another engine of the cluster is too old.
+    #[error("{0}")]
+    OldEngine(String),
+}
+
 /// The parts that the engine's tasks share. Each owns its state, and a function that needs only one takes that one.
 pub struct Engine {
     /// What it runs on.
@@ -219,21 +238,21 @@ impl Engine {
     }
 
     /// Whether it can serve, or why not yet.
-    pub fn readiness(&self) -> Result<(), String> {
+    pub fn readiness(&self) -> Result<(), NotReady> {
         match self.phase() {
-            Phase::Uninitialised => return Err("in no cluster yet: run `cairn cluster init`".to_owned()),
-            Phase::Recovering => return Err("reading its disks".to_owned()),
-            Phase::Draining => return Err("stopping".to_owned()),
+            Phase::Uninitialised => return Err(NotReady::Uninitialised),
+            Phase::Recovering => return Err(NotReady::Recovering),
+            Phase::Draining => return Err(NotReady::Draining),
             Phase::Ready => {}
         }
         if self.disks.serving().is_empty() {
-            return Err("no disk serves".to_owned());
+            return Err(NotReady::NoDisk);
         }
         if let Some(refusal) = self.rules.old_engine() {
-            return Err(refusal);
+            return Err(NotReady::OldEngine(refusal));
         }
         if !self.meta.has_leader() {
-            return Err("the meta group has no leader".to_owned());
+            return Err(NotReady::NoMetaLeader);
         }
         Ok(())
     }
