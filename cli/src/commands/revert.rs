@@ -2,7 +2,8 @@
 
 use cairn_api::control::{self, RevertPlan, RevertProgress};
 use cairn_api::features::Feature;
-use cairn_api::history::{Point, REVERT_HOLDER, Rollout, UNDO_PREFIX};
+use cairn_api::history::{Point, Rollout, UNDO_PREFIX};
+use cairn_api::holder::AttachedTo;
 use cairn_api::labels::ROLLOUT;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
@@ -189,7 +190,7 @@ async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
     let volume: control::Volume = context.volume(name).await?;
     if let Some(record) = volume
         .reservation()
-        .filter(|_| !volume.leader.is_empty() && volume.attached_to.is_empty())
+        .filter(|_| !volume.leader.is_empty() && volume.attachment() == AttachedTo::Nobody)
     {
         return end_reservation(context, name, record).await;
     }
@@ -208,7 +209,7 @@ async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
     let mut pauses: Pauses = Pauses::start();
     loop {
         let volume: control::Volume = context.renewed().volume(name).await?;
-        if !volume.leader.is_empty() && volume.attached_to != REVERT_HOLDER {
+        if !volume.leader.is_empty() && volume.attachment() != AttachedTo::Revert {
             return show(&context.renewed(), &volume).await;
         }
         pauses.next().await;

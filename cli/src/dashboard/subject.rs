@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_api::client::STANDBY;
 use cairn_api::control as api;
+use cairn_api::holder::AttachedTo;
 use cairn_api::labels;
 use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
@@ -175,7 +175,7 @@ pub(super) fn volume_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<
     }
     subject.add_fate(source, &volume.name, "")?;
     if let Some(own) = &volume.replication {
-        if volume.attached_to.as_deref() == Some(STANDBY) {
+        if volume.attached_to.as_deref().map(AttachedTo::of) == Some(AttachedTo::Fence) {
             subject.obstacle = Some(format!(
                 "This volume is a standby of the copy {}. Release it from that first.",
                 own.copy

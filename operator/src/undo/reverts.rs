@@ -7,7 +7,8 @@ use cairn_api::control::{
     AdmitRevertsRequest, CancelRevertRequest, DeleteSnapshotRequest, GetSnapshotRequest, GetVolumeRequest,
     ProtectVolumeRequest, RevertPlan, RevertProgress, RevertRecord, RevertStage, Snapshot, Volume,
 };
-use cairn_api::history::{REVERT_HOLDER, UNDO_PREFIX};
+use cairn_api::history::UNDO_PREFIX;
+use cairn_api::holder::AttachedTo;
 use cairn_api::reason::Reason;
 use cairn_backup::{now_unix_s, time_text};
 use cairn_client::{Engines, Failure, Kind, revert};
@@ -197,7 +198,7 @@ impl Member {
         if !has_snapshot(&pass.engines().await?, name, &undo).await? {
             return Ok(None);
         }
-        if self.volume.attached_to != REVERT_HOLDER {
+        if self.volume.attachment() != AttachedTo::Revert {
             return Ok(self.unfinished(&self.begin(pass, &undo, &back).await?));
         }
         let cancelling: String = format!("the revert of PVC {} is being cancelled", self.claim);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::claims::{MIGRATION_PREFIX, OMITTED, is_carried_over};
 use cairn_api::control::{DeleteVolumeRequest, ProtectVolumeRequest, Volume};
+use cairn_api::holder::AttachedTo;
 use cairn_api::labels::ORPHANED;
 use cairn_api::limits::CLAIM_BYTES_MAX;
 use cairn_client::Failure;
@@ -147,7 +148,7 @@ pub(super) async fn look(context: &Context, health_report: &HealthReport, claims
             })
             .await
             .map(drop)
-    } else if is_due && claims.is_abandoned(volume) && volume.attached_to.is_empty() {
+    } else if is_due && claims.is_abandoned(volume) && volume.attachment() == AttachedTo::Nobody {
         let request: DeleteVolumeRequest = DeleteVolumeRequest {
             name,
             keep_snapshots: true,

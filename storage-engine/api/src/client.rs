@@ -1,12 +1,7 @@
 //! The identity of named clients.
 //!
-//! A volume's replicated state records its holder in 16 bytes: either a node's id, which stands for all unnamed clients of that node,
-//! or a [`ClientId`], which stands for one generation of one named client.
-//!
-//! A node's id is a version 4 UUID and a client's is a version 8 UUID (RFC 9562, section 5.8: custom bits), so the two cannot be
-//! confused. The name is stored as a 60-bit digest, which is enough to distinguish thousands of clients.
-
-use crate::ids::NodeId;
+//! A [`ClientId`] stands for one generation of one named client. It has to fit in a [`crate::holder::Holder`], so the name is kept as a
+//! 60-bit digest, which is enough to distinguish thousands of clients.
 
 /// The highest generation that fits.
 pub const GENERATION_MAX: u64 = (1 << 61) - 1;
@@ -23,15 +18,12 @@ pub const FILE_SERVER_PREFIX: &str = "file-server.";
 pub const STANDBY: &str = "standby.cairn.storage";
 
 const DIGEST_BITS: u32 = 60;
-const VERSION: u8 = 0x80;
-const VARIANT: u64 = 1 << 63;
-const VARIANT_MASK: u64 = 0b11 << 62;
 
 /// A client that named itself, in one of its generations.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ClientId {
-    digest: u64,
-    generation: u64,
+    pub(crate) digest: u64,
+    pub(crate) generation: u64,
 }
 
 /// Why a client cannot be called so.
@@ -59,14 +51,6 @@ impl ClientId {
         Ok(Self { digest, generation })
     }
 
-    /// The holder of a shared volume during one term of its writers. No client can have its name.
-    pub fn of_term(term: u64) -> Self {
-        Self {
-            digest: digest("(shared)"),
-            generation: term.min(GENERATION_MAX),
-        }
-    }
-
     /// [`STANDBY`], with a token made of a random number.
     pub const fn standby(random: u64) -> Self {
         Self {
@@ -74,9 +58,6 @@ impl ClientId {
             generation: random % GENERATION_MAX + 1,
         }
     }
-
-    /// [`STANDBY`], as it holds a primary whose lease has expired. Nobody writes with this token.
-    pub const EXPIRED_LEASE: Self = Self::standby(GENERATION_MAX - 1);
 
     /// The generation.
     pub const fn generation(self) -> u64 {
@@ -92,44 +73,6 @@ impl ClientId {
     pub const fn precedes(self, later: Self) -> bool {
         self.digest == later.digest && self.generation < later.generation
     }
-
-    /// As the holder of a volume.
-    pub fn to_holder(self) -> NodeId {
-        let upper = upper_half(self.digest);
-        let lower = VARIANT | self.generation;
-        NodeId::from_bytes(((u128::from(upper) << 64) | u128::from(lower)).to_be_bytes())
-    }
-
-    /// The client that holds a volume, if it is one that named itself.
-    pub fn of_holder(holder: NodeId) -> Option<Self> {
-        let bytes = holder.to_bytes();
-        let [upper, lower] = [0, 8].map(|at| {
-            let mut half = [0; 8];
-            half.copy_from_slice(&bytes[at..at + 8]);
-            u64::from_be_bytes(half)
-        });
-        (bytes[6] & 0xf0 == VERSION && lower & VARIANT_MASK == VARIANT).then_some(Self {
-            digest: (upper >> 16 << 12) | (upper & 0xfff),
-            generation: lower & !VARIANT_MASK,
-        })
-    }
-}
-
-/// Whether a volume's holder is [`STANDBY`].
-#[inline]
-pub fn is_standby(holder: NodeId) -> bool {
-    holder
-        .to_bytes()
-        .starts_with(&const { upper_half(digest(STANDBY)).to_be_bytes() })
-}
-
-/// Whether a volume's holder may be writing a round.
-pub fn is_worker(holder: NodeId) -> bool {
-    is_standby(holder) && holder != ClientId::EXPIRED_LEASE.to_holder()
-}
-
-const fn upper_half(digest: u64) -> u64 {
-    (digest >> 12 << 16) | ((VERSION as u64) << 8) | (digest & 0xfff)
 }
 
 /// FNV-1a (Fowler, Noll, Vo), folded to the bits that there are.
@@ -144,6 +87,7 @@ pub(crate) const fn digest(name: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::holder::Holder;
 
     #[test]
     fn a_client_is_found_in_the_holder_that_it_became() {
@@ -153,22 +97,14 @@ mod tests {
             ("ip-10-0-0-1.ec2.internal", 1 << 40),
         ] {
             let client = ClientId::new(name, generation).unwrap();
-            let holder = client.to_holder();
-            assert_eq!(ClientId::of_holder(holder), Some(client), "{holder}");
+            let holder = Holder::from(client);
+            assert_eq!(holder.client(), Some(client), "{holder}");
             assert!(client.is_called(name) && !client.is_called("node-2"));
             assert_eq!(
                 holder.to_string().as_bytes()[14],
                 b'8',
                 "{holder} has another version than nodes have"
             );
-        }
-    }
-
-    #[test]
-    fn a_node_is_no_client() {
-        assert_eq!(ClientId::of_holder(NodeId::NIL), None);
-        for _ in 0..1000 {
-            assert_eq!(ClientId::of_holder(NodeId::random()), None);
         }
     }
 

@@ -32,7 +32,7 @@ impl Volume {
     /// The nodes or clients that have it attached: its writer, or all that share it.
     pub fn attached(&self) -> &[String] {
         match self.shared_with.as_slice() {
-            [] if !self.attached_to.is_empty() && self.iscsi_target.is_empty() => {
+            [] if self.attachment() != crate::holder::AttachedTo::Nobody && self.iscsi_target.is_empty() => {
                 std::slice::from_ref(&self.attached_to)
             }
             sharers => sharers,

@@ -1,6 +1,6 @@
 //! Recovery points and reverts, as they appear in snapshot ids and in a volume's holder. `docs/internals/undo.md` has the design.
 
-use crate::ids::{LogIndex, NodeId, SnapshotId};
+use crate::ids::{LogIndex, SnapshotId};
 
 /// The ids of points have `01` in their two highest bits. The catalogue's ids stay far below.
 const POINT_SHIFT: u32 = 62;
@@ -18,11 +18,6 @@ pub const POINTS_S: u64 = 86_400;
 pub const POINT_STEP_S: u64 = 600;
 /// The start of the default name of the snapshot that undoes a revert.
 pub const UNDO_PREFIX: &str = "before-revert-";
-/// What a volume is said to be attached to during a revert. No client can have this name.
-pub const REVERT_HOLDER: &str = "a revert";
-/// Where a UUID has its version, and one that no node or client has.
-const VERSION_BYTE: usize = 6;
-const REVERT_VERSION: u8 = 0x20;
 
 /// A snapshot that a volume's leader takes and drops without the catalogue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,37 +77,10 @@ pub struct Revert {
 }
 
 impl Revert {
-    /// As the holder of a volume. Of `target`, 56 bits are kept.
-    pub fn to_holder(self) -> NodeId {
-        let mut bytes: [u8; 16] = (u128::from(self.target.0) << 64 | u128::from(self.begun.0)).to_be_bytes();
-        bytes[0] = std::mem::replace(&mut bytes[VERSION_BYTE], REVERT_VERSION);
-        NodeId::from_bytes(bytes)
-    }
-
-    /// The revert that holds a volume, if one does.
-    #[inline]
-    pub fn of_holder(holder: NodeId) -> Option<Self> {
-        let mut bytes: [u8; 16] = holder.to_bytes();
-        if bytes[VERSION_BYTE] != REVERT_VERSION {
-            return None;
-        }
-        bytes[VERSION_BYTE] = std::mem::take(&mut bytes[0]);
-        Some(Self {
-            target: LogIndex(u64::from_be_bytes(*bytes.first_chunk()?)),
-            begun: LogIndex(u64::from_be_bytes(*bytes.last_chunk()?)),
-        })
-    }
-
     /// Whether the snapshot of this index must stay until the revert ends.
     pub fn needs(self, at: LogIndex) -> bool {
         at == self.target || at == self.begun
     }
-}
-
-/// Whether a volume with this holder may be halfway between two states. It is not read, and not even a salvage detaches it.
-#[inline]
-pub fn is_rewriting(holder: NodeId) -> bool {
-    Revert::of_holder(holder).is_some() || crate::client::is_standby(holder)
 }
 
 /// What a volume's label [`crate::labels::ROLLOUT`] says.
@@ -155,10 +123,9 @@ impl Rollout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::ClientId;
 
     #[test]
-    fn points_and_reverts_are_not_confused_with_other_ids() {
+    fn points_are_not_confused_with_other_ids() {
         let point: Point = Point {
             unix_s: 1_800_000_001,
             tag: Point::tag_of("a"),
@@ -169,17 +136,5 @@ mod tests {
         );
         let ids: [SnapshotId; 3] = [point.id(), SnapshotId(1 << 61), SnapshotId(u64::MAX)];
         assert_eq!(ids.map(Point::of), [Some(point), None, None]);
-        let revert: Revert = Revert {
-            target: LogIndex(0x00f1_f2f3_f4f5_f6f7),
-            begun: LogIndex(u64::MAX - 9),
-        };
-        let holders: [NodeId; 4] = [
-            revert.to_holder(),
-            NodeId::NIL,
-            NodeId::random(),
-            ClientId::of_term(1).to_holder(),
-        ];
-        assert_eq!(holders.map(Revert::of_holder), [Some(revert), None, None, None]);
-        assert_eq!(ClientId::of_holder(holders[0]), None);
     }
 }

@@ -13,6 +13,7 @@ pub mod freeze;
 #[cfg(feature = "grpc")]
 pub mod grpc;
 pub mod history;
+pub mod holder;
 pub mod ids;
 pub mod iscsi;
 pub mod labels;

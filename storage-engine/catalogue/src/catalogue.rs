@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::client::{ClientId, FILE_SERVER_PREFIX, STANDBY, is_standby};
-use cairn_api::history::{REVERT_HOLDER, Revert};
+use cairn_api::client::FILE_SERVER_PREFIX;
+use cairn_api::holder::{AttachedTo, Holder, HolderKind};
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, REGIONS_MAX, SnapshotId};
 use cairn_api::spec::VolumeSpec;
 use cairn_core::event::Member;
@@ -117,23 +117,20 @@ impl Catalogue {
     }
 
     /// Who holds a volume: a node, a client that is called like one, or its file server. Others are known by their number only.
-    pub fn holder_name(&self, holder: NodeId) -> String {
-        if Revert::of_holder(holder).is_some() {
-            return REVERT_HOLDER.to_owned();
+    pub fn holder_name(&self, holder: Holder) -> String {
+        match holder.kind() {
+            HolderKind::Revert(_) => AttachedTo::Revert.as_str().to_owned(),
+            HolderKind::Standby(_) | HolderKind::ExpiredLease => AttachedTo::Fence.as_str().to_owned(),
+            HolderKind::Node(node) => self.node_name(node),
+            HolderKind::Nobody | HolderKind::Shared(_) => holder.to_string(),
+            HolderKind::Client(client) => {
+                let mut nodes = self.nodes.values().map(|node| &node.name);
+                let mut file_servers = nodes.clone().map(|name| format!("{FILE_SERVER_PREFIX}{name}"));
+                (nodes.find(|name| client.is_called(name)).cloned())
+                    .or_else(|| file_servers.find(|name| client.is_called(name)))
+                    .unwrap_or_else(|| holder.to_string())
+            }
         }
-        if is_standby(holder) {
-            return STANDBY.to_owned();
-        }
-        let client = ClientId::of_holder(holder);
-        let is_called = |name: &str| client.is_some_and(|client| client.is_called(name));
-        let node = self.nodes.values().find(|node| is_called(&node.name));
-        let mut file_servers = self
-            .nodes
-            .values()
-            .map(|node| format!("{FILE_SERVER_PREFIX}{}", node.name));
-        node.map(|node| node.name.clone())
-            .or_else(|| client.and_then(|_| file_servers.find(|name| is_called(name))))
-            .unwrap_or_else(|| self.node_name(holder))
     }
 
     /// Whether the node is a member of the meta group.
@@ -541,7 +538,7 @@ impl Catalogue {
     }
 
     /// The node that a holder is, or runs on.
-    pub fn node_of_holder(&self, holder: NodeId) -> Option<&NodeRecord> {
+    pub fn node_of_holder(&self, holder: Holder) -> Option<&NodeRecord> {
         let name: String = self.holder_name(holder);
         self.node_by_name(&name)
             .or_else(|| self.node_by_name(name.strip_prefix(FILE_SERVER_PREFIX)?))

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_api::holder::Holder;
 use cairn_api::ids::{DiskId, LogIndex, NodeId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{GroupStatus, Member, Role};
@@ -55,7 +56,7 @@ pub struct ReplicaReport {
     /// Rises as it receives entries or the leader's state.
     pub progress: u128,
     /// Who uses the volume.
-    pub holder: Option<NodeId>,
+    pub holder: Option<Holder>,
     /// On the leader, the members that are silent or behind. Only it sees all of them at one instant.
     pub lagging: Vec<ReplicaId>,
     /// On the leader, the members that catch up, with what they lack of its log.
@@ -141,7 +142,7 @@ impl ReplicaReport {
                 status.last.get(),
                 status.catch_up.map(|catch_up| catch_up.staged_blocks),
             ),
-            holder: Some(status.holder).filter(|holder| !holder.is_nil()),
+            holder: Some(status.holder).filter(|holder| !holder.is_nobody()),
             backlogs: status
                 .backlogs
                 .iter()

@@ -1,6 +1,7 @@
 //! Volumes that several machines use: who is attached, and which one of them writes (`docs/internals/shared-volumes.md`).
 
 use cairn_api::client::ClientId;
+use cairn_api::holder::HolderKind;
 use cairn_api::iscsi::Export;
 use cairn_core::event::{AttachmentChange, Writer};
 
@@ -101,7 +102,7 @@ impl Sharing {
 
     /// Fences the writers of all earlier terms, and nobody else.
     pub fn fence(&self) -> AttachmentChange {
-        let holder: ClientId = ClientId::of_term(self.term);
+        let holder: HolderKind = HolderKind::Shared(self.term);
         if self.is_active() {
             AttachmentChange::resume(holder, holder)
         } else {

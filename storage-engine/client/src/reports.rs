@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use cairn_api::client::STANDBY;
 use cairn_api::control::Volume;
+use cairn_api::holder::AttachedTo;
 use cairn_api::labels::{COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT};
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
@@ -141,7 +141,7 @@ pub(crate) fn copies(volumes: &[Volume]) -> impl Iterator<Item = Vec<&Volume>> {
 /// Whether the engines have fenced a primary. A standby has no lease, or one that is known to be over.
 fn has_lost_lease(volume: &Volume) -> bool {
     let lease: Option<&String> = volume.labels.get(COPY_LEASE);
-    volume.attached_to == STANDBY && lease.is_some() && lease != volume.labels.get(COPY_LEASE_OVER)
+    volume.attachment() == AttachedTo::Fence && lease.is_some() && lease != volume.labels.get(COPY_LEASE_OVER)
 }
 
 /// The volumes that are fenced although their cluster was last known to be the primary. One that a failover has left behind keeps an
@@ -154,7 +154,7 @@ pub(crate) fn fenced_primaries(volumes: &[Volume]) -> impl Iterator<Item = &Volu
         members.into_iter().filter(is_current)
     });
     let by_lease = volumes.iter().filter(|own| has_lost_lease(own));
-    by_lease.chain(by_report.filter(|own| own.attached_to == STANDBY && !has_lost_lease(own)))
+    by_lease.chain(by_report.filter(|own| own.attachment() == AttachedTo::Fence && !has_lost_lease(own)))
 }
 
 /// A volume's part in a copy.
@@ -177,7 +177,7 @@ impl Replication {
             copy: printable(copy_of(volume)?.split('@').next()?),
             role: match report {
                 Some(report) => report.role,
-                None if volume.attached_to == STANDBY && !has_lost_lease(volume) => CopyRole::Standby,
+                None if volume.attachment() == AttachedTo::Fence && !has_lost_lease(volume) => CopyRole::Standby,
                 None => CopyRole::Primary,
             },
             report,

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use cairn_api::block::FrontendSession;
+use cairn_api::holder::Holder;
 use cairn_api::ids::{ClusterId, DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, Term};
 use cairn_client::sysfs::Places;
 use cairn_core::event::{
@@ -283,7 +284,7 @@ impl State {
                     applied: LogIndex(1),
                     last: LogIndex(1),
                     epoch: Epoch(0),
-                    holder: NodeId::NIL,
+                    holder: Holder::NOBODY,
                     size_blocks: self.sizes.get(&group).copied().unwrap_or(spec.size_blocks),
                     space: cairn_core::map::HeadSpace::default(),
                     snapshots: 0,

@@ -6,7 +6,8 @@
 use std::ops::Range;
 
 use cairn_api::history::{Point, Revert};
-use cairn_api::ids::{Epoch, LogIndex, NodeId, SnapshotId};
+use cairn_api::holder::{Holder, HolderKind};
+use cairn_api::ids::{Epoch, LogIndex, SnapshotId};
 use cairn_core::membership::first_epoch;
 use cairn_format::base::Base;
 use cairn_format::entry::EntryHeader;
@@ -66,13 +67,13 @@ impl History {
 
     /// The snapshot that the volume is being reverted to. Until then its content is a mixture.
     pub fn revert_target(&self) -> Option<SnapshotId> {
-        let revert: Revert = Revert::of_holder(self.end.holder)?;
+        let revert: Revert = self.end.holder.revert()?;
         Some(self.snapshots().iter().find(|own| own.at == revert.target.get())?.id)
     }
 
     /// Whether the volume is the standby of a copy. While a round is applied, its content is a mixture.
     pub fn is_standby(&self) -> bool {
-        cairn_api::client::is_worker(self.end.holder)
+        matches!(self.end.holder.kind(), HolderKind::Standby(_))
     }
 
     /// The log had all entries up to `index`.
@@ -100,8 +101,8 @@ impl History {
                 // A salvage fences all earlier writers.
                 if end.epoch < first_epoch(end.members.generation()) {
                     end.epoch = first_epoch(end.members.generation());
-                    if !cairn_api::history::is_rewriting(end.holder) {
-                        end.holder = NodeId::NIL;
+                    if !end.holder.may_rewrite() {
+                        end.holder = Holder::NOBODY;
                     }
                 }
             }
@@ -140,10 +141,8 @@ impl History {
 impl State {
     fn change_snapshots(&mut self, at: u64, header: &EntryHeader, id: SnapshotId) {
         let index_of = |id: SnapshotId| Some(LogIndex(self.snapshots.iter().find(|own| own.id == id)?.at));
-        let (is_new, revert): (bool, Option<Revert>) = (
-            id > self.snapshot_last && index_of(id).is_none(),
-            Revert::of_holder(self.holder),
-        );
+        let (is_new, revert): (bool, Option<Revert>) =
+            (id > self.snapshot_last && index_of(id).is_none(), self.holder.revert());
         let new: Snapshot = Snapshot {
             id,
             at,
@@ -162,14 +161,14 @@ impl State {
                 .filter(|own| own.id == point)
                 .for_each(|own| own.id = id),
             EntryHeader::Revert { target, .. } if is_new => {
-                if let Some(target) = index_of(target).filter(|_| self.holder.is_nil() && self.base.is_none()) {
+                if let Some(target) = index_of(target).filter(|_| self.holder.is_nobody() && self.base.is_none()) {
                     (self.epoch, self.holder) = (
                         self.epoch.next(),
                         Revert {
                             target,
                             begun: LogIndex(at),
                         }
-                        .to_holder(),
+                        .into(),
                     );
                     self.snapshots.push(new);
                 }

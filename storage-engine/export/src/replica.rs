@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_api::ids::{Epoch, GroupId, NodeId, ReplicaId, SnapshotId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, GroupId, ReplicaId, SnapshotId, Term};
 use cairn_core::LOG_BASE;
 use cairn_core::map::LEAF_SLOTS;
 use cairn_core::membership::Membership;
@@ -39,7 +40,7 @@ pub(crate) struct State {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) epoch: Epoch,
-    pub(crate) holder: NodeId,
+    pub(crate) holder: Holder,
     pub(crate) size_blocks: u64,
     pub(crate) base: Option<Base>,
     pub(crate) filled_blocks: u64,
@@ -117,7 +118,7 @@ impl Replica {
                 index: LOG_BASE,
                 term: LOG_BASE,
                 epoch: Epoch(0),
-                holder: NodeId::NIL,
+                holder: Holder::NOBODY,
                 size_blocks,
                 base,
                 filled_blocks: 0,

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cairn_api::history::Point;
-use cairn_api::ids::{Epoch, LogIndex, NodeId, SnapshotId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, LogIndex, SnapshotId, Term};
 use cairn_api::units::{BLOCK_SIZE, Lba};
 
 use crate::checksum::{self, BlockMismatch};
@@ -87,8 +88,8 @@ pub enum EntryHeader {
     Attach {
         /// The epoch that rules from here on.
         epoch: Epoch,
-        /// Who writes from here on; [`NodeId::NIL`] detaches.
-        holder: NodeId,
+        /// Who writes from here on; [`Holder::NOBODY`] detaches.
+        holder: Holder,
     },
     /// A command of the meta group's state machine. The payload is `length` bytes, zero-padded to whole blocks.
     Command {
@@ -393,7 +394,7 @@ enum View<'a> {
     },
     Attach {
         epoch: Epoch,
-        holder: NodeId,
+        holder: Holder,
     },
     Command {
         length: u32,
@@ -452,7 +453,7 @@ impl<'a> View<'a> {
             }
             OP_ATTACH => Self::Attach {
                 epoch: Epoch(reader.u64("epoch")?),
-                holder: reader.node("holder")?,
+                holder: reader.holder("holder")?,
             },
             OP_MEMBERS => Self::Members {
                 change: MemberChange::take(&mut reader)?,

@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use cairn_api::block::{BlockError, StatusExtent};
-use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 use cairn_api::units::Lba;
 
 use crate::member::Member;
@@ -176,11 +177,11 @@ pub enum GatewayOp {
     /// Take the attachment for `holder`, raising the epoch.
     Attach {
         /// Who will write; NIL to detach.
-        holder: NodeId,
+        holder: Holder,
         /// Under which condition.
         mode: AttachMode,
         /// Who asks; differs from `holder` only when it detaches.
-        requester: NodeId,
+        requester: Holder,
     },
     /// Give the attachment of `epoch` back; without effect if another one rules by now.
     Detach {

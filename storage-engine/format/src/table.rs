@@ -4,8 +4,9 @@
 //! place of every page. Version 3 refers to a [directory](crate::directory) instead, and ends with the [counts](crate::counts).
 
 use bytes::{BufMut, Bytes, BytesMut};
-use cairn_api::history::{Point, Revert};
-use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
+use cairn_api::history::Point;
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 
 use crate::base::{Base, put_base, take_base};
 use crate::counts::{Counts, RANGE_BYTES};
@@ -105,7 +106,7 @@ pub struct TableGroup {
     /// The attachment's epoch.
     pub epoch: Epoch,
     /// Its holder.
-    pub holder: NodeId,
+    pub holder: Holder,
     /// The table of persistent reservations; empty if there never was one.
     pub reservations: Vec<u8>,
     /// Which catalogues and connections are out of date, if that was ever recorded.
@@ -582,7 +583,7 @@ impl TableGroup {
             index: LogIndex(reader.u64("beginning of the log")?),
             term: Term(reader.u64("term of the beginning")?),
         };
-        let holder: NodeId;
+        let holder: Holder;
         Ok(Self {
             group,
             created_blocks,
@@ -598,7 +599,7 @@ impl TableGroup {
             snapshot_last: SnapshotId(reader.u64("last snapshot")?),
             created_sequence: reader.u64("sequence of the creation")?,
             holder: {
-                holder = reader.node("holder")?;
+                holder = reader.holder("holder")?;
                 holder
             },
             created_base: take_base(reader)?,
@@ -616,11 +617,11 @@ impl TableGroup {
     }
 }
 
-fn has_history(holder: NodeId, snapshots: &[TableSnapshot]) -> bool {
-    Revert::of_holder(holder).is_some() || snapshots.iter().any(|own| Point::of(own.id).is_some())
+fn has_history(holder: Holder, snapshots: &[TableSnapshot]) -> bool {
+    holder.revert().is_some() || snapshots.iter().any(|own| Point::of(own.id).is_some())
 }
 
-fn take_snapshots(reader: &mut Reader<'_>, holder: NodeId) -> Result<Vec<TableSnapshot>, FormatError> {
+fn take_snapshots(reader: &mut Reader<'_>, holder: Holder) -> Result<Vec<TableSnapshot>, FormatError> {
     let is_marked: bool = reader.skip_if(&HISTORY_MARKER);
     let snapshots: Vec<TableSnapshot> = take_list(reader, "count of snapshots", 25, take_snapshot)?;
     if is_marked != has_history(holder, &snapshots) {

@@ -1,7 +1,8 @@
 //! A volume's replicated state at one log index, except its blocks: the starting point of a replica that catches up without the log.
 
 use bytes::{BufMut, BytesMut};
-use cairn_api::ids::{Epoch, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, LogIndex, ReplicaId, SnapshotId, Term};
 
 use crate::base::{BASE_BYTES, Base, put_base, take_base};
 use crate::entry::EntryId;
@@ -44,8 +45,8 @@ pub struct VolumeState {
     pub term: Term,
     /// The attachment's epoch.
     pub epoch: Epoch,
-    /// Who writes; [`NodeId::NIL`] for nobody.
-    pub holder: NodeId,
+    /// Who writes, if anybody does.
+    pub holder: Holder,
     /// The table of persistent reservations; empty if there never was one.
     pub reservations: Vec<u8>,
     /// Which catalogues and connections are out of date, if that was ever recorded.
@@ -156,7 +157,7 @@ impl VolumeState {
         let index = LogIndex(reader.u64("index of the state")?);
         let term = Term(reader.u64("term of the state")?);
         let epoch = Epoch(reader.u64("epoch")?);
-        let holder = reader.node("holder")?;
+        let holder = reader.holder("holder")?;
         let size_blocks = reader.u64("size")?;
         if size_blocks > LBA_END_MAX {
             return Err(reader.out_of_range("size", size_blocks, "at most 2^51 blocks"));

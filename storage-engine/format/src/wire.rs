@@ -1,6 +1,7 @@
 //! The reader behind every decoder: takes fields one by one and names the one that is missing.
 
 use bytes::{BufMut, BytesMut};
+use cairn_api::holder::Holder;
 use cairn_api::ids::{ClusterId, DiskId, NodeId};
 
 use crate::error::FormatError;
@@ -118,6 +119,10 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn node(&mut self, field: &'static str) -> Result<NodeId, FormatError> {
         self.array(field).map(NodeId::from_bytes)
+    }
+
+    pub(crate) fn holder(&mut self, field: &'static str) -> Result<Holder, FormatError> {
+        self.array(field).map(Holder::from_bytes)
     }
 
     pub(crate) fn disk(&mut self, field: &'static str) -> Result<DiskId, FormatError> {

@@ -1,7 +1,7 @@
 //! One volume: its load and what slows it, its space, its replicas, its snapshots and its recovery points.
 
-use cairn_api::client::STANDBY;
 use cairn_api::control::{EngineActivity, GetActivityRequest, GetVolumeRequest, Load, RecoveryPoint};
+use cairn_api::holder::AttachedTo;
 use cairn_api::status::VolumeHealth;
 use cairn_api::units::ByteSize;
 use cairn_backup::time_text;
@@ -72,7 +72,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
 fn summary(volume: &VolumeView) -> String {
     let user: String = match volume.attached_to.as_deref() {
         None => "not attached".to_owned(),
-        Some(STANDBY) => "fenced".to_owned(),
+        Some(user) if AttachedTo::of(user) == AttachedTo::Fence => "fenced".to_owned(),
         Some(user) => format!("attached to {user}"),
     };
     let parts: [Option<String>; 8] = [

@@ -1,8 +1,8 @@
 //! The volume list. It is filtered, sorted and paginated on the server, so the page stays small even with 10,000
 //! volumes.
 
-use cairn_api::client::STANDBY;
 use cairn_api::control::Load;
+use cairn_api::holder::AttachedTo;
 use cairn_api::status::VolumeHealth;
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
@@ -129,7 +129,7 @@ fn row((volume, load): &Row<'_>) -> Markup {
         tr data-key=(volume.volume_id) {
             th scope="row" { (volume_link(volume)) }
             td { (health(volume)) }
-            td .wide { (volume.attached_to.as_deref().map_or(NOTHING, |user| if user == STANDBY { "fenced" } else { user })) }
+            td .wide { (volume.attached_to.as_deref().map_or(NOTHING, |user| if AttachedTo::of(user) == AttachedTo::Fence { "fenced" } else { user })) }
             td .number .wide { (or_nothing(load.map(|load| rate(load.reads + load.writes)))) }
             td .number .wide { (or_nothing(load.map(|load| throughput(load.read_bytes + load.write_bytes)))) }
             td .number { @if is_limited { span .note { "throttled " } } (or_nothing(load.and_then(mean_of).map(latency))) }

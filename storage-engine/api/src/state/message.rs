@@ -1,13 +1,17 @@
 //! Reads a volume's state from the control API's message, as engines of this and the previous release send it.
 
 use super::{Access, Content, Life, Role, State};
-use crate::client::STANDBY;
 use crate::control::{RevertRecord, RevertStage, Volume, VolumeState};
-use crate::history::REVERT_HOLDER;
+use crate::holder::AttachedTo;
 use crate::labels::{COPY, COPY_LEFT};
 use crate::reserved::LOST_KEY;
 
 impl Volume {
+    /// What it is attached to.
+    pub fn attachment(&self) -> AttachedTo<'_> {
+        AttachedTo::of(&self.attached_to)
+    }
+
     /// The revert that has reserved it.
     pub fn reservation(&self) -> Option<&RevertRecord> {
         self.reverts.iter().find(|own| own.stage() == RevertStage::Reserved)
@@ -34,16 +38,16 @@ impl From<&Volume> for State {
             Some(origin) if origin.backup.is_empty() => Content::Flattening,
             Some(_) if volume.first_volume_id != 0 => Content::Waking,
             Some(_) => Content::Restoring,
-            None if volume.attached_to == REVERT_HOLDER => Content::Reverting,
+            None if volume.attachment() == AttachedTo::Revert => Content::Reverting,
             None => Content::Complete,
         };
-        let access: Access = match volume.attached_to.as_str() {
-            STANDBY => Access::Fenced,
+        let access: Access = match volume.attachment() {
+            AttachedTo::Fence => Access::Fenced,
             _ if !volume.iscsi_target.is_empty() => Access::Exported,
             _ if !volume.shared_with.is_empty() => Access::Shared,
-            "" | REVERT_HOLDER if volume.reservation().is_some() => Access::Reserved,
-            "" | REVERT_HOLDER => Access::Free,
-            _ => Access::Exclusive,
+            AttachedTo::Nobody | AttachedTo::Revert if volume.reservation().is_some() => Access::Reserved,
+            AttachedTo::Nobody | AttachedTo::Revert => Access::Free,
+            AttachedTo::User(_) => Access::Exclusive,
         };
         let is_member: bool = volume.labels.contains_key(COPY) && !volume.labels.contains_key(COPY_LEFT);
         let role: Role = match (is_member, access == Access::Fenced) {

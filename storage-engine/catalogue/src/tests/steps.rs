@@ -1,6 +1,7 @@
 //! The order in which a leader changes members.
 
-use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, Term};
 use cairn_core::event::{Command, DamageCounts, GroupSpec, GroupStatus, HistoryStatus, Member, MemberChange, Role};
 use cairn_core::map::HeadSpace;
 use cairn_core::membership::Membership;
@@ -51,7 +52,7 @@ fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
         last: LAST,
         first: LogIndex(1),
         epoch: Epoch(0),
-        holder: NodeId::NIL,
+        holder: Holder::NOBODY,
         size_blocks: 0,
         base: None,
         filled_blocks: 0,

@@ -1,7 +1,7 @@
 //! The control plane's request to hand a volume's attachment from one holder to the next.
 
 use cairn_api::client::ClientId;
-use cairn_api::ids::NodeId;
+use cairn_api::holder::Holder;
 use cairn_format::peer::AttachMode;
 
 /// Which of the clients that share a volume may write. The catalogue decides it.
@@ -13,21 +13,15 @@ pub struct Writer {
     pub client: Option<ClientId>,
 }
 
-/// The term that a holder stands for, if it is that of a shared volume.
-pub(crate) fn term_of(holder: NodeId) -> Option<u64> {
-    let client: ClientId = ClientId::of_holder(holder)?;
-    (client == ClientId::of_term(client.generation())).then_some(client.generation())
-}
-
 /// From whom to whom a volume passes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AttachmentChange {
-    /// Who has it from then on; nobody if NIL.
-    pub holder: NodeId,
+    /// Who has it from then on, which may be nobody.
+    pub holder: Holder,
     /// Under which condition.
     pub mode: AttachMode,
     /// Who is held against the condition.
-    pub requester: NodeId,
+    pub requester: Holder,
 }
 
 impl AttachmentChange {
@@ -35,15 +29,15 @@ impl AttachmentChange {
     pub const fn detach(force: bool) -> Self {
         let mode = if force { AttachMode::Force } else { AttachMode::Take };
         Self {
-            holder: NodeId::NIL,
+            holder: Holder::NOBODY,
             mode,
-            requester: NodeId::NIL,
+            requester: Holder::NOBODY,
         }
     }
 
     /// To this client: unless another one lives that has it, or even then.
-    pub fn take(client: ClientId, force: bool) -> Self {
-        let holder = client.to_holder();
+    pub fn take(client: impl Into<Holder>, force: bool) -> Self {
+        let holder: Holder = client.into();
         let mode = if force { AttachMode::Force } else { AttachMode::Take };
         Self {
             holder,
@@ -53,20 +47,20 @@ impl AttachmentChange {
     }
 
     /// To `client`, if nobody was given the volume since it was given to `before`.
-    pub fn resume(client: ClientId, before: ClientId) -> Self {
+    pub fn resume(client: impl Into<Holder>, before: impl Into<Holder>) -> Self {
         Self {
-            holder: client.to_holder(),
+            holder: client.into(),
             mode: AttachMode::Resume,
-            requester: before.to_holder(),
+            requester: before.into(),
         }
     }
 
     /// Back from this client, if it has the volume, in this generation or an earlier one.
-    pub fn give_back(client: ClientId) -> Self {
+    pub fn give_back(client: impl Into<Holder>) -> Self {
         Self {
-            holder: NodeId::NIL,
+            holder: Holder::NOBODY,
             mode: AttachMode::Resume,
-            requester: client.to_holder(),
+            requester: client.into(),
         }
     }
 }

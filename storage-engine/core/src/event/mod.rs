@@ -25,6 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag};
 use cairn_api::client::ClientId;
+use cairn_api::holder::Holder;
 use cairn_api::ids::{DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
 use cairn_api::limits::VolumeLimits;
 use cairn_crypto::VolumeCipher;
@@ -35,7 +36,6 @@ use crate::map::{HeadSpace, SnapshotSpace};
 use crate::membership::{Membership, replica_last};
 
 pub use self::admission::{Admission, Inquiry, Machine, Since, is_superseded};
-pub(crate) use self::attachment::term_of;
 pub use self::attachment::{AttachmentChange, Writer};
 pub use self::changes::{ChangesPart, ChangesRequest};
 pub use self::comparison::{ComparedReplica, Comparison, ComparisonPace, Difference};
@@ -466,7 +466,7 @@ pub struct GroupStatus {
     /// The attachment's epoch.
     pub epoch: Epoch,
     /// Who holds it; NIL for nobody.
-    pub holder: NodeId,
+    pub holder: Holder,
     /// Its size, as far as the log is applied here.
     pub size_blocks: u64,
     /// What it shows where it has nothing, if it is a clone that is not whole yet.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_api::ids::NodeId;
+use cairn_api::holder::Holder;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 
 /// Blocks that are fetched together when a client needs one of them: 256 KiB.
@@ -23,7 +23,7 @@ pub enum RestoreStep {
         /// At most as many as an entry has.
         blocks: Range<u64>,
         /// With `None`, only where the volume has nothing of its own yet. Otherwise everywhere, if this is the volume's holder.
-        standby: Option<NodeId>,
+        standby: Option<Holder>,
     },
     /// All data below a block has been supplied: what is still missing there is zeros.
     Complete {

@@ -4,7 +4,7 @@
 //! All anonymous clients of a node count as one holder, the node. Their gateway attaches the volume on their first write, and detaches
 //! it when the last of them disconnects. It lets one machine of them write at a time ([`super::connection`]).
 //!
-//! A named client ([`ClientId`]) is a separate holder in each of its generations. The control plane hands it the volume with a
+//! A named client is a separate holder in each of its generations. The control plane hands it the volume with a
 //! committed entry ([`AttachmentChange`]), and its gateway only ever *renews* that attachment. Once the volume is handed to the next generation
 //! or to another holder, no write that the old one left in any socket can take effect. No generation is handed out twice, so no later
 //! request can make it the holder again. The gateway does not detach when a named client disconnects, so that it can reconnect. If it
@@ -20,13 +20,13 @@
 use std::time::Duration;
 
 use cairn_api::block::BlockError;
-use cairn_api::client::ClientId;
-use cairn_api::ids::{DiskId, Epoch, NodeId, ReplicaId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{DiskId, Epoch, ReplicaId};
 use cairn_format::peer::{AttachMode, GatewayOp, GatewayResult};
 
 use super::{Device, Gateway, Part, PartKind, SentRequest};
 use crate::disk::DiskContext;
-use crate::event::{AttachmentChange, DeviceId, Member, Opened, term_of};
+use crate::event::{AttachmentChange, DeviceId, Member, Opened};
 use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::time::Timestamp;
@@ -55,7 +55,7 @@ struct GivingBack {
 #[derive(Debug)]
 pub(super) struct Attachment {
     /// For whom the volume is held, or would be.
-    holder: NodeId,
+    holder: Holder,
     epoch: Option<Epoch>,
     /// It was held and nobody is known to have taken it: taking it again is a renewal.
     is_renewal: bool,
@@ -71,12 +71,12 @@ pub(super) struct Attachment {
 
 impl Attachment {
     /// For `holder`, who does not have the volume yet.
-    pub(super) fn of(holder: NodeId) -> Self {
+    pub(super) fn of(holder: Holder) -> Self {
         Self {
             holder,
             epoch: None,
             // What was handed to a client can only be renewed.
-            is_renewal: ClientId::of_holder(holder).is_some(),
+            is_renewal: holder.client().is_some(),
             asked: None,
             asked_for: None,
             giving_back: None,
@@ -87,12 +87,12 @@ impl Attachment {
 
     /// Whether it was handed to a client, which may come back for it.
     pub(super) fn is_named(&self) -> bool {
-        ClientId::of_holder(self.holder).is_some()
+        self.holder.client().is_some()
     }
 
     /// The term that it is held for, if the volume is shared.
     pub(super) fn term(&self) -> Option<u64> {
-        term_of(self.holder)
+        self.holder.term()
     }
 
     pub(super) fn epoch(&self) -> Option<Epoch> {
@@ -233,7 +233,7 @@ impl Gateway {
     fn fence(&mut self, context: &mut DiskContext, current: Epoch) {
         tracing::warn!(group = %self.spec.group, epoch = %current, "fenced: the volume was attached elsewhere");
         let holder = self.attachment.holder;
-        self.attachment = Attachment::of(context.config.node);
+        self.attachment = Attachment::of(context.config.node.into());
         self.is_guarded = true;
         for device in self.devices.values_mut().filter(|device| device.holder == holder) {
             device.fenced = Some(current);
@@ -264,21 +264,25 @@ impl Gateway {
 
     /// The control plane has handed the volume over, through this gateway. Whoever had it elsewhere is told by the leader.
     pub(super) fn handed(&mut self, context: &mut DiskContext, change: AttachmentChange, epoch: Epoch) {
-        if term_of(change.holder).is_some_and(|granted| Some(granted) < self.attachment.term()) {
+        if change
+            .holder
+            .term()
+            .is_some_and(|granted| Some(granted) < self.attachment.term())
+        {
             return;
         }
         let is_taken_away = change.holder != self.attachment.holder;
         if is_taken_away && self.attachment.epoch.is_some_and(|former| former < epoch) {
             self.fence(context, epoch);
         }
-        if ClientId::of_holder(change.holder).is_some() {
+        if change.holder.client().is_some() {
             self.hold_for(context, change.holder);
             self.attachment.epoch = Some(epoch);
         }
     }
 
     /// The volume is held for `holder` from here on, and what others have under way is given up.
-    pub(super) fn hold_for(&mut self, context: &mut DiskContext, holder: NodeId) {
+    pub(super) fn hold_for(&mut self, context: &mut DiskContext, holder: Holder) {
         if self.attachment.holder != holder {
             let left = BlockError::Busy {
                 holder: holder.to_string(),
@@ -290,7 +294,7 @@ impl Gateway {
 
     /// A client that named itself is connected. It was let in because the volume is its own; should somebody else have been given it
     /// since, and be here already, then that one keeps it.
-    pub(super) fn welcome(&mut self, context: &mut DiskContext, holder: NodeId) {
+    pub(super) fn welcome(&mut self, context: &mut DiskContext, holder: Holder) {
         if self.attachment.holder == holder || !self.keeps_out(holder) {
             self.hold_for(context, holder);
             self.pump(context);
@@ -298,9 +302,9 @@ impl Gateway {
     }
 
     /// Whether somebody is connected for whom the volume is held. Anonymous clients do not keep out the writer of a shared volume.
-    fn keeps_out(&self, other: NodeId) -> bool {
+    fn keeps_out(&self, other: Holder) -> bool {
         let holder = self.attachment.holder;
-        (self.attachment.is_named() || term_of(other).is_none())
+        (self.attachment.is_named() || other.term().is_none())
             && self
                 .devices
                 .values()
@@ -354,7 +358,7 @@ impl Gateway {
     pub(super) fn detach_if_unused(&mut self, context: &mut DiskContext) {
         let is_needed = !self.operations.is_empty() || self.serves_volume();
         if !is_needed && self.attachment.is_named() {
-            self.attachment = Attachment::of(context.config.node);
+            self.attachment = Attachment::of(context.config.node.into());
         }
         if !is_needed && let Some(epoch) = self.attachment.epoch.take() {
             self.attachment.is_renewal = false;

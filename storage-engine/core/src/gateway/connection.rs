@@ -90,8 +90,9 @@ impl Gateway {
     #[cold]
     pub(super) fn claim_for_machine(&mut self, context: &mut DiskContext, request: Held) -> Option<Held> {
         let own: Machine = self.devices.get(&request.device)?.admission.machine;
-        let is_unnamed_writer =
-            |device: &Device| device.holder == context.config.node && device.may_write() && !device.info.read_only;
+        let is_unnamed_writer = |device: &Device| {
+            device.holder == context.config.node.into() && device.may_write() && !device.info.read_only
+        };
         let mut rivals = self.devices.values().filter(|device| is_unnamed_writer(device));
         let Some(rival) = rivals.find(|device| !device.needs_claim && device.admission.machine != own) else {
             for device in self.devices.values_mut() {
@@ -112,7 +113,7 @@ impl Gateway {
     /// Another node has the volume, so no machine of this one's keeps the others out.
     pub(super) fn withdraw_claims(&mut self, context: &DiskContext) {
         for device in self.devices.values_mut() {
-            device.needs_claim = device.holder == context.config.node;
+            device.needs_claim = device.holder == context.config.node.into();
         }
     }
 

@@ -52,8 +52,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, StatusExtent, Tag};
-use cairn_api::client::{ClientId, is_standby};
-use cairn_api::ids::{DiskId, Epoch, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_api::client::ClientId;
+use cairn_api::holder::Holder;
+use cairn_api::ids::{DiskId, Epoch, LogIndex, ReplicaId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_crypto::VolumeCipher;
@@ -81,7 +82,7 @@ const NO_REPLY: u64 = 0;
 struct Device {
     info: DeviceInfo,
     /// Who uses it, as the holder of the volume: this node for all that did not name themselves.
-    holder: NodeId,
+    holder: Holder,
     /// Its client, if that shares the volume with others ([`takeover`]).
     sharer: Option<ClientId>,
     /// The epoch that fenced it, if it was: it may not write any more.
@@ -235,7 +236,7 @@ impl Gateway {
             route: route::Route::default(),
             probe: probe::Probe::default(),
             background: background::Background::default(),
-            attachment: Attachment::of(context.config.node),
+            attachment: Attachment::of(context.config.node.into()),
             takeover: takeover::Takeover::default(),
             inquiries: inquiry::Inquiries::default(),
             deferred: Vec::new(),
@@ -266,9 +267,9 @@ impl Gateway {
             self.seal = Seal::new(cipher, context);
         }
         let sharer: Option<ClientId> = client.filter(|_| info.shared);
-        let holder: NodeId = match sharer {
+        let holder: Holder = match sharer {
             Some(client) => self.takeover.holder_for(client),
-            None => client.map_or(context.config.node, ClientId::to_holder),
+            None => client.map_or(context.config.node.into(), Holder::from),
         };
         let state = Device {
             info,
@@ -284,7 +285,7 @@ impl Gateway {
         if matches!(admission.since, Since::Found(_)) {
             self.inquiries.ask_for(device);
         }
-        if client.is_some() && !holder.is_nil() {
+        if client.is_some() && !holder.is_nobody() {
             self.welcome(context, holder);
         }
     }
@@ -398,7 +399,7 @@ impl Gateway {
             return;
         };
         // A volume's limits are for its users: neither a backup nor a round of a copy waits for them.
-        let is_own = |device: &Device| device.info.background || is_standby(device.holder);
+        let is_own = |device: &Device| device.info.background || device.holder.is_fence();
         if self.limiter.is_limited() && self.devices.get(&device).is_some_and(is_own) {
             return self.lock(context, request);
         }

@@ -1,6 +1,6 @@
 //! Takeover of a shared volume: holds a client's first write until the control plane has made that client the writer.
 //!
-//! The catalogue names one [`Writer`] for each term, and the volume's holder during that term is [`ClientId::of_term`]. The leader lets
+//! The catalogue names one [`Writer`] for each term, and the volume's holder during that term is [`HolderKind::Shared`]. The leader lets
 //! a holder be succeeded by its own later generations only. So the ordinary renewal of the attachment takes the volume from every
 //! earlier term, waits for nobody, and is refused if it comes after a later term has begun. A gateway that has missed a change can
 //! therefore do no harm. `docs/internals/shared-volumes.md` has the whole argument.
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cairn_api::block::BlockError;
 use cairn_api::client::ClientId;
-use cairn_api::ids::NodeId;
+use cairn_api::holder::{Holder, HolderKind};
 
 use super::attachment::BUSY_GRACE;
 use super::limit::Held;
@@ -42,18 +42,18 @@ impl Takeover {
         self.held.first().map(|held| held.since)
     }
 
-    /// As whom a client holds the volume; nil unless it is the writer.
-    pub(super) fn holder_for(&self, client: ClientId) -> NodeId {
+    /// As whom a client holds the volume; nobody unless it is the writer.
+    pub(super) fn holder_for(&self, client: ClientId) -> Holder {
         match self.writer.client == Some(client) {
-            true => ClientId::of_term(self.writer.term).to_holder(),
-            false => NodeId::NIL,
+            true => HolderKind::Shared(self.writer.term).into(),
+            false => Holder::NOBODY,
         }
     }
 }
 
 impl Device {
     pub(super) fn needs_takeover(&self) -> bool {
-        self.sharer.is_some() && (self.holder.is_nil() || self.fenced.is_some())
+        self.sharer.is_some() && (self.holder.is_nobody() || self.fenced.is_some())
     }
 }
 
@@ -91,9 +91,9 @@ impl Gateway {
             }
         }
         if self.attachment.term().is_some_and(|held| held < writer.term) {
-            self.hold_for(context, context.config.node);
+            self.hold_for(context, context.config.node.into());
         }
-        let holder: NodeId = ClientId::of_term(writer.term).to_holder();
+        let holder: Holder = HolderKind::Shared(writer.term).into();
         if self.devices.values().any(|device| device.holder == holder) {
             self.welcome(context, holder);
         }

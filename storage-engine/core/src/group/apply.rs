@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
-use cairn_api::history::is_rewriting;
-use cairn_api::ids::{Epoch, LogIndex, NodeId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, LogIndex, Term};
 use cairn_api::units::Lba;
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::member::MemberChange;
@@ -59,7 +59,7 @@ pub(crate) fn apply_header(
     index: LogIndex,
     payload_block: u64,
     map: &mut BlockMap,
-    (epoch, holder): (&mut Epoch, &mut NodeId),
+    (epoch, holder): (&mut Epoch, &mut Holder),
     (reservations, standing): Records<'_>,
     seeded: Seeded,
 ) -> ApplyOutcome {
@@ -101,8 +101,8 @@ pub(crate) fn apply_header(
                 && !mutated!(seeded, SalvageKeepsWriters)
             {
                 *epoch = first_epoch(salvage.generation);
-                if !is_rewriting(*holder) {
-                    *holder = NodeId::NIL;
+                if !holder.may_rewrite() {
+                    *holder = Holder::NOBODY;
                 }
             }
             ApplyOutcome::Members(*change)
@@ -312,7 +312,7 @@ impl Group {
             return;
         }
         self.measure_commit(context, &proposal);
-        if matches!(outcome, ApplyOutcome::Attached(_)) && !self.attachment.holder().is_nil() {
+        if matches!(outcome, ApplyOutcome::Attached(_)) && !self.attachment.holder().is_nobody() {
             if let Some(cancelled) = self.revert() {
                 return super::snapshot::reply(context, self.spec.group, proposal.origin, cancelled.target);
             }
@@ -349,7 +349,7 @@ impl Group {
                 None => unreachable_entry(self, entry.index, "it is applied before its frame was written"),
             }
         };
-        let (holder_before, allocated_before): (NodeId, u64) = (self.attachment.holder(), self.map.allocated_blocks());
+        let (holder_before, allocated_before): (Holder, u64) = (self.attachment.holder(), self.map.allocated_blocks());
         let (ownership, records) = self.attachment.replicated_mut();
         let outcome = apply_header(
             &header,

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
-use cairn_api::client::{ClientId, is_standby};
-use cairn_api::history::is_rewriting;
-use cairn_api::ids::{DiskId, Epoch, NodeId, ReplicaId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{DiskId, Epoch, ReplicaId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{AttachMode, GatewayResult};
 use cairn_format::standing::Standing;
@@ -14,13 +13,12 @@ use super::Group;
 use super::apply::Records;
 use crate::config::Timing;
 use crate::disk::{DiskContext, Origin};
-use crate::event::term_of;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
 pub(super) struct Attachment {
     epoch: Epoch,
-    holder: NodeId,
+    holder: Holder,
     /// The table of persistent reservations, which only frontends interpret.
     reservations: Vec<u8>,
     /// Which connections are out of date ([`super::standing`]).
@@ -33,7 +31,7 @@ pub(super) struct Attachment {
 impl Attachment {
     pub(super) const fn new(
         epoch: Epoch,
-        holder: NodeId,
+        holder: Holder,
         reservations: Vec<u8>,
         standing: Option<Standing>,
         now: Timestamp,
@@ -52,7 +50,7 @@ impl Attachment {
         self.epoch
     }
 
-    pub(super) const fn holder(&self) -> NodeId {
+    pub(super) const fn holder(&self) -> Holder {
         self.holder
     }
 
@@ -65,7 +63,7 @@ impl Attachment {
     }
 
     /// The fields that a committed entry may change. Recovery applies entries with the same code, before there is a group.
-    pub(super) const fn replicated_mut(&mut self) -> ((&mut Epoch, &mut NodeId), Records<'_>) {
+    pub(super) const fn replicated_mut(&mut self) -> ((&mut Epoch, &mut Holder), Records<'_>) {
         (
             (&mut self.epoch, &mut self.holder),
             (&mut self.reservations, &mut self.standing),
@@ -103,9 +101,9 @@ impl Group {
         &mut self,
         context: &mut DiskContext,
         origin: Origin,
-        holder: NodeId,
+        holder: Holder,
         mode: AttachMode,
-        requester: NodeId,
+        requester: Holder,
     ) {
         if !self.may_propose(context, origin) {
             return;
@@ -118,7 +116,7 @@ impl Group {
         match refusal {
             Some(error) => context.reply(self.spec.group, origin, GatewayResult::Failed(error)),
             None => {
-                if mode != AttachMode::Resume && ClientId::of_holder(holder).is_some() {
+                if mode != AttachMode::Resume && holder.client().is_some() {
                     self.attachment.holder_heard = context.now;
                 }
                 let header = EntryHeader::Attach {
@@ -137,17 +135,17 @@ impl Group {
     fn refuse_attachment(
         &self,
         context: &DiskContext,
-        holder: NodeId,
+        holder: Holder,
         mode: AttachMode,
-        requester: NodeId,
+        requester: Holder,
     ) -> Option<BlockError> {
-        let is_own = self.attachment.holder == requester || (self.attachment.holder == holder && !holder.is_nil());
-        let [present, asking] = [self.attachment.holder, requester].map(ClientId::of_holder);
+        let is_own = self.attachment.holder == requester || (self.attachment.holder == holder && !holder.is_nobody());
+        let [present, asking] = [self.attachment.holder, requester].map(Holder::client);
         let (gives_way, is_outdated) = match (present, asking) {
             (Some(present), Some(asking)) => (present.precedes(asking), asking.precedes(present)),
             _ => (false, false),
         };
-        let is_reserved: bool = present.is_some() && asking.is_none() && !holder.is_nil();
+        let is_reserved: bool = present.is_some() && asking.is_none() && !holder.is_nobody();
         let fenced = BlockError::Fenced {
             current: self.attachment.epoch.get(),
         };
@@ -159,15 +157,17 @@ impl Group {
                     holder: self.attachment.holder.to_string(),
                 })
             }
-            AttachMode::Resume if is_standby(self.attachment.holder) => (!is_own).then_some(fenced),
-            _ if is_standby(self.attachment.holder) => (!is_standby(holder)).then(|| BlockError::Busy {
+            AttachMode::Resume if self.attachment.holder.is_fence() => (!is_own).then_some(fenced),
+            _ if self.attachment.holder.is_fence() => (!holder.is_fence()).then(|| BlockError::Busy {
                 holder: self.attachment.holder.to_string(),
             }),
             AttachMode::Force => None,
             _ if is_own || gives_way => None,
             AttachMode::Resume => (!mutated!(context.seeded, ResumesAfterTheft)).then_some(fenced),
             AttachMode::Take if is_outdated => Some(fenced),
-            AttachMode::Take if is_reserved || (!self.attachment.holder.is_nil() && self.is_holder_alive(context)) => {
+            AttachMode::Take
+                if is_reserved || (!self.attachment.holder.is_nobody() && self.is_holder_alive(context)) =>
+            {
                 Some(BlockError::Busy {
                     holder: self.attachment.holder.to_string(),
                 })
@@ -178,7 +178,7 @@ impl Group {
 
     fn is_holder_alive(&self, context: &DiskContext) -> bool {
         // Only the catalogue ends a shared attachment, which may have no connection for days.
-        term_of(self.attachment.holder).is_some() || self.is_holder_heard(context)
+        self.attachment.holder.term().is_some() || self.is_holder_heard(context)
     }
 
     /// Whether the holder's last request or keep-alive is within its timeout.
@@ -193,7 +193,7 @@ impl Group {
     /// Whether the holder has been silent since this replica leads, and a successor may not have had its chance yet.
     pub(super) fn waits_for_holder(&self, context: &DiskContext) -> bool {
         let timing: &Timing = &context.config.timing;
-        !self.attachment.holder.is_nil()
+        !self.attachment.holder.is_nobody()
             && self.attachment.holder_at.is_none()
             && context.now.since(self.catch_up.leading_since()) < timing.holder_timeout + timing.election_timeout()
     }
@@ -202,22 +202,22 @@ impl Group {
         if !self.may_propose(context, origin) {
             return;
         }
-        if epoch != self.attachment.epoch || is_rewriting(self.attachment.holder) {
+        if epoch != self.attachment.epoch || self.attachment.holder.may_rewrite() {
             // Another attachment rules by now: there is nothing to give back.
             return context.reply(self.spec.group, origin, GatewayResult::Done);
         }
         let header = EntryHeader::Attach {
             epoch: epoch.next(),
-            holder: NodeId::NIL,
+            holder: Holder::NOBODY,
         };
         self.propose(context, origin, &header, Bytes::new());
     }
 
     /// Tells the gateway through which the volume was used that it was taken away, so that it can tell who was connected then from who
     /// comes later. If the word is lost, it finds out with its next write.
-    fn tell_former_holder(&mut self, context: &mut DiskContext, former: NodeId, epoch: Epoch) {
+    fn tell_former_holder(&mut self, context: &mut DiskContext, former: Holder, epoch: Epoch) {
         // A leader that has not heard of the holder yet knows where a node with a replica serves its clients.
-        let member = || self.members.applied().all().find(|member| member.node == former);
+        let member = || self.members.applied().all().find(|member| former == member.node.into());
         let at_member = || {
             member().map(|member| match member.disk {
                 disk if disk == context.config.disk => Origin::Local(0),
@@ -235,7 +235,7 @@ impl Group {
     }
 
     /// An attachment is applied.
-    pub(super) fn attached(&mut self, context: &mut DiskContext, holder_before: NodeId, epoch: Epoch) {
+    pub(super) fn attached(&mut self, context: &mut DiskContext, holder_before: Holder, epoch: Epoch) {
         tracing::info!(group = %self.spec.group, %epoch, holder = %self.attachment.holder, "attached");
         // A renewal is no sign of life: a holder that hears no reply repeats it for ever.
         if self.attachment.holder != holder_before {
@@ -248,9 +248,9 @@ impl Group {
     /// from a live holder.
     pub(super) fn may_attract_leader(&self, context: &DiskContext, origin: Origin, to: ReplicaId) -> bool {
         self.member(to)
-            .is_some_and(|member| member.node == self.attachment.holder)
+            .is_some_and(|member| self.attachment.holder == member.node.into())
             || self.attachment.holder_at == Some(origin.unasked())
-            || self.attachment.holder.is_nil()
+            || self.attachment.holder.is_nobody()
             || !self.is_holder_alive(context)
     }
 }

@@ -17,7 +17,8 @@
 //! a configuration that excludes it, and finds its own addition in the log ([`super::members`]). Only raft-rs rejects such a state, so
 //! it is told that the receiver is a learner in it. This is harmless: a learner is in no quorum, and adding it again changes nothing.
 
-use cairn_api::ids::{Epoch, LogIndex, NodeId, SnapshotId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, LogIndex, SnapshotId, Term};
 use cairn_format::entry::EntryHeader;
 use cairn_format::volume_state::VolumeState;
 
@@ -68,7 +69,7 @@ impl Group {
             voters: members.voters,
             learners: members.learners,
             epoch: Epoch(0),
-            holder: NodeId::NIL,
+            holder: Holder::NOBODY,
             reservations: Vec::new(),
             standing: None,
             size_blocks: 0,

@@ -73,7 +73,7 @@ impl Group {
     }
 
     pub(crate) fn is_attached(&self) -> bool {
-        !self.attachment.holder().is_nil()
+        !self.attachment.holder().is_nobody()
     }
 
     fn stay_awake(&mut self, context: &DiskContext, ticks: u32) {

@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use cairn_api::history::Revert;
-use cairn_api::ids::{Epoch, LogIndex, NodeId, SnapshotId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, LogIndex, SnapshotId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 use cairn_format::standing::Standing;
@@ -15,8 +16,8 @@ use crate::event::{CommandError, CommandId, CommandReply, HistoryStep};
 use crate::map::BlockMap;
 
 /// Whether a revert delays an entry: a new snapshot would be of half a revert, and it needs two existing ones.
-pub(super) fn must_wait(header: &EntryHeader, map: &BlockMap, holder: NodeId) -> bool {
-    Revert::of_holder(holder).is_some_and(|revert| match *header {
+pub(super) fn must_wait(header: &EntryHeader, map: &BlockMap, holder: Holder) -> bool {
+    holder.revert().is_some_and(|revert| match *header {
         EntryHeader::SnapshotCreate { snapshot } => map.index_of(snapshot).is_none(),
         EntryHeader::SnapshotDelete { snapshot } => map.index_of(snapshot).is_some_and(|at| revert.needs(at)),
         _ => false,
@@ -28,7 +29,7 @@ pub(super) fn apply(
     header: &EntryHeader,
     index: LogIndex,
     map: &mut BlockMap,
-    (epoch, holder): (&mut Epoch, &mut NodeId),
+    (epoch, holder): (&mut Epoch, &mut Holder),
     standing: &mut Option<Standing>,
 ) -> ApplyOutcome {
     let made: Option<LogIndex> = match *header {
@@ -41,9 +42,12 @@ pub(super) fn apply(
         EntryHeader::Keep { snapshot, point } => map.keep_point(point, snapshot),
         EntryHeader::Revert { snapshot, .. } if map.is_spent(snapshot) => map.index_of(snapshot),
         EntryHeader::Revert { snapshot, target } => {
-            match map.index_of(target).filter(|_| holder.is_nil() && map.base().is_none()) {
+            match map
+                .index_of(target)
+                .filter(|_| holder.is_nobody() && map.base().is_none())
+            {
                 Some(target) => {
-                    (*epoch, *holder) = (epoch.next(), Revert { target, begun: index }.to_holder());
+                    (*epoch, *holder) = (epoch.next(), Revert { target, begun: index }.into());
                     if let Some(standing) = standing {
                         standing.rewritten_at = *epoch;
                     }
@@ -94,7 +98,7 @@ impl Group {
                         target: revert.begun,
                         begun: self.last_proposed().index.next(),
                     }
-                    .to_holder(),
+                    .into(),
                 },
             },
         };

@@ -164,6 +164,7 @@ pub(super) fn header_of(entry: &Entry) -> &Bytes {
 
 #[cfg(test)]
 mod tests {
+    use cairn_api::holder::Holder;
     use cairn_api::ids::{DiskId, NodeId};
     use cairn_format::member::{Member, MemberChange};
 
@@ -235,7 +236,7 @@ mod tests {
         assert_eq!(header_of(&proposed), &header);
         let write = EntryHeader::Attach {
             epoch: cairn_api::ids::Epoch(1),
-            holder: NodeId::NIL,
+            holder: Holder::NOBODY,
         };
         assert_eq!(
             raft_entry(9, 6, &write.encode()).get_entry_type(),

@@ -55,7 +55,8 @@ mod write_barrier;
 
 use std::collections::BTreeMap;
 
-use cairn_api::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, GroupId, ReplicaId};
 use cairn_format::entry::EntryId;
 use cairn_format::standing::Standing;
 use raft::{Config, RawNode, StateRole};
@@ -148,7 +149,7 @@ pub(crate) struct Recovered {
     /// The state for which it gave its own up, if it has not reached it.
     pub(crate) floor: Option<EntryId>,
     pub(crate) epoch: Epoch,
-    pub(crate) holder: NodeId,
+    pub(crate) holder: Holder,
     pub(crate) reservations: Vec<u8>,
     pub(crate) standing: Option<Standing>,
     pub(crate) applied: u64,
@@ -184,7 +185,7 @@ impl Recovered {
             spec,
             replica,
             epoch: Epoch(0),
-            holder: NodeId::NIL,
+            holder: Holder::NOBODY,
             reservations: Vec::new(),
             standing: None,
             applied: BASE,

@@ -87,8 +87,8 @@ impl Group {
             tag => points.iter().any(|own| own.tag == tag),
         };
         self.drop_points(context, dropped);
-        let is_incomplete: bool = cairn_api::history::is_rewriting(self.attachment.holder())
-            || self.map.base().is_some_and(|base| base.is_backup());
+        let is_incomplete: bool =
+            self.attachment.holder().may_rewrite() || self.map.base().is_some_and(|base| base.is_backup());
         if is_incomplete || is_redundant {
             return context.end_command(id, Ok(CommandReply::Done));
         }

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
-use cairn_api::ids::NodeId;
+use cairn_api::holder::Holder;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_format::base::Base;
 use cairn_format::checksum::block_crcs;
@@ -167,7 +167,7 @@ impl Group {
         context: &mut DiskContext,
         origin: Origin,
         blocks: &Range<u64>,
-        standby: Option<NodeId>,
+        standby: Option<Holder>,
     ) -> Result<Option<GatewayResult>, Missing> {
         let count: u64 = blocks.end.saturating_sub(blocks.start);
         if !(1..=ENTRY_BLOCKS_MAX.into()).contains(&count) || blocks.end > self.map.size_blocks() {

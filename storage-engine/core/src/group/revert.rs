@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{Allocation, BlockError};
 use cairn_api::history::Revert;
-use cairn_api::ids::{Epoch, GroupId, NodeId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, GroupId};
 use cairn_api::units::Lba;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader};
 use cairn_format::peer::{BlockPiece, GatewayResult};
@@ -79,7 +80,7 @@ pub(super) struct WriteBack {
 
 impl Group {
     pub(super) fn revert(&self) -> Option<Revert> {
-        Revert::of_holder(self.attachment.holder())
+        self.attachment.holder().revert()
     }
 
     fn attempt(&self) -> (u64, Epoch) {
@@ -142,7 +143,7 @@ impl Group {
                 context,
                 &EntryHeader::Attach {
                     epoch: self.attachment.epoch().next(),
-                    holder: NodeId::NIL,
+                    holder: Holder::NOBODY,
                 },
                 Bytes::new(),
             );

@@ -22,7 +22,6 @@
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
-use cairn_api::history::is_rewriting;
 use cairn_api::ids::SnapshotId;
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
@@ -58,7 +57,7 @@ impl Group {
             standing: self.attachment.standing(),
             epoch: self.attachment.epoch(),
             size_blocks: self.map.size_blocks(),
-            is_rewriting: is_rewriting(self.attachment.holder()),
+            is_rewriting: self.attachment.holder().may_rewrite(),
             has_snapshot: snapshot.is_some_and(|snapshot| self.map.snapshot(snapshot).is_some()),
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
+use cairn_api::holder::Holder;
 use cairn_api::ids::Epoch;
 use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, VolumeRecord};
@@ -93,7 +94,9 @@ async fn successor(
         .iter()
         .filter_map(|replica| seen.replicas.get(&replica.id));
     let newest: &api::ReplicaStatus = own.max_by_key(|status| status.epoch)?;
-    ClientId::of_holder(newest.holder.parse().ok()?).filter(|holder| client.precedes(*holder))
+    Holder::from_api(&newest.holder)
+        .client()
+        .filter(|holder| client.precedes(*holder))
 }
 
 /// A client connects: it may if the volume is its own still.
@@ -119,7 +122,7 @@ mod tests {
         let catalogue = cairn_catalogue::samples::sample(1);
         assert_eq!(holder_words(&catalogue, "n1"), "node 'n1'");
         assert_eq!(holder_words(&catalogue, "db-1"), "client 'db-1'");
-        let unknown = ClientId::new("db-2", 1).unwrap().to_holder().to_string();
+        let unknown = Holder::from(ClientId::new("db-2", 1).unwrap()).to_string();
         assert!(holder_words(&catalogue, &unknown).starts_with("a client that named itself elsewhere"));
         assert_eq!(client_in("data,client=db-1,generation=7"), Some("db-1"));
         assert_eq!(client_in("data,access=read"), None);

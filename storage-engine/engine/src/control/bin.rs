@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_api::client::ClientId;
 use cairn_api::control as api;
+use cairn_api::holder::HolderKind;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_api::limits::BIN_S_DEFAULT;
@@ -232,7 +232,7 @@ async fn undelete_leased(
     lease: &str,
 ) -> Result<api::UndeleteReply, Status> {
     if volume_state::current(engine, catalogue, volume).await.is_ok() {
-        attach::hand(engine, volume, AttachmentChange::take(ClientId::EXPIRED_LEASE, true)).await?;
+        attach::hand(engine, volume, AttachmentChange::take(HolderKind::ExpiredLease, true)).await?;
     }
     engine.meta.execute(command).await?;
     engine.signals.wake();

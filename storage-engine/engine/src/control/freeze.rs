@@ -13,6 +13,7 @@ use std::time::Duration;
 use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
 use cairn_api::control as api;
 use cairn_api::freeze::{ANSWER_TIME_MAX, FREEZE_TIME_MAX};
+use cairn_api::holder::Holder;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_catalogue::limits::TOGETHER_MAX;
 use cairn_catalogue::limits::check_snapshot_name;
@@ -226,7 +227,7 @@ fn require(mode: api::Freeze, results: &[Result<Mounted, String>]) -> Result<(),
 
 async fn holder(engine: &Arc<Engine>, volume: &VolumeRecord) -> Option<ClientId> {
     let found: Survey = survey::survey(engine, &engine.meta.view(), Some(volume)).await;
-    ClientId::of_holder(survey::leader_of(volume, &found)?.1.holder.parse().ok()?)
+    Holder::from_api(&survey::leader_of(volume, &found)?.1.holder).client()
 }
 
 /// Finds the node whose plugin has the volume, for a pod or for a file server.

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::GroupId;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::RestoreStep;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, LBA_END_MAX};
@@ -86,10 +87,10 @@ pub(super) async fn mark(
         )));
     }
     let client = asked.standby_token.map(|token| ClientId::new(STANDBY, token));
-    let standby: Option<NodeId> = client
+    let standby: Option<Holder> = client
         .transpose()
         .map_err(|error| Status::invalid_argument(error.to_string()))?
-        .map(ClientId::to_holder);
+        .map(Holder::from);
     let leader = match volume_leader::find(engine, &request, &asked.name).await? {
         Found::Elsewhere(mut client) => {
             return client

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use cairn_api::client::ClientId;
 use cairn_api::control as api;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
+use cairn_api::holder::Holder;
 use cairn_api::ids::{LogIndex, SnapshotId};
 use cairn_api::labels::ROLLOUT;
 use cairn_api::reserved::Owner;
@@ -170,11 +170,7 @@ async fn require_attached(engine: &Arc<Engine>, name: &str, node: &str) -> Resul
 }
 
 fn is_user(volume: &VolumeRecord, holder: &str, node: &str) -> bool {
-    holder
-        .parse()
-        .ok()
-        .and_then(ClientId::of_holder)
-        .is_some_and(|own| own.is_called(node))
+    Holder::from_api(holder).client().is_some_and(|own| own.is_called(node))
         || volume.sharing.clients().any(|own| own.name == node)
 }
 
@@ -264,7 +260,7 @@ mod tests {
     fn a_node_uses_only_a_volume_that_it_holds() {
         let mut catalogue: Catalogue = cairn_catalogue::samples::sample(1);
         let group: cairn_api::ids::GroupId = cairn_catalogue::samples::add_volume(&mut catalogue, "v", 8192, &[1]);
-        let holder: String = ClientId::new("a", 7).unwrap().to_holder().to_string();
+        let holder: String = Holder::from(cairn_api::client::ClientId::new("a", 7).unwrap()).to_api();
         let found: [bool; 3] = [(&*holder, "a"), (&holder, "b"), ("", "a")]
             .map(|(holder, node)| is_user(&catalogue.volumes[&group], holder, node));
         assert_eq!(found, [true, false, false]);

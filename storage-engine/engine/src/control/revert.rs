@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::history::{Point, Revert};
+use cairn_api::holder::Holder;
 use cairn_api::ids::{Epoch, GroupId, SnapshotId};
 use cairn_api::state::Operation;
 use cairn_api::units::{BLOCK_BYTES, Lba};
@@ -184,7 +185,7 @@ async fn admit_repetition(
     }
     let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
     let leader: &api::ReplicaStatus = volume_state::leader(volume, &seen)?;
-    let running: Option<Revert> = leader.holder.parse().ok().and_then(Revert::of_holder);
+    let running: Option<Revert> = Holder::from_api(&leader.holder).revert();
     if leader.epoch > undo.reverted_epoch && running.is_none_or(|revert| revert.begun != undo.index) {
         return Err(taken(
             "is of an earlier revert, and the volume may have been written since",
@@ -304,7 +305,7 @@ pub(super) async fn progress(
     match survey::leader_of(volume, &survey) {
         Some((_, leader)) if !is_current(leader) => "the volume is being salvaged".clone_into(&mut progress.obstacle),
         Some((_, leader)) if undo.phase == SnapshotPhase::Ready && leader.applied >= undo.index.get() => {
-            match leader.holder.parse().ok().and_then(Revert::of_holder) {
+            match Holder::from_api(&leader.holder).revert() {
                 Some(revert) if revert.begun == undo.index => {
                     (progress.reverted_bytes, progress.obstacle) =
                         (leader.reverted_bytes, leader.revert_obstacle.clone());
@@ -344,11 +345,8 @@ async fn record_and_cancel(
     let (_, leader) = survey::leader_of(volume, &survey)
         .filter(|_| !is_beginning)
         .ok_or_else(|| Status::unavailable("the volume's leader has not answered yet"))?;
-    let revert: Revert = leader
-        .holder
-        .parse()
-        .ok()
-        .and_then(Revert::of_holder)
+    let revert: Revert = Holder::from_api(&leader.holder)
+        .revert()
         .ok_or_else(|| Status::failed_precondition("it is not being reverted"))?;
     if let Some(undo) = catalogue
         .snapshots_of(volume.group)

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::history::Revert;
+use cairn_api::holder::{Holder, HolderKind};
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::state::Operation;
 use cairn_api::units::{ByteSize, counted};
@@ -165,7 +166,7 @@ async fn further_consequences(
             ByteSize(lost.bytes)
         ));
     }
-    let holder: Option<NodeId> = status.and_then(|status| status.holder.parse().ok());
+    let holder: Option<Holder> = status.map(|status| Holder::from_api(&status.holder));
     told.extend(holder.and_then(|holder| unfinished_rewrite(catalogue, volume, holder, &node)));
     for record in unfinished(catalogue, volume.group) {
         told.extend(salvage::readers(catalogue, record.group, record.id).iter().map(|clone| {
@@ -186,13 +187,13 @@ async fn further_consequences(
 }
 
 /// The survivor keeps a holder that rewrites the volume, whatever has become of that on the other replicas.
-fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: NodeId, node: &str) -> Option<String> {
-    if cairn_api::client::is_worker(holder) {
+fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: Holder, node: &str) -> Option<String> {
+    if matches!(holder.kind(), HolderKind::Standby(_)) {
         return Some(format!(
             "The replica on {node} is fenced by a copy, and may hold half a round. It stays fenced until `cairn copy run` or `cairn copy release` has seen to that."
         ));
     }
-    let revert: Revert = Revert::of_holder(holder)?;
+    let revert: Revert = holder.revert()?;
     let undo: Option<&SnapshotRecord> = catalogue
         .snapshots_of(volume.group)
         .find(|own| own.index == revert.begun);

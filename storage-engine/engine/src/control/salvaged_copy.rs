@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_api::client::is_worker;
 use cairn_api::control::Actor;
+use cairn_api::holder::{Holder, HolderKind};
 use cairn_api::ids::GroupId;
 use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED, copy_salvaged};
 use cairn_catalogue::{Catalogue, Update, VolumeRecord};
@@ -51,7 +51,7 @@ pub(super) async fn clear_if_whole(engine: &Arc<Engine>, group: GroupId, survivo
     let seen: Survey = survey::survey_group(engine, &catalogue, group, &[survivor.node].into()).await;
     let silent = || Status::unavailable("the salvage is not complete, so repeat the command: the disk does not answer");
     let holder: &str = &seen.replicas.get(&survivor.replica).ok_or_else(silent)?.holder;
-    if holder.parse().is_ok_and(is_worker) {
+    if matches!(Holder::from_api(holder).kind(), HolderKind::Standby(_)) {
         return Ok(());
     }
     label(engine, group, labels).await

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::features::Feature;
+use cairn_api::holder::HolderKind;
 use cairn_api::ids::{Epoch, GroupId};
 use cairn_api::state::Operation;
 use cairn_catalogue::{Catalogue, Command, Sharer, Sharing, SharingChange, VolumeRecord};
@@ -38,7 +39,7 @@ pub(super) async fn acquire(
     let taken: Result<Epoch, Status> = hand(
         engine,
         volume,
-        AttachmentChange::take(ClientId::of_term(volume.sharing.term), false),
+        AttachmentChange::take(HolderKind::Shared(volume.sharing.term), false),
     )
     .await;
     require_term(engine, volume).await?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_api::client::ClientId;
 use cairn_api::control as api;
+use cairn_api::holder::Holder;
 use cairn_api::ids::{DiskId, Epoch, GroupId, NodeId};
 use cairn_api::state::Operation;
 use cairn_catalogue::SnapshotPhase;
@@ -89,7 +90,7 @@ async fn order(
     let (leader, status) = survey::leader_of(volume, &seen)
         .filter(|_| traffic.has_all_engines)
         .ok_or_else(|| Status::unavailable(text("an engine does not answer")))?;
-    if !status.holder.is_empty() || traffic.is_open(volume) {
+    if !Holder::from_api(&status.holder).is_nobody() || traffic.is_open(volume) {
         return Err(Status::failed_precondition(text(
             "it is attached: disconnect its client, or run `cairn volume detach`",
         )));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control::{self as api, Actor};
+use cairn_api::holder::Holder;
 use cairn_api::spec::{Mutability, SETTINGS, Storage, VolumeSpec};
 use cairn_api::state::Operation;
 use cairn_catalogue::planner::{admission, record_of};
@@ -117,7 +118,7 @@ async fn confirm_worker(
     let worker: ClientId =
         ClientId::new(STANDBY, token).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
-    if volume_state::leader(volume, &seen)?.holder != worker.to_holder().to_string() {
+    if Holder::from_api(&volume_state::leader(volume, &seen)?.holder) != worker.into() {
         return Err(Status::aborted(format!(
             "volume '{}' was fenced again, or promoted",
             volume.name

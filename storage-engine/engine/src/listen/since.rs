@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_api::client::is_standby;
+use cairn_api::holder::Holder;
 use cairn_api::ids::{Epoch, SnapshotId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Opened, Since, is_superseded};
@@ -63,7 +63,7 @@ pub(super) async fn bind(
         Opener::Anybody | Opener::Background | Opener::Unconfirmed => None,
     };
     // A snapshot has one history, and a copy's worker is the one that rewrites.
-    let is_worker: bool = matches!(opener, Opener::Client(client) if is_standby(client.to_holder()));
+    let is_worker: bool = matches!(opener, Opener::Client(client) if Holder::from(client).is_fence());
     let since: Since = match epoch {
         _ if !is_kept || snapshot.is_some() || is_worker => Since::Unchecked,
         Some(epoch) => Since::Opened(Opened {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::client::{ClientId, HELD_GENERATION, STANDBY};
+use cairn_api::client::{ClientId, HELD_GENERATION};
 use cairn_api::control as api;
-use cairn_api::history::REVERT_HOLDER;
-use cairn_api::ids::{Epoch, NodeId};
+use cairn_api::holder::{AttachedTo, Holder, HolderKind};
+use cairn_api::ids::Epoch;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{AttachmentChange, Command as CoreCommand, CommandError, CommandReply};
 use tonic::Status;
@@ -33,14 +33,18 @@ pub(crate) async fn hand(
         spec: volume.present_spec(),
         change,
     };
-    let doing = if change.holder.is_nil() { "detached" } else { "attached" };
+    let doing = if change.holder.is_nobody() {
+        "detached"
+    } else {
+        "attached"
+    };
     let name = &volume.name;
     match ask(&thread, command, TIMEOUT).await {
         Ok(CommandReply::Attached(epoch)) => Ok(epoch),
         Ok(_) => Err(Status::internal("the disk's thread answered something else")),
         Err(AskError::Core(CommandError::Refused(reason))) => {
             // The core would name the readers' term, whose id is nobody's name.
-            let term: NodeId = ClientId::of_term(volume.sharing.term).to_holder();
+            let term: Holder = HolderKind::Shared(volume.sharing.term).into();
             let reason: String = match !volume.sharing.readers.is_empty() && change.holder != term {
                 true => volume.sharing.obstacle(name),
                 false => with_names(engine, reason),
@@ -60,7 +64,7 @@ pub(crate) async fn hand(
 /// People know nodes and clients by their names; the core knows their ids only.
 fn with_names(engine: &Engine, text: String) -> String {
     let view = engine.meta.view();
-    let ids: Vec<(String, NodeId)> = text
+    let ids: Vec<(String, Holder)> = text
         .split(|character: char| !character.is_ascii_hexdigit() && character != '-')
         .filter_map(|word| Some((word.to_owned(), word.parse().ok()?)))
         .collect();
@@ -74,7 +78,7 @@ fn with_names(engine: &Engine, text: String) -> String {
 
 /// A client that the engines of a volume's replicas know only by its id has given its name to the engine that serves it.
 pub(crate) async fn client_name(engine: &Arc<Engine>, volume: &VolumeRecord, holder: String) -> String {
-    let Ok(id) = holder.parse::<NodeId>() else {
+    let Ok(id) = holder.parse::<Holder>() else {
         return holder;
     };
     let request: tonic::Request<api::ListLocalReplicasRequest> = tonic::Request::new(api::ListLocalReplicasRequest {
@@ -97,16 +101,12 @@ pub(crate) async fn client_name(engine: &Arc<Engine>, volume: &VolumeRecord, hol
 
 /// Who has a volume, for a sentence: `name` is what [`super::survey::describe`] calls him.
 pub(crate) fn holder_words(catalogue: &Catalogue, name: &str) -> String {
-    if name == REVERT_HOLDER {
-        "a revert, which ends by itself or with `cairn volume revert NAME --cancel`".to_owned()
-    } else if name == STANDBY {
-        "its copy, which has fenced it (see `cairn copy status`)".to_owned()
-    } else if catalogue.node_by_name(name).is_some() {
-        format!("node '{name}'")
-    } else if name.parse::<NodeId>().is_ok() {
-        format!("a client that named itself elsewhere ({name})")
-    } else {
-        format!("client '{name}'")
+    match AttachedTo::of(name) {
+        AttachedTo::Revert => "a revert, which ends by itself or with `cairn volume revert NAME --cancel`".to_owned(),
+        AttachedTo::Fence => "its copy, which has fenced it (see `cairn copy status`)".to_owned(),
+        _ if catalogue.node_by_name(name).is_some() => format!("node '{name}'"),
+        _ if name.parse::<Holder>().is_ok() => format!("a client that named itself elsewhere ({name})"),
+        AttachedTo::Nobody | AttachedTo::User(_) => format!("client '{name}'"),
     }
 }
 

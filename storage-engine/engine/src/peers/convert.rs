@@ -402,11 +402,7 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
         applied: status.applied.get(),
         last: status.last.get(),
         epoch: status.epoch.get(),
-        holder: if status.holder.is_nil() {
-            String::new()
-        } else {
-            status.holder.to_string()
-        },
+        holder: status.holder.to_api(),
         allocated_bytes: bytes(status.space.allocated + status.witness_index_blocks),
         shared_bytes: bytes(status.space.shared),
         snapshot_bytes: bytes(status.space.snapshots + status.space.merging),

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::client::{STANDBY, is_standby};
 use cairn_api::control as api;
+use cairn_api::holder::{AttachedTo, Holder};
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_catalogue::VolumeKey;
@@ -543,7 +543,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
             origin.filled_bytes = status.filled_bytes.min(origin.size_bytes);
         }
         message.attached_to = match (&volume.sharing.iscsi, &volume.sharing.writer) {
-            _ if status.holder.parse().is_ok_and(is_standby) => STANDBY.to_owned(),
+            _ if Holder::from_api(&status.holder).is_fence() => AttachedTo::Fence.as_str().to_owned(),
             (Some(_), Some(serving)) => format!("iSCSI on {}", serving.name),
             (Some(_), None) => "iSCSI".to_owned(),
             (None, Some(writer)) => writer.name.clone(),
@@ -703,10 +703,7 @@ mod tests {
     #[test]
     fn whoever_has_a_volume_is_called_by_name() {
         let catalogue = sample(3);
-        let client = cairn_api::client::ClientId::new("db-1", 5)
-            .unwrap()
-            .to_holder()
-            .to_string();
+        let client = Holder::from(cairn_api::client::ClientId::new("db-1", 5).unwrap()).to_api();
         let mut survey = Survey::default();
         let tell = |holder_name: &str| api::ReplicaStatus {
             holder: client.clone(),

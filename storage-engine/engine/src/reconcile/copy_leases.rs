@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_api::client::{ClientId, is_standby};
+use cairn_api::holder::{Holder, HolderKind};
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_catalogue::VolumeKey;
@@ -87,10 +87,10 @@ async fn fence(engine: Arc<Engine>, volume: VolumeRecord) -> Option<()> {
     let local: Vec<(DiskId, GroupStatus)> = survey::local_groups(&engine, Some(&[volume.group].into())).await;
     local
         .iter()
-        .find(|(_, own)| own.role == Role::Leader && !is_standby(own.holder))?;
+        .find(|(_, own)| own.role == Role::Leader && !own.holder.is_fence())?;
     let seen: Survey = survey::survey(&engine, &engine.meta.view(), Some(&volume)).await;
     let (leader, _) =
-        survey::leader_of(&volume, &seen).filter(|(_, status)| !status.holder.parse().is_ok_and(is_standby))?;
+        survey::leader_of(&volume, &seen).filter(|(_, status)| !Holder::from_api(&status.holder).is_fence())?;
     let thread = engine.disks.thread_of(leader.disk)?;
     // This engine may not have heard of a renewal yet.
     let current: Arc<Catalogue> = route::catalogue_soon(&engine).await.ok()?;
@@ -99,7 +99,7 @@ async fn fence(engine: Arc<Engine>, volume: VolumeRecord) -> Option<()> {
             volume = volume.name,
             "fencing: its copy has not confirmed in time that this cluster is the primary"
         );
-        let change: AttachmentChange = AttachmentChange::take(ClientId::EXPIRED_LEASE, true);
+        let change: AttachmentChange = AttachmentChange::take(HolderKind::ExpiredLease, true);
         thread.command(
             Command::Attach {
                 spec: volume.present_spec(),

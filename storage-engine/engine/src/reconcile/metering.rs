@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
+use cairn_api::holder::Holder;
 use cairn_api::quota::SNAPSHOT_SPACE;
 use cairn_catalogue::codec::COMMAND_BYTES_MAX;
 use cairn_catalogue::{Catalogue, Reading, Sample, TenancyCommand};
@@ -95,7 +96,10 @@ async fn take(engine: &Arc<Engine>, mut sample: Sample) -> Result<(), Status> {
             reading.stored_bytes = Some(status.allocated_bytes);
             reading.snapshot_bytes = snapshot_space::for_bill(&view, volume.group, status);
             reading.quota_bytes = snapshot_space::for_quota(&view, volume.group, status);
-            (reading.is_open, reading.epoch) = (reading.is_open || !status.holder.is_empty(), status.epoch);
+            (reading.is_open, reading.epoch) = (
+                reading.is_open || !Holder::from_api(&status.holder).is_nobody(),
+                status.epoch,
+            );
         }
         // The time until the next sleep counts from the end of a wake, a restore or a stay in the bin.
         reading.is_open |= volume.is_restoring() || volume.binned.is_some();

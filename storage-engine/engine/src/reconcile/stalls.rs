@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::holder::Holder;
 use cairn_api::ids::GroupId;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 
@@ -25,7 +26,9 @@ pub(super) async fn run(engine: &Arc<Engine>) {
             let seen: Survey = survey::survey_volumes(engine, &view, &volumes, |_, has_any| has_any).await;
             let is_taken_over = |volume: &&VolumeRecord| match survey::leader_of(volume, &seen) {
                 // Its next user has come and gone.
-                Some((_, leader)) if leader.holder.is_empty() => engine.metrics.taken_over().contains(&volume.group),
+                Some((_, leader)) if Holder::from_api(&leader.holder).is_nobody() => {
+                    engine.metrics.taken_over().contains(&volume.group)
+                }
                 Some((_, leader)) => survey::is_used_elsewhere(&view, volume, &leader.holder, engine.node()),
                 None => false,
             };

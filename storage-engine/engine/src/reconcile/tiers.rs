@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::client::{ClientId, STANDBY};
+use cairn_api::holder::Holder;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, Command, TenancyCommand, VolumePolicy, VolumeRecord};
@@ -124,9 +125,11 @@ async fn cool(engine: &Arc<Engine>, view: &Catalogue, mut volumes: Vec<&VolumeRe
 
 /// The holder that an attempt to sleep has left.
 fn fence_of(volume: &VolumeRecord, seen: &Survey) -> Option<ClientId> {
-    ClientId::of_holder(survey::leader_of(volume, seen)?.1.holder.parse().ok()?).filter(|own| {
-        own.is_called(STANDBY) && own.generation() <= ClientId::standby(volume.policy.tier.attempts).generation()
-    })
+    Holder::from_api(&survey::leader_of(volume, seen)?.1.holder)
+        .client()
+        .filter(|own| {
+            own.is_called(STANDBY) && own.generation() <= ClientId::standby(volume.policy.tier.attempts).generation()
+        })
 }
 
 /// Makes sure that no attempt so far can succeed, and only then lifts a fence that one of them has left.

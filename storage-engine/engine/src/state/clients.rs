@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_api::client::ClientId;
-use cairn_api::ids::NodeId;
+use cairn_api::holder::Holder;
 
 use crate::file_worker::FileWorker;
 use crate::files::replace_file;
@@ -57,8 +56,8 @@ impl KnownClients {
     }
 
     /// What the client is called that holds a volume, if it is one that came here.
-    pub(crate) fn name_of(&self, holder: NodeId) -> Option<String> {
-        let client = ClientId::of_holder(holder)?;
+    pub(crate) fn name_of(&self, holder: Holder) -> Option<String> {
+        let client = holder.client()?;
         let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         names.iter().find(|name| client.is_called(name)).cloned()
     }
@@ -66,13 +65,15 @@ impl KnownClients {
 
 #[cfg(test)]
 mod tests {
+    use cairn_api::client::ClientId;
+
     use super::*;
 
     #[test]
     fn the_latest_clients_are_known_by_their_names() {
         let directory = tempfile::tempdir().unwrap();
         let known: KnownClients = KnownClients::load(directory.path());
-        let holder = |name: &str| ClientId::new(name, 7).unwrap().to_holder();
+        let holder = |name: &str| Holder::from(ClientId::new(name, 7).unwrap());
         known.note("db-1");
         assert_eq!(known.name_of(holder("db-1")).as_deref(), Some("db-1"));
         let (done, saved) = std::sync::mpsc::channel::<()>();
@@ -81,7 +82,7 @@ mod tests {
         let restarted: KnownClients = KnownClients::load(directory.path());
         assert_eq!(restarted.name_of(holder("db-1")).as_deref(), Some("db-1"));
         assert_eq!(known.name_of(holder("db-2")), None);
-        assert_eq!(known.name_of(NodeId::random()), None);
+        assert_eq!(known.name_of(cairn_api::ids::NodeId::random().into()), None);
         for number in 0..NAMES_MAX {
             known.note(&format!("other-{number}"));
         }

@@ -298,8 +298,8 @@ impl Decoder<'_> {
                 }
             }
             5 => GatewayOp::Attach {
-                holder: self.reader.node("holder")?,
-                requester: self.reader.node("requester")?,
+                holder: self.reader.holder("holder")?,
+                requester: self.reader.holder("requester")?,
                 mode: self.attach_mode()?,
             },
             6 => GatewayOp::KeepAlive {

@@ -2,7 +2,8 @@
 
 use super::strategies;
 use bytes::Bytes;
-use cairn_api::ids::{DiskId, NodeId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::DiskId;
 use cairn_api::units::BLOCK_SIZE;
 use cairn_format::checksum::block_crcs;
 use cairn_format::entry::{BlockCrcs, EntryHeader, HEADER_BYTES_MAX};
@@ -197,7 +198,7 @@ fn superblocks_of_two_disks_are_not_chosen_from() {
 fn an_unknown_operation_is_refused_by_name() {
     let mut bytes = EntryHeader::Attach {
         epoch: Default::default(),
-        holder: NodeId::NIL,
+        holder: Holder::NOBODY,
     }
     .encode()
     .to_vec();

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use cairn_api::block::{Allocation, StatusExtent};
+use cairn_api::holder::Holder;
 use cairn_api::ids::{ClusterId, DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
 use cairn_api::units::{BLOCK_SIZE, Lba};
 use cairn_format::anchor::{Anchor, CheckpointPlace, LogBeginning, TablePlace};
@@ -40,6 +41,10 @@ pub(crate) fn disk() -> impl Strategy<Value = DiskId> {
 
 pub(crate) fn node() -> impl Strategy<Value = NodeId> {
     any::<[u8; 16]>().prop_map(NodeId::from_bytes)
+}
+
+fn holder() -> impl Strategy<Value = Holder> {
+    any::<[u8; 16]>().prop_map(Holder::from_bytes)
 }
 
 pub(crate) fn cluster() -> impl Strategy<Value = ClusterId> {
@@ -118,7 +123,7 @@ pub(crate) fn entry_header() -> impl Strategy<Value = EntryHeader> {
             epoch: Epoch(epoch),
             table
         }),
-        (any::<u64>(), node()).prop_map(|(epoch, holder)| EntryHeader::Attach {
+        (any::<u64>(), holder()).prop_map(|(epoch, holder)| EntryHeader::Attach {
             epoch: Epoch(epoch),
             holder
         }),
@@ -374,7 +379,7 @@ fn kept_entry() -> impl Strategy<Value = KeptEntry> {
 }
 
 fn table_group() -> impl Strategy<Value = TableGroup> {
-    let numbers = (any::<[u64; 17]>(), node(), base(), base());
+    let numbers = (any::<[u64; 17]>(), holder(), base(), base());
     let members = (vec(member(), 0..=5), vec(member(), 0..=16), vec(member(), 0..=2));
     let lists = (
         vec(table_snapshot(), 0..6),
@@ -568,7 +573,12 @@ fn portion(blocks_max: u32) -> impl Strategy<Value = (Portion, Bytes)> {
 }
 
 fn volume_state() -> impl Strategy<Value = VolumeState> {
-    let numbers = (any::<[u64; 6]>(), prop_oneof![Just(0), 1_u64..=1 << 51], node(), base());
+    let numbers = (
+        any::<[u64; 6]>(),
+        prop_oneof![Just(0), 1_u64..=1 << 51],
+        holder(),
+        base(),
+    );
     let snapshots = proptest::collection::btree_map(0_u64..=1 << 48, any::<(u64, u64)>(), 0..20);
     let snapshot = |(at, (id, size_blocks))| StateSnapshot {
         id: SnapshotId(id),
@@ -885,7 +895,7 @@ fn gateway_op() -> impl Strategy<Value = GatewayOp> {
                 snapshot,
             }
         ),
-        (node(), mode, node()).prop_map(|(holder, mode, requester)| GatewayOp::Attach {
+        (holder(), mode, holder()).prop_map(|(holder, mode, requester)| GatewayOp::Attach {
             holder,
             mode,
             requester

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use cairn_api::history::Revert;
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_core::event::{Base, Command, CommandReply, GroupSpec, HistoryStep, Member, MemberChange};
 
@@ -133,7 +132,7 @@ fn await_revert(world: &mut World) {
     world.until("a revert ends", |world| {
         world.settle();
         let leader: usize = world.leader();
-        Revert::of_holder(world.cluster.status(leader, world.spec.group).holder).is_none()
+        world.cluster.status(leader, world.spec.group).holder.revert().is_none()
     });
 }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::block::BlockOp;
-use cairn_api::history::{Point, Revert};
+use cairn_api::history::Point;
 use cairn_api::ids::SnapshotId;
 use cairn_core::event::{Command, CommandReply, DeviceId, HistoryStep, SpaceStatus};
 use cairn_history::rng::Rng;
@@ -171,7 +171,7 @@ impl World {
             },
         ))?;
         let leader: usize = self.volume.cluster.leader(GROUP)?;
-        Some(Revert::of_holder(self.volume.cluster.status(leader, GROUP).holder).is_some())
+        Some(self.volume.cluster.status(leader, GROUP).holder.revert().is_some())
     }
 
     fn revert(&mut self, target: SnapshotId) {
@@ -285,7 +285,7 @@ impl World {
         let is_done: bool = self.volume.ask(command).is_some();
         let cluster: &mut Cluster = &mut self.volume.cluster;
         let leader: Option<usize> = cluster.leader(GROUP);
-        let has_ended = |leader: usize| Revert::of_holder(cluster.status(leader, GROUP).holder).is_none();
+        let has_ended = |leader: usize| cluster.status(leader, GROUP).holder.revert().is_none();
         assert!(
             !is_done || leader.is_some_and(has_ended),
             "[history] {command:?} during a revert"

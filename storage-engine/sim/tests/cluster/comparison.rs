@@ -70,7 +70,7 @@ impl Scene {
     /// Asks node 0 to hand over. The client leaves first, because leadership stays with it.
     fn transfer_to(&mut self, node: usize) {
         self.cluster.close(0, self.device);
-        while !self.cluster.status(0, VOLUME).holder.is_nil() {
+        while !self.cluster.status(0, VOLUME).holder.is_nobody() {
             self.cluster.run(Duration::from_micros(200));
         }
         self.cluster.transfer_leader(&self.spec, node).unwrap();

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply};
 use cairn_api::client::ClientId;
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::GroupId;
 use cairn_core::event::{AttachmentChange, Command, CommandError, CommandReply, DeviceId, GroupSpec};
 
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, node_id, read_bytes};
@@ -60,7 +61,7 @@ fn a_live_holder_keeps_others_out_and_a_closed_one_does_not() {
         cluster.now - start < SECOND,
         "a volume that was given back is free at once"
     );
-    assert_eq!(cluster.status(0, VOLUME).holder, node_id(1));
+    assert_eq!(cluster.status(0, VOLUME).holder, node_id(1).into());
 }
 
 #[test]
@@ -104,7 +105,7 @@ fn forcing_is_needed_while_the_holder_lives() {
     cluster.run(Duration::from_secs(8));
     detach(&mut cluster, 2, &spec, false);
     let leader = cluster.leader(VOLUME).unwrap();
-    assert_eq!(cluster.status(leader, VOLUME).holder, NodeId::NIL);
+    assert_eq!(cluster.status(leader, VOLUME).holder, Holder::NOBODY);
 }
 
 #[test]
@@ -462,7 +463,7 @@ fn a_named_client_that_was_detached_stays_out_even_when_nobody_has_the_volume() 
     assert_eq!(cluster.call(2, device, write(0, 3)), Ok(BlockReply::Done));
     assert!(hand(&mut cluster, 0, &spec, AttachmentChange::give_back(other)).is_ok());
     let leader = cluster.leader(VOLUME).unwrap();
-    assert!(cluster.status(leader, VOLUME).holder.is_nil());
+    assert!(cluster.status(leader, VOLUME).holder.is_nobody());
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use cairn_api::block::BlockOp;
-use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 use cairn_api::units::Lba;
 use cairn_core::LOG_BASE;
 use cairn_core::event::{DeviceId, GroupSpec, IoId};
@@ -64,7 +65,7 @@ fn records(spec: &GroupSpec) -> Vec<Record> {
         index: LogIndex(90),
         term: TERM,
         epoch: Epoch(0),
-        holder: NodeId::NIL,
+        holder: Holder::NOBODY,
         reservations: Vec::new(),
         standing: None,
         size_blocks: spec.size_blocks,

@@ -167,7 +167,7 @@ fn a_revert_that_fills_the_disk_says_so_and_can_be_cancelled() {
     assert!(step(&mut cluster, HistoryStep::Cancel));
     cluster.run(Duration::from_secs(30));
     let status: GroupStatus = cluster.status(0, VOLUME);
-    assert!(status.holder.is_nil(), "{status:?}");
+    assert!(status.holder.is_nobody(), "{status:?}");
     let device: DeviceId = cluster.open(0, &spec);
     for mib in 0..4 * tenth {
         assert!(

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{Allocation, BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::client::ClientId;
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::holder::Holder;
+use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_core::event::{Base, CHUNK_BLOCKS, Command, CommandReply, DeviceId, GroupSpec, RestoreStep, Supplied};
 use cairn_history::rng::Rng;
@@ -257,7 +258,7 @@ fn what_the_backup_lacks_fails_on_every_replica_unless_a_client_has_written_it()
     };
     assert_eq!(world.cluster.call(CLIENT, world.device, write), Ok(BlockReply::Done));
     world.expected[9] = 7;
-    let mark = |standby: Option<NodeId>| RestoreStep::MarkLost { blocks: 8..11, standby };
+    let mark = |standby: Option<Holder>| RestoreStep::MarkLost { blocks: 8..11, standby };
     world.ask(&mark(None));
     world.ask(&supply(0, true));
     world.ask(&RestoreStep::Complete {
@@ -265,7 +266,7 @@ fn what_the_backup_lacks_fails_on_every_replica_unless_a_client_has_written_it()
         generation: 0,
     });
     let leader: usize = world.cluster.await_leader(VOLUME, Duration::from_secs(30));
-    let stranger: Command = Command::Restore(VOLUME, mark(Some(ClientId::standby(1).to_holder())));
+    let stranger: Command = Command::Restore(VOLUME, mark(Some(ClientId::standby(1).into())));
     world.cluster.command(leader, stranger).unwrap_err();
     [0..8, 9..10, 11..64].into_iter().for_each(|blocks| world.check(blocks));
     for block in [8, 10] {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp, Tag};
-use cairn_api::client::ClientId;
+use cairn_api::holder::HolderKind;
 use cairn_api::ids::GroupId;
 use cairn_catalogue::samples::{add_volume, run, sample};
 use cairn_catalogue::{Catalogue, Sharer, Sharing, SharingChange};
@@ -217,7 +217,7 @@ fn simulate(seed: u64, grants_on_arrival: bool) -> Result<(), String> {
     let (spec, mut catalogue): (GroupSpec, Catalogue) = (cluster.spec(VOLUME, 16, 3), sample(3));
     cluster.create(&spec);
     assert_eq!(add_volume(&mut catalogue, "vm", 16 << 12, &[1, 2, 3]), VOLUME);
-    let change: AttachmentChange = AttachmentChange::take(ClientId::of_term(1), false);
+    let change: AttachmentChange = AttachmentChange::take(HolderKind::Shared(1), false);
     cluster
         .command(
             0,

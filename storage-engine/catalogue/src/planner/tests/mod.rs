@@ -194,7 +194,7 @@ impl Scene {
                     member.replica,
                     ReplicaReport {
                         role,
-                        holder: self.user,
+                        holder: self.user.map(Into::into),
                         is_slowing_writes: self.is_slowing_writes,
                         has_lost_blocks: self.has_lost_blocks,
                         stored_bytes: self.written.get(&group.id).copied().unwrap_or(self.stored_bytes),

@@ -12,8 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{Allocation, BlockError, StatusExtent};
-use cairn_api::client::is_standby;
-use cairn_api::history::is_rewriting;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_format::peer::{BlockPiece, GatewayResult, RepairSource};
@@ -158,7 +156,7 @@ impl Group {
             .unapplied_write_to(context, &(lba.0..lba.0 + blocks as u64))
             .is_none();
         let may_read: bool = is_current
-            && !is_rewriting(self.attachment.holder())
+            && !self.attachment.holder().may_rewrite()
             && self.leads_with_all_applied()
             && context.now < self.lease_end(context)?;
         may_read.then(|| self.map.locate(lba, blocks, page))?
@@ -369,7 +367,7 @@ impl Group {
     pub(super) fn view(&self, snapshot: Option<SnapshotId>, lba: Lba, blocks: u64) -> Result<View<'_>, BlockError> {
         let Some(snapshot) = snapshot else {
             return match self.revert() {
-                None if is_standby(self.attachment.holder()) => {
+                None if self.attachment.holder().is_fence() => {
                     Err(BlockError::Io("the volume is a standby: read a snapshot".to_owned()))
                 }
                 None => Ok(self.map.now()),

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::ids::{Epoch, NodeId, ReplicaId, SnapshotId, Term};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, ReplicaId, SnapshotId, Term};
 use cairn_format::base::Base;
 use cairn_format::portion::{Row, RowContent};
 use cairn_format::transfer::END;
@@ -96,7 +97,7 @@ impl Replica {
             index: self.index(),
             term: Term(1),
             epoch: Epoch(0),
-            holder: NodeId::NIL,
+            holder: Holder::NOBODY,
             reservations: Vec::new(),
             standing: None,
             size_blocks: self.map.size_blocks(),
