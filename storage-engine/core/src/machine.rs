@@ -558,7 +558,9 @@ impl Running {
                 });
             }
             PeerMessage::CatchUpReply(reply) => {
-                self.for_peer(reply.group, |group, context| group.catch_up_reply(context, from, reply));
+                self.for_peer(reply.group, |group, context| {
+                    group.transfers().take_reply(context, from, reply)
+                });
             }
             PeerMessage::Comparison(own) => {
                 let group: Option<&mut Group> = self.groups.get_mut(&own.group);

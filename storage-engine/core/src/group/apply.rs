@@ -213,7 +213,7 @@ impl Group {
         }
         self.applied.backlog.extend(committed);
         if self.map.transfer().is_some() && !self.applied.backlog.is_empty() {
-            self.abandon_transfer(context);
+            self.transfers().abandon_transfer(context);
             return context.pager.wait(self.spec.group);
         }
         let before = self.applied.index;
@@ -247,7 +247,7 @@ impl Group {
         }
         self.early_acks.applied(applied);
         self.account(context);
-        self.note_floor(context);
+        self.catch_up.note_floor(context, self.applied.index());
         self.node.advance_apply_to(applied);
         self.continue_swap(context);
         if !self.is_external() {
@@ -311,7 +311,7 @@ impl Group {
             );
             return;
         }
-        self.measure_commit(context, &proposal);
+        proposal.measure_commit(context, &self.spec);
         if matches!(outcome, ApplyOutcome::Attached(_)) && !self.attachment.holder().is_nobody() {
             if let Some(cancelled) = self.revert() {
                 return super::snapshot::reply(context, self.spec.group, proposal.origin, cancelled.target);

@@ -9,7 +9,7 @@
 //! changes the epoch.
 //!
 //! # Why reads see these writes
-//! A read of blocks that such a write changes waits until the write is applied ([`Group::unapplied_write_to`]). Everything else that
+//! A read of blocks that such a write changes waits until the write is applied ([`EarlyAcks::unapplied_write_to`]). Everything else that
 //! must see them (snapshots, clones, a new leader's reads) follows them in the log.
 //!
 //! The run is bounded. Beyond that, writes wait for the disk again, until a faster one leads ([`super::leader_transfer`]).
@@ -17,11 +17,14 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use cairn_api::ids::Epoch;
 use cairn_format::peer::GatewayResult;
+use raft::{Raft, StateRole};
 
-use super::Group;
-use super::proposals::ClientWrite;
+use super::proposals::{ClientWrite, Proposals};
+use super::storage::GroupLog;
 use crate::disk::DiskContext;
+use crate::event::GroupSpec;
 use crate::mutation::mutated;
 
 /// Writes of one volume that are acknowledged and not applied, and their payload.
@@ -50,37 +53,44 @@ impl EarlyAcks {
             self.bytes -= self.writes.pop_front().map_or(0, |write| write.bytes);
         }
     }
-}
 
-impl Group {
-    /// Acknowledges what can be.
-    pub(super) fn acknowledge_committed(&mut self, context: &mut DiskContext) {
-        let committed: u64 = self.node.raft.raft_log.committed;
-        let last: Option<u64> = self.early_acks.writes.back().map(|write| write.index);
-        for index in last.unwrap_or(0).max(self.applied.index()) + 1..=committed {
-            let has_room: bool = self.early_acks.writes.len() < WRITES_MAX && self.early_acks.bytes < BYTES_MAX;
-            let proposal = self.proposals.get(index);
-            let own = proposal.filter(|proposal| has_room && proposal.term == self.term() && self.is_leader());
+    /// Acknowledges the committed writes after `applied` that have the attachment's epoch.
+    pub(super) fn acknowledge_committed(
+        &mut self,
+        context: &mut DiskContext,
+        spec: &GroupSpec,
+        raft: &Raft<GroupLog>,
+        proposals: &mut Proposals,
+        applied: u64,
+        attached: Epoch,
+    ) {
+        let committed: u64 = raft.raft_log.committed;
+        let last: Option<u64> = self.writes.back().map(|write| write.index);
+        for index in last.unwrap_or(0).max(applied) + 1..=committed {
+            let has_room: bool = self.writes.len() < WRITES_MAX && self.bytes < BYTES_MAX;
+            let proposal = proposals.get(index);
+            let own =
+                proposal.filter(|proposal| has_room && proposal.term == raft.term && raft.state == StateRole::Leader);
             let Some(ClientWrite { epoch, blocks }) = own.and_then(|proposal| proposal.write.clone()) else {
                 return;
             };
-            if epoch != self.attachment.epoch() {
+            if epoch != attached {
                 return;
             }
-            let Some(proposal) = self.proposals.take(index) else {
+            let Some(proposal) = proposals.take(index) else {
                 return;
             };
-            self.measure_commit(context, &proposal);
-            context.reply(self.spec.group, proposal.origin, GatewayResult::Done);
+            proposal.measure_commit(context, spec);
+            context.reply(spec.group, proposal.origin, GatewayResult::Done);
             let bytes: u64 = proposal.bytes;
-            self.early_acks.bytes += bytes;
-            self.early_acks.writes.push_back(Acknowledged { index, blocks, bytes });
+            self.bytes += bytes;
+            self.writes.push_back(Acknowledged { index, blocks, bytes });
         }
     }
 
     /// The entry that must be applied before these blocks are read, if there is one.
     pub(super) fn unapplied_write_to(&self, context: &DiskContext, blocks: &Range<u64>) -> Option<u64> {
-        let writes: &VecDeque<Acknowledged> = &self.early_acks.writes;
+        let writes: &VecDeque<Acknowledged> = &self.writes;
         let overlaps = |write: &&Acknowledged| write.blocks.start < blocks.end && blocks.start < write.blocks.end;
         let last = writes
             .iter()

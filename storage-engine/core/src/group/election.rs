@@ -3,7 +3,7 @@
 use cairn_api::ids::{DiskId, ReplicaId};
 use raft::StateRole;
 
-use super::Group;
+use super::{Group, sole_voter};
 use crate::disk::DiskContext;
 use crate::event::Report;
 use crate::mutation::mutated;
@@ -87,7 +87,7 @@ impl Group {
     /// Asks to lead; the vote decides.
     pub(crate) fn campaign(&mut self, context: &DiskContext) {
         if self.elects_itself(context) {
-            self.campaign_alone();
+            sole_voter::campaign(&mut self.node, self.applied.index());
         } else if let Err(error) = self.node.campaign() {
             tracing::debug!(group = %self.spec.group, %error, "could not campaign");
         }
@@ -163,9 +163,9 @@ impl Group {
         let is_alone: bool = !self.is_leader() && self.elects_itself(context);
         let waits: bool = (is_alone && self.node.raft.state == StateRole::Candidate)
             || (context.is_any_congested() && self.waits_for_links(context));
-        if !waits && !self.may_not_campaign() && !self.skip_campaign(context) {
+        if !waits && !self.catch_up.may_not_campaign(&self.node.raft) && !self.skip_campaign(context) {
             match is_alone {
-                true => self.tick_alone(),
+                true => sole_voter::tick(&mut self.node, self.applied.index()),
                 false => _ = self.node.tick(),
             }
         }
@@ -196,7 +196,7 @@ impl Group {
                 None
             }
             StateRole::Follower => self.address(self.leader().unwrap_or(ReplicaId(self.node.raft.vote))),
-            StateRole::Candidate => self.most_delayed_disk(context),
+            StateRole::Candidate => self.members.most_delayed_disk(context),
             // Late answers count for its next attempt, which has the same term.
             StateRole::PreCandidate => None,
         };
@@ -212,6 +212,25 @@ impl Group {
             {
                 progress.recent_active = true;
             }
+        }
+    }
+
+    /// Whether another campaign would void votes that a congested link may still carry.
+    fn awaits_delayed_votes(&self, context: &DiskContext) -> bool {
+        self.node.raft.state == StateRole::Candidate && self.members.is_any_voter_congested(context)
+    }
+
+    /// Whether this replica's own vote decides an election.
+    pub(super) fn elects_itself(&self, context: &DiskContext) -> bool {
+        matches!(&self.members.applied().voters[..], [voter] if voter.replica == self.replica)
+            && !mutated!(context.seeded, LeadsBeforeDurable)
+    }
+
+    /// Elects a candidate that is the sole voter, if its vote is durable.
+    #[cold]
+    pub(super) fn count_own_vote(&mut self, context: &DiskContext) {
+        if self.elects_itself(context) && self.persistence.durable_term() == self.term() {
+            self.step_raft(sole_voter::own_vote(&self.node));
         }
     }
 }

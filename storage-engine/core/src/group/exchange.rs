@@ -65,11 +65,12 @@ impl Group {
             context.report(Report::DiskFailed(reason));
             return;
         }
-        self.note_first_append(&wire);
+        self.reads.note_first_append(&self.node.raft, &wire);
         if self.map.is_witness() {
             self.note_candidate(context, &wire);
         }
-        self.hold_commit_back(&mut wire);
+        self.catch_up
+            .hold_commit_back(&self.node.raft.raft_log, &self.map, &mut wire);
         self.cut_to_what_fits(context, &mut wire);
         self.note_response(context, &wire);
         let (kind, term, stamp_ns) = (wire.kind, wire.term.get(), wire.stamp_ns);
@@ -103,7 +104,7 @@ impl Group {
                 stamp_ns: latest,
                 at: Some(context.now),
             };
-            self.hear_demand(context, &wire);
+            self.admission.hear_demand(context, &wire);
             if self.map.is_witness() {
                 self.hear_mirrored(context, &wire);
             }
@@ -139,7 +140,7 @@ impl Group {
                 false
             }
             RaftKind::RequestVote | RaftKind::RequestPreVote => {
-                self.may_vote(context) && self.heard.admits(context, wire) && self.is_above_floor(wire)
+                self.may_vote(context) && self.heard.admits(context, wire) && self.catch_up.is_above_floor(wire)
             }
             RaftKind::RequestVoteResponse | RaftKind::RequestPreVoteResponse => !self.elects_itself(context),
             // Only the leader starts a transfer. A follower asks for one with a message that Raft does not see (`reach`).
@@ -168,7 +169,15 @@ impl Group {
         let is_confirmed = wire.kind == RaftKind::AppendResponse && !wire.reject;
         let confirmed = if is_confirmed { wire.index.get() } else { 0 };
         let matched = self.matched(wire.from).max(confirmed);
-        self.note_progress(context, wire.from, room, matched);
+        let withheld: Option<u64> = self.witnessing.first_withheld(self.members.applied(), wire.from);
+        self.follower_space.note_progress(
+            context,
+            &self.node.raft,
+            &self.members,
+            withheld,
+            wire.from,
+            (room, matched),
+        );
         if wire.stamp_ns != 0 {
             let stamp = if mutated!(context.seeded, LeaseFromArrival) {
                 context.now

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
+use raft::RawNode;
 
-use super::Group;
-use super::storage::FetchedEntry;
-use crate::disk::joint_read::{JointPlaces, PiecePlace};
+use super::storage::{FetchedEntry, GroupLog};
+use crate::disk::joint_read::PiecePlace;
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
 use crate::log::{FrameEntry, FrameRead, parse_frame_entries};
@@ -48,33 +48,26 @@ impl Fetches {
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
     }
-}
 
-impl Group {
     /// Starts reading back the old headers that raft-rs has asked for.
-    pub(super) fn start_fetches(&mut self, context: &mut DiskContext) {
-        for request in self.node.mut_store().take_wanted() {
+    pub(super) fn start(&mut self, context: &mut DiskContext, group: GroupId, log: &mut GroupLog) {
+        for request in log.take_wanted() {
             // raft-rs asks anew at every proposal while the entries are under way. The follower of a request that is
             // dropped here is served by its twin, or asks again after its next heartbeat.
-            if self
-                .fetches
-                .waiting
-                .values()
-                .any(|fetch| fetch.request.low == request.low)
-            {
+            if self.waiting.values().any(|fetch| fetch.request.low == request.low) {
                 continue;
             }
-            if self.node.store().fetched_count() > FETCHED_MAX {
-                self.node.mut_store().unpark_before(request.low);
+            if log.fetched_count() > FETCHED_MAX {
+                log.unpark_before(request.low);
             }
-            let mut frames: Vec<u64> = self.node.store().frames_from(request.low, FETCH_FRAMES_MAX);
+            let mut frames: Vec<u64> = log.frames_from(request.low, FETCH_FRAMES_MAX);
             let near: usize = frames
                 .iter()
                 .take_while(|offset| offset.abs_diff(frames[0]) < FETCH_SPAN_BYTES)
                 .count();
             frames.truncate(near.max(FETCH_FRAMES_MIN));
-            let fetch: u64 = self.fetches.next_number();
-            self.fetches.waiting.insert(
+            let fetch: u64 = self.next_number();
+            self.waiting.insert(
                 fetch,
                 Fetch {
                     request,
@@ -91,52 +84,30 @@ impl Group {
                 ),
             };
             let places: Vec<PiecePlace> = frames.into_iter().enumerate().map(place).collect();
-            let group: GroupId = self.spec.group;
             context.read_jointly(places, |frames| ReadPurpose::JointFetch { group, fetch, frames });
         }
     }
 
-    /// The beginnings of neighbouring frames were read back. After an error each is read alone, since a payload may have caused it.
-    pub(crate) fn joint_fetch_read(
+    /// A frame's header was read back, or the beginning of one. Returns whether the entry that was asked for is lost.
+    pub(super) fn frame_read(
         &mut self,
         context: &mut DiskContext,
-        fetch: u64,
-        frames: &JointPlaces,
-        result: &Result<Bytes, DiskFault>,
-    ) {
-        for (place, data) in frames.split(result) {
-            let frame: FrameRead = FrameRead::of(place.run.block * BLOCK_BYTES);
-            match data {
-                Some(data) => self.fetch_read(context, fetch, frame, Ok(data)),
-                None => self.fetch(context, fetch, frame),
-            }
-        }
-    }
-
-    fn fetch(&self, context: &mut DiskContext, fetch: u64, frame: FrameRead) {
-        let group = self.spec.group;
-        let purpose = ReadPurpose::Fetch { group, fetch, frame };
-        context.read(frame.offset, frame.bytes(&context.log), purpose);
-    }
-
-    /// A frame's header was read back, or the beginning of one.
-    pub(crate) fn fetch_read(
-        &mut self,
-        context: &mut DiskContext,
+        group: GroupId,
+        node: &mut RawNode<GroupLog>,
         fetch: u64,
         frame: FrameRead,
         result: Result<Bytes, DiskFault>,
-    ) {
-        let group = self.spec.group;
+    ) -> bool {
         if let Some(next) = frame.next(&result, &context.log) {
-            return self.fetch(context, fetch, next);
+            read_frame(context, group, fetch, next);
+            return false;
         }
         let disk = context.config.disk;
         let entries = result
             .map_err(|fault| fault.to_string())
             .and_then(|bytes| parse_frame_entries(disk, &bytes, group));
-        let Some(waiting) = self.fetches.waiting.get_mut(&fetch) else {
-            return;
+        let Some(waiting) = self.waiting.get_mut(&fetch) else {
+            return false;
         };
         match entries {
             Ok(entries) => waiting.entries.extend(entries),
@@ -149,7 +120,7 @@ impl Group {
         }
         waiting.missing -= 1;
         if waiting.missing == 0
-            && let Some(done) = self.fetches.waiting.remove(&fetch)
+            && let Some(done) = self.waiting.remove(&fetch)
         {
             for FrameEntry {
                 term,
@@ -158,7 +129,7 @@ impl Group {
                 payload_block,
             } in done.entries
             {
-                self.node.mut_store().park(
+                node.mut_store().park(
                     index.get(),
                     FetchedEntry {
                         term: term.get(),
@@ -167,26 +138,20 @@ impl Group {
                     },
                 );
             }
-            let store = self.node.store();
+            let store = node.store();
             // What was truncated meanwhile is not lost: raft-rs finds that out, and asks for a state.
             if store.fetched(done.request.low).is_some() || done.request.low <= store.truncated() {
-                self.node.on_entries_fetched(done.request.context);
+                node.on_entries_fetched(done.request.context);
             } else {
-                self.give_way(context);
+                return true;
             }
         }
+        false
     }
+}
 
-    /// What a follower lacks cannot be read back here. Payload is fetched from a peer, a frame's header is not: a replica
-    /// that has the entries leads on, and sends them. If there is none raft-rs asks again after the next heartbeat.
-    fn give_way(&mut self, context: &mut DiskContext) {
-        if !self.is_leader() {
-            return;
-        }
-        if let Some(successor) = self.successor(context)
-            && self.transfer(context, successor)
-        {
-            tracing::warn!(group = %self.spec.group, %successor, "old entries are lost here: another replica is to lead");
-        }
-    }
+/// Reads the header of one frame.
+pub(super) fn read_frame(context: &mut DiskContext, group: GroupId, fetch: u64, frame: FrameRead) {
+    let purpose = ReadPurpose::Fetch { group, fetch, frame };
+    context.read(frame.offset, frame.bytes(&context.log), purpose);
 }

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use cairn_api::ids::ReplicaId;
 use cairn_api::units::BLOCK_BYTES;
+use raft::{Raft, StateRole};
 
+use super::MESSAGES_IN_FLIGHT_MAX;
 use super::leader_transfer::CLOSE_BYTES_MAX;
+use super::members::Members;
 use super::storage::GroupLog;
 use super::witness::WITNESS_LAG_MAX;
-use super::{Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::{DiskContext, Room};
 use crate::time::Timestamp;
 
@@ -266,23 +268,27 @@ impl FollowerSpace {
         let is_away: bool = now.since(heard.at) > away_after;
         (!is_away && self.behind_since(replica, now).is_none()).then_some(heard)
     }
-}
 
-impl Group {
     /// A follower has responded. Its catch-up ends well within what a promotion or a leadership transfer allows, because on a full
     /// link it would stay as far behind as it is then. One that falls far behind is catching up again.
-    pub(super) fn note_progress(&mut self, context: &DiskContext, replica: ReplicaId, room: Room, matched: u64) {
-        if let Some(withheld) = self.first_withheld(replica) {
+    pub(super) fn note_progress(
+        &mut self,
+        context: &DiskContext,
+        raft: &Raft<GroupLog>,
+        members: &Members,
+        first_withheld: Option<u64>,
+        replica: ReplicaId,
+        (room, matched): (Room, u64),
+    ) {
+        if let Some(withheld) = first_withheld {
             // A witness is not behind for lacking what it was not sent.
-            let due: u64 = self.node.raft.raft_log.committed.min(withheld - 1);
+            let due: u64 = raft.raft_log.committed.min(withheld - 1);
             let is_near = || matched + WITNESS_LAG_MAX / 2 >= due;
-            self.follower_space
-                .heard(replica, room, (matched, due), context.now, is_near);
+            self.heard(replica, room, (matched, due), context.now, is_near);
             return;
         }
-        let (store, committed): (&GroupLog, u64) = (self.node.store(), self.node.raft.raft_log.committed);
-        let is_learner: bool = self
-            .members
+        let (store, committed): (&GroupLog, u64) = (raft.store(), raft.raft_log.committed);
+        let is_learner: bool = members
             .applied()
             .learners
             .iter()
@@ -292,39 +298,25 @@ impl Group {
             lacked_bytes() <= CLOSE_BYTES_MAX as u64 * percent / 100
                 && (!is_learner || matched + MESSAGES_IN_FLIGHT_MAX as u64 * percent / 100 >= committed)
         };
-        let lag: Option<Duration> = self
-            .follower_space
-            .heard(replica, room, (matched, committed), context.now, || is_within(50));
+        let lag: Option<Duration> = self.heard(replica, room, (matched, committed), context.now, || is_within(50));
         let is_far: bool = lag
             .is_some_and(|lag| lag >= TOLD_AFTER || lacked_bytes() > context.window_bytes_max() as u64)
             || (is_learner && !is_within(75));
-        if is_far
-            && let Some(heard) = self
-                .follower_space
-                .heard
-                .get_mut(&replica)
-                .filter(|heard| !heard.is_catching_up)
-        {
-            (
-                heard.is_catching_up,
-                heard.is_only_slow,
-                self.follower_space.may_catch_up,
-            ) = (true, true, true);
+        if is_far && let Some(heard) = self.heard.get_mut(&replica).filter(|heard| !heard.is_catching_up) {
+            (heard.is_catching_up, heard.is_only_slow, self.may_catch_up) = (true, true, true);
         }
     }
 
     /// The voters that are not up to date, as the leader sees it. Health, drains and upgrades all go by this.
-    pub(super) fn staying_behind(&self, now: Timestamp) -> Vec<ReplicaId> {
+    pub(super) fn staying_behind(&self, raft: &Raft<GroupLog>, members: &Members, now: Timestamp) -> Vec<ReplicaId> {
         let is_late = |replica: &ReplicaId| {
-            let since = self.follower_space.behind_since(*replica, now);
+            let since = self.behind_since(*replica, now);
             since.is_some_and(|since| now.since(since) >= TOLD_AFTER)
-                || self
-                    .follower_space
-                    .catching_up(self.node.raft.raft_log.committed)
-                    .any(|other| other == *replica)
+                || self.catching_up(raft.raft_log.committed).any(|other| other == *replica)
         };
-        self.other_voters()
-            .filter(|replica| self.is_leader() && is_late(replica))
+        members
+            .voters_except(ReplicaId(raft.id))
+            .filter(|replica| raft.state == StateRole::Leader && is_late(replica))
             .collect()
     }
 }

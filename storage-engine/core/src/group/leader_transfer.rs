@@ -121,7 +121,7 @@ impl Group {
             || self.members.applied().is_witness(to)
             || self.is_set_aside(to)
             || self.succession.is_stalled(to)
-            || self.is_too_delayed_to_lead(context, to)
+            || self.members.is_too_delayed_to_lead(context, to)
         {
             return false;
         }
@@ -144,7 +144,7 @@ impl Group {
             .max_by_key(|voter| {
                 let keeps_up: bool = self.is_live(context, *voter)
                     && self.is_close(*voter)
-                    && !self.is_too_delayed_to_lead(context, *voter);
+                    && !self.members.is_too_delayed_to_lead(context, *voter);
                 (keeps_up, !self.succession.avoids(*voter), self.matched(*voter))
             })
     }

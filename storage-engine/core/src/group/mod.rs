@@ -12,7 +12,6 @@ mod catch_up;
 mod changes;
 mod compaction;
 mod compare;
-mod congestion;
 mod early_ack;
 mod election;
 mod exchange;
@@ -68,13 +67,13 @@ use crate::membership::Membership;
 use crate::mutation::mutated;
 
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
-pub(crate) use catch_up::{REPLY_ROOM_BLOCKS, membership_of};
+pub(crate) use catch_up::REPLY_ROOM_BLOCKS;
 pub(crate) use compare::ChangeRequest;
 pub(crate) use moving::{Moving, Named};
 pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};
 pub use snapshot::SNAPSHOTS_MAX;
 pub use storage::BASE;
-pub(crate) use storage::{BASE_ENTRY, GroupLog, Location, LogEntry};
+pub(crate) use storage::{BASE_ENTRY, GroupLog, Location, LogEntry, membership_of};
 pub use view::ReplicaView;
 
 /// Headers and overhead of one append, in bytes as raft-rs counts them. Its payload decides how it is sent ([`window`]).
@@ -127,6 +126,13 @@ pub(crate) struct Group {
     demand: restore::Demand,
     carrying: lost::Carrying,
     external: external::External,
+}
+
+impl GroupSpec {
+    /// Whether the group's entries are commands for a state machine outside, as the meta group's are.
+    const fn is_external(&self) -> bool {
+        self.size_blocks == 0
+    }
 }
 
 impl Maps for BTreeMap<GroupId, Group> {
@@ -294,9 +300,8 @@ impl Group {
         self.leader().and_then(|leader| self.member(leader))
     }
 
-    /// Whether the group is the meta group's kind: commands for a state machine outside.
     fn is_external(&self) -> bool {
-        self.spec.size_blocks == 0
+        self.spec.is_external()
     }
 
     /// A leader that has applied an entry of its own term knows all that was committed before it. It serves once it has been compared.
@@ -325,7 +330,7 @@ impl Group {
         self.tick_succession(context);
         self.tick_comparison(context);
         self.tick_reach(context);
-        self.tick_lack(context);
+        self.admission.tick_lack(context, self.spec.group);
         self.tick_points(context);
         self.tick_uncommitted(context);
         // What raft-rs would look for in its log is not there before the record of a new state is durable.
@@ -356,7 +361,7 @@ impl Group {
     fn begin_leading(&mut self, context: &mut DiskContext) {
         self.lease.begin(self.term());
         self.catch_up.begin_leading(context.now);
-        self.abandon_transfer(context);
+        self.transfers().abandon_transfer(context);
         self.attachment.begin_leading(context.now);
         self.proposals.begin_leading(self.node.store().last());
         self.follower_space.clear();
@@ -371,7 +376,7 @@ impl Group {
         self.abandon_proposals(context);
         self.stop_replicating(context);
         self.history = revert::History::default();
-        self.drop_mark();
+        self.transfers().drop_mark();
         self.witnessing.stop_leading();
     }
 
@@ -380,7 +385,7 @@ impl Group {
         self.wake(context);
         self.salvaging.abandon(context);
         self.unstage(context);
-        self.lacks_nothing(context);
+        self.admission.lacks_nothing(context, self.spec.group);
         self.abandon_reads(context);
         self.forget_gathering(context);
         self.abandon_proposals(context);
@@ -392,7 +397,7 @@ impl Group {
         self.stop_comparing(context);
         self.forget_followers(context, None);
         self.refuse_delayed_writes(context);
-        while self.release_oldest_retained(context) {}
+        self.followers.release_all_retained(context, self.node.mut_store());
     }
 
     /// Where the volume's blocks are.

@@ -8,10 +8,10 @@ use cairn_format::entry::BlockCrcs;
 use cairn_format::moved::Stamp;
 use cairn_format::peer::RepairSource;
 
-use super::Group;
-use super::storage::LogEntry;
+use super::storage::{GroupLog, LogEntry};
 use crate::disk::space::live::LiveBlocks;
-use crate::map::{Content, DiskBlock, LEAF_SLOTS, LeafId, Missing, Piece};
+use crate::event::GroupSpec;
+use crate::map::{BlockMap, Content, DiskBlock, LEAF_SLOTS, LeafId, Missing, Piece};
 
 /// Leaves that a search looks at in one turn.
 const SEARCH_LEAVES: usize = 256;
@@ -77,17 +77,37 @@ impl Named {
         }
     }
 
-    /// Whether [`Group::if_live`] needs the leaves of its address.
+    /// Whether [`StoredBlocks::if_live`] needs the leaves of its address.
     pub(crate) fn needs_leaves(&self, live: Option<&LiveBlocks>) -> bool {
         self.known(live).is_none()
     }
+
+    /// The block was copied to `new`. Says whether anything named the old place; or the leaves that
+    /// must be here first.
+    pub(super) fn relocate(&self, map: &mut BlockMap, new: u64, live: Option<&LiveBlocks>) -> Result<bool, Missing> {
+        let (lba, old, new): (Lba, DiskBlock, DiskBlock) = (Lba(self.lba), DiskBlock(self.block), DiskBlock(new));
+        match self.known(live) {
+            Some(Known::Garbage) => Ok(false),
+            Some(Known::Counted(stamp)) if map.relocate_blindly(lba, old, new, stamp) => Ok(true),
+            Some(Known::Counted(_)) | None => map.relocate(lba, old, new),
+        }
+    }
 }
 
-impl Group {
+/// The blocks that a replica has on its disk: those of its map, or the payloads of the entries that the meta group keeps.
+pub(crate) struct StoredBlocks<'a> {
+    pub(super) spec: &'a GroupSpec,
+    pub(super) map: &'a BlockMap,
+    pub(super) log: &'a GroupLog,
+    /// The last entry whose payload is counted with the segments.
+    pub(super) counted_to: u64,
+}
+
+impl StoredBlocks<'_> {
     /// The block, if it is live or may be displaced; the leaves that must be here to know, if some are evicted.
     pub(crate) fn if_live(&self, named: &Named, live: Option<&mut LiveBlocks>) -> Result<Option<Moving>, Missing> {
         let Named { group, lba, block, .. } = *named;
-        if self.is_external() {
+        if self.spec.is_external() {
             return Ok(self.kept_at(lba, block));
         }
         let known: Option<Known> = named.known(live.as_deref());
@@ -96,7 +116,7 @@ impl Group {
             Some(Known::Counted(stamp)) => Some(stamp),
             None => {
                 let found: Option<Stamp> = self.map.look(|map| map.stamp_of(Lba(lba), DiskBlock(block)))?;
-                live.into_iter().for_each(|live| live.survey(group, &self.map, lba));
+                live.into_iter().for_each(|live| live.survey(group, self.map, lba));
                 found
             }
         };
@@ -114,7 +134,7 @@ impl Group {
     /// The data of the volume as it is in a range of its blocks, in its order; the leaves that must be here to know, if some are evicted.
     pub(crate) fn data_in(&self, range: Range<u64>) -> Result<Vec<Moving>, Missing> {
         let range = range.start..range.end.min(self.map.size_blocks());
-        if self.is_external() || range.is_empty() {
+        if self.spec.is_external() || range.is_empty() {
             return Ok(Vec::new());
         }
         self.map.look(|map| {
@@ -145,8 +165,8 @@ impl Group {
 
     /// Payloads in a range of the disk of kept entries.
     pub(crate) fn kept_in(&self, range: &Range<u64>, found: &mut impl FnMut(Moving)) {
-        for index in self.node.store().truncated() + 1..=self.counted_to {
-            let place = self.node.store().get(index).and_then(|entry| entry.location);
+        for index in self.log.truncated() + 1..=self.counted_to {
+            let place = self.log.get(index).and_then(|entry| entry.location);
             if let Some(location) = place.filter(|location| range.contains(&location.payload_block)) {
                 self.kept_at(index, location.payload_block)
                     .into_iter()
@@ -183,8 +203,7 @@ impl Group {
     fn kept_at(&self, index: u64, first: u64) -> Option<Moving> {
         let is_there = |entry: &&LogEntry| entry.location.is_some_and(|location| location.payload_block == first);
         let entry: &LogEntry = self
-            .node
-            .store()
+            .log
             .get(index)
             .filter(is_there)
             .filter(|_| index <= self.counted_to)?;
@@ -200,27 +219,12 @@ impl Group {
         })
     }
 
-    /// The block, or the entry's payload, was copied to `new`. Says whether anything named the old place; or the leaves that
-    /// must be here first.
-    pub(crate) fn relocate(&mut self, named: &Named, new: u64, live: Option<&LiveBlocks>) -> Result<bool, Missing> {
-        let (lba, old): (u64, u64) = (named.lba, named.block);
-        if self.is_external() {
-            return Ok(self.node.mut_store().relocate(lba, old, new));
-        }
-        let (lba, old, new): (Lba, DiskBlock, DiskBlock) = (Lba(lba), DiskBlock(old), DiskBlock(new));
-        match named.known(live) {
-            Some(Known::Garbage) => Ok(false),
-            Some(Known::Counted(stamp)) if self.map.relocate_blindly(lba, old, new, stamp) => Ok(true),
-            Some(Known::Counted(_)) | None => self.map.relocate(lba, old, new),
-        }
-    }
-
     /// Where peers find the block, or the payload of the entry.
     pub(crate) fn source_of(&self, lba: u64) -> Option<RepairSource> {
-        if !self.is_external() {
+        if !self.spec.is_external() {
             return Some(RepairSource::Volume);
         }
-        let entry = self.node.store().get(lba)?;
+        let entry = self.log.get(lba)?;
         Some(RepairSource::Entry {
             index: LogIndex(lba),
             term: Term(entry.term),

@@ -13,6 +13,7 @@ use cairn_format::peer::GatewayResult;
 
 use super::Group;
 use crate::disk::{DiskContext, Origin};
+use crate::event::GroupSpec;
 use crate::event::{CommandError, Stage};
 use crate::pace::throttle::Kind;
 use crate::ring::Ring;
@@ -51,6 +52,15 @@ pub(super) struct Proposals {
     waiting: Ring<Proposal>,
     /// The replication time of entries up to here has been reported.
     measured_to: u64,
+}
+
+impl Proposal {
+    pub(super) fn measure_commit(&self, context: &mut DiskContext, spec: &GroupSpec) {
+        context.measured(Stage::Commit, self.since);
+        if self.bytes > 0 && !spec.is_external() {
+            context.throttle.served(Kind::Commit, self.since, context.now);
+        }
+    }
 }
 
 impl Proposals {
@@ -191,13 +201,6 @@ impl Group {
                 context.measured(Stage::Replication, proposal.since);
             }
             self.proposals.measured_to = covered;
-        }
-    }
-
-    pub(super) fn measure_commit(&self, context: &mut DiskContext, proposal: &Proposal) {
-        context.measured(Stage::Commit, proposal.since);
-        if proposal.bytes > 0 && !self.is_external() {
-            context.throttle.served(Kind::Commit, proposal.since, context.now);
         }
     }
 

@@ -150,7 +150,14 @@ impl Group {
 
     #[inline]
     fn advance_after_ready(&mut self, context: &mut DiskContext) {
-        self.acknowledge_committed(context);
+        self.early_acks.acknowledge_committed(
+            context,
+            &self.spec,
+            &self.node.raft,
+            &mut self.proposals,
+            self.applied.index(),
+            self.attachment.epoch(),
+        );
         if self.deals_with_witness() {
             self.follow_mirrored(context);
         }
@@ -300,7 +307,7 @@ impl Group {
                 self.persisted(context, persist);
             }
         }
-        self.portions_durable(ticket);
+        self.catch_up.portions_durable(ticket);
         self.uncommitted_durable(context, ticket);
     }
 

@@ -85,7 +85,7 @@ impl Group {
             let entry: &LogEntry = store.get(index)?;
             let crcs: Vec<u32> = BlockCrcs::of_header(&entry.header).ok()?.iter().collect();
             let block: u64 = entry.location.filter(|_| !crcs.is_empty())?.payload_block;
-            Some((index, self.source_of(index)?, block, crcs))
+            Some((index, self.stored_blocks().source_of(index)?, block, crcs))
         })
     }
 

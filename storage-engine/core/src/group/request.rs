@@ -148,7 +148,11 @@ impl Group {
             }
             return self.refuse_not_leading(context, origin);
         }
-        if to == PROBE && self.is_quorum_congested(context) {
+        if to == PROBE
+            && self
+                .members
+                .is_quorum_congested(context, self.replica, |voter| self.is_live(context, voter))
+        {
             // The gateway cannot see those links.
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }

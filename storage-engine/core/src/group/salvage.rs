@@ -72,7 +72,7 @@ impl Group {
         }
         if self.map.transfer().is_some() {
             // Rolled back first, so that a start never has to do all of that before it can apply the entry.
-            self.abandon_transfer(context);
+            self.transfers().abandon_transfer(context);
             if *self.salvaging.waiting.get_or_insert(id) != id {
                 let reason: String = format!(
                     "replica {} is rolling an unfinished rebuild back: ask again",

@@ -96,7 +96,7 @@ impl Group {
 
     /// Whether a deleted snapshot is still to be merged away, a transfer has a step to take, or a witness has slots to free.
     pub(crate) fn is_merging(&self) -> bool {
-        self.map.is_merging() || self.has_transfer_step() || self.map.is_freeing_mirrored()
+        self.map.is_merging() || self.catch_up.has_transfer_step(&self.map) || self.map.is_freeing_mirrored()
     }
 
     /// Merges a little of what was received, or else of what was deleted; whether there is more. `None` if it has to wait for leaves.
@@ -108,8 +108,8 @@ impl Group {
         if context.pager.holds_back() {
             return Some(true);
         }
-        if self.has_transfer_step() {
-            return self.transfer_step(context, slots_max).then(|| self.is_merging());
+        if self.catch_up.has_transfer_step(&self.map) {
+            return self.transfers().step(context, slots_max).then(|| self.is_merging());
         }
         if self.map.is_freeing_mirrored() && !self.map.is_merging() {
             return self.free_mirrored(context, slots_max).then(|| self.is_merging());

@@ -14,7 +14,7 @@
 //!
 //! Appends, heartbeats, commit indices, offers of a state, leases and replies to clients all need a leader, so none of them needs a
 //! guard of its own. The rule also covers whatever leaves a group with one voter: a move, a demotion beside a witness, a salvage, or a
-//! meta group on one node. [`Group::note_leader`] asserts it.
+//! meta group on one node. `Group::note_leader` asserts it.
 //!
 //! raft-rs starts an election in four places. Two come here: a request to campaign, and the end of the election timeout. The others are
 //! messages, `TimeoutNow` and the response to a pre-vote. They belong to members that this replica has not applied yet, or no longer
@@ -22,47 +22,32 @@
 //!
 //! The candidate has no timeout. Nobody can answer but its own disk, and a new term would only add a write for that disk to finish.
 
-use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
+use raft::{RawNode, StateRole};
 
-use super::Group;
-use crate::disk::DiskContext;
-use crate::mutation::mutated;
+use super::storage::GroupLog;
 
-impl Group {
-    /// Whether this replica's own vote decides an election.
-    pub(super) fn elects_itself(&self, context: &DiskContext) -> bool {
-        matches!(&self.members.applied().voters[..], [voter] if voter.replica == self.replica)
-            && !mutated!(context.seeded, LeadsBeforeDurable)
+/// Begins a sole voter's campaign, unless it has one, or a committed entry that is not applied yet may add a voter.
+pub(super) fn campaign(node: &mut RawNode<GroupLog>, applied: u64) {
+    let raft = &mut node.raft;
+    if matches!(raft.state, StateRole::Follower | StateRole::PreCandidate) && applied >= raft.raft_log.committed {
+        raft.become_candidate();
     }
+}
 
-    /// Begins a sole voter's campaign, unless it has one, or a committed entry that is not applied yet may add a voter.
-    pub(super) fn campaign_alone(&mut self) {
-        let raft = &mut self.node.raft;
-        if matches!(raft.state, StateRole::Follower | StateRole::PreCandidate)
-            && self.applied.index() >= raft.raft_log.committed
-        {
-            raft.become_candidate();
-        }
+/// A tick of a sole voter that neither leads nor waits for its vote.
+pub(super) fn tick(node: &mut RawNode<GroupLog>, applied: u64) {
+    if node.raft.election_elapsed + 1 < node.raft.randomized_election_timeout() {
+        node.tick();
+    } else {
+        campaign(node, applied);
     }
+}
 
-    /// A tick of a sole voter that neither leads nor waits for its vote.
-    pub(super) fn tick_alone(&mut self) {
-        if self.node.raft.election_elapsed + 1 < self.node.raft.randomized_election_timeout() {
-            self.node.tick();
-        } else {
-            self.campaign_alone();
-        }
-    }
-
-    /// Elects a candidate that is the sole voter, if its vote is durable.
-    #[cold]
-    pub(super) fn count_own_vote(&mut self, context: &DiskContext) {
-        if self.elects_itself(context) && self.persistence.durable_term() == self.term() {
-            let mut vote: Message = Message::default();
-            vote.set_msg_type(MessageType::MsgRequestVoteResponse);
-            (vote.from, vote.to, vote.term) = (self.replica.get(), self.replica.get(), self.term());
-            self.step_raft(vote);
-        }
-    }
+/// The response with which a candidate grants its own vote.
+pub(super) fn own_vote(node: &RawNode<GroupLog>) -> Message {
+    let mut vote: Message = Message::default();
+    vote.set_msg_type(MessageType::MsgRequestVoteResponse);
+    (vote.from, vote.to, vote.term) = (node.raft.id, node.raft.id, node.raft.term);
+    vote
 }

@@ -48,11 +48,13 @@ impl Group {
             lost: context.lost.shown(self.spec.group),
             has_read_errors: context.repairs.has_read_errors(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),
-            mark: self.mark_state().map(|state| state.index),
+            mark: self.catch_up.mark_state().map(|state| state.index),
             catch_up: self.transfer_status(),
-            lacking_blocks: self.lacking_blocks(),
+            lacking_blocks: self.admission.lacking_blocks(),
             is_disk_busy: context.throttle.are_volumes_used(context.now),
-            behind: self.staying_behind(context.now),
+            behind: self
+                .follower_space
+                .staying_behind(&self.node.raft, &self.members, context.now),
             backlogs: self.backlogs(context),
             is_slowing_writes: self.catch_up.is_slowing(context.now),
             silent: self.silent(context),

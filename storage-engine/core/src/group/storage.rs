@@ -17,7 +17,6 @@ use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use super::catch_up::{membership_of, snapshot};
 use super::message::raft_entry;
 use super::payload_sums::PayloadSums;
 use crate::membership::Membership;
@@ -442,6 +441,26 @@ pub(super) fn snapshot_for(state: &VolumeState, receiver: ReplicaId) -> Snapshot
         members.learners.push(receiver.get());
     }
     snapshot(state.last(), &members)
+}
+
+/// The members as a state has them.
+pub(crate) fn membership_of(state: &VolumeState) -> Membership {
+    Membership {
+        revision: state.revision,
+        voters: state.voters.clone(),
+        learners: state.learners.clone(),
+        replica_last: state.replica_last,
+    }
+}
+
+/// raft-rs's form of a state: who counts, and where the log goes on.
+fn snapshot(last: EntryId, members: &ConfState) -> Snapshot {
+    let mut snapshot = Snapshot::default();
+    let metadata = snapshot.mut_metadata();
+    metadata.index = last.index.get();
+    metadata.term = last.term.get();
+    metadata.set_conf_state(members.clone());
+    snapshot
 }
 
 /// Drops the pairs that start at `index` or after.

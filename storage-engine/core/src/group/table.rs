@@ -7,11 +7,13 @@ use cairn_format::table::{KeptEntry, TableGroup, TableHardState};
 use cairn_format::transfer::{CatchingUp, Transfer};
 use raft::eraftpb::HardState;
 
+use super::moving::{Named, StoredBlocks};
 use super::storage::{GroupLog, Location, LogEntry};
 use super::{BASE, BASE_ENTRY, Group, Recovered};
 use crate::disk::DiskContext;
+use crate::disk::space::live::LiveBlocks;
 use crate::event::GroupSpec;
-use crate::map::{BaseState, BlockMap, DiskRun};
+use crate::map::{BaseState, BlockMap, DiskRun, Missing};
 use crate::membership::Membership;
 use crate::mutation::mutated;
 
@@ -152,18 +154,9 @@ impl Group {
 
     /// What became garbage is no longer counted.
     pub(super) fn account(&mut self, context: &mut DiskContext) {
-        for run in self.map.take_garbage() {
-            context.segments.gone(run);
-            if mutated!(context.seeded, ReplacedUncounted) {
-                context.segments.gone(run);
-            }
-        }
-        context.pager.weigh(&mut self.map);
-        if self.catch_up.has_mark() {
-            self.yield_space(context, true);
-        }
+        count_garbage(context, &mut self.map);
         if self.map.transfer().is_some() || self.catch_up.has_mark() || context.ledger.has_surplus() {
-            self.book_transfer(context);
+            self.transfers().settle_space(context);
         }
     }
 
@@ -179,8 +172,37 @@ impl Group {
             context.segments.gone(run);
         }
         context.discard_map_in_steps(self.spec.group, std::mem::replace(&mut self.map, BlockMap::new(0)));
-        self.book_transfer(context);
+        self.catch_up.book_transfer(context, self.spec.group, &self.map);
     }
+
+    pub(crate) fn stored_blocks(&self) -> StoredBlocks<'_> {
+        StoredBlocks {
+            spec: &self.spec,
+            map: &self.map,
+            log: self.node.store(),
+            counted_to: self.counted_to,
+        }
+    }
+
+    /// The block, or the entry's payload, was copied to `new`. See [`Named::relocate`].
+    pub(crate) fn relocate(&mut self, named: &Named, new: u64, live: Option<&LiveBlocks>) -> Result<bool, Missing> {
+        if self.is_external() {
+            return Ok(self.node.mut_store().relocate(named.lba, named.block, new));
+        }
+        named.relocate(&mut self.map, new, live)
+    }
+}
+
+/// Tells the disk which blocks a map has given up, and how much memory it takes now.
+#[inline]
+pub(super) fn count_garbage(context: &mut DiskContext, map: &mut BlockMap) {
+    for run in map.take_garbage() {
+        context.segments.gone(run);
+        if mutated!(context.seeded, ReplacedUncounted) {
+            context.segments.gone(run);
+        }
+    }
+    context.pager.weigh(map);
 }
 
 /// The payloads of the entries behind `after` up to `last`.
@@ -203,7 +225,7 @@ impl Recovered {
 
     /// The last entry of those that are kept and stand before the beginning of the disk's log.
     pub(super) fn kept_to(&self) -> u64 {
-        let is_external = self.spec.size_blocks == 0;
+        let is_external = self.spec.is_external();
         self.begins
             .filter(|_| is_external)
             .map_or(BASE, |begins| begins.index.get())

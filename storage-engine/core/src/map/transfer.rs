@@ -28,6 +28,7 @@
 use std::ops::Range;
 
 use cairn_api::ids::LogIndex;
+use cairn_format::entry::EntryId;
 use cairn_format::transfer::{END, Prefix, Transfer};
 use cairn_format::volume_state::{StateSnapshot, VolumeState};
 
@@ -40,6 +41,16 @@ const AHEAD_NUMBERS: usize = 16;
 const SKIP_COST: u64 = 4;
 
 impl BlockMap {
+    /// The last entry of the state that the map is on its way to.
+    pub(crate) fn transfer_target(&self) -> Option<EntryId> {
+        self.transfer().and_then(Transfer::target)
+    }
+
+    /// Whether the map is returning to the replica's own state.
+    pub(crate) fn is_rolling_back(&self) -> bool {
+        self.transfer().is_some_and(|transfer| transfer.rollback.is_some())
+    }
+
     /// The transfer of which the map has a part. No entry may be applied meanwhile.
     pub(crate) fn transfer(&self) -> Option<&Transfer> {
         self.transfer.as_deref()

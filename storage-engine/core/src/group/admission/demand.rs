@@ -8,12 +8,12 @@
 
 use std::time::Duration;
 
-use cairn_api::ids::ReplicaId;
+use cairn_api::ids::GroupId;
 use cairn_format::peer::RaftMessage;
 
-use super::super::Group;
+use super::Admission;
+use crate::disk::DiskContext;
 use crate::disk::space::waiters::{DEMAND_LAPSES, Demand};
-use crate::disk::{DiskContext, Room};
 use crate::time::Timestamp;
 
 /// How long a write waits for a minority's garbage collection.
@@ -49,21 +49,42 @@ impl Waiting {
     pub(super) const fn is_any(&self) -> bool {
         self.blocks > 0 || self.is_quorum_enough
     }
+
+    /// The free blocks that a write needs: a shorter one leaves the demanded ones alone.
+    pub(super) fn needed_for(&mut self, now: Timestamp, blocks: u64) -> u64 {
+        let demanded: u64 = self.demand(now).blocks.into();
+        if demanded == 0 {
+            self.since = now;
+        }
+        if blocks < demanded { demanded + blocks } else { blocks }
+    }
+
+    /// Notes whether all members have the space. Returns whether the write may go ahead without a minority that does not.
+    pub(super) fn note_space(&mut self, now: Timestamp, all_have: bool) -> bool {
+        let is_overdue: bool = now.since(self.since) >= MINORITY_TIMEOUT;
+        self.is_quorum_enough = !all_have && (self.is_quorum_enough || is_overdue);
+        self.is_quorum_enough
+    }
+
+    /// Ends the demand if its write is granted, and renews it otherwise.
+    pub(super) fn note_answer(&mut self, context: &mut DiskContext, group: GroupId, blocks: u64, is_granted: bool) {
+        let now: Timestamp = context.now;
+        self.blocks = if is_granted {
+            0
+        } else {
+            u32::try_from(blocks).unwrap_or(u32::MAX)
+        };
+        self.asked = now;
+        context.ledger.note_demand(group, self.demand(now), now);
+    }
 }
 
-impl Group {
+impl Admission {
     /// Puts the demand into a leader's message.
-    pub(in crate::group) fn tell_demand(&self, context: &DiskContext, wire: &mut RaftMessage) {
-        let Demand { blocks, rank } = self.admission.waiting.demand(context.now);
-        (wire.free_blocks, wire.room_blocks) = (blocks.into(), rank | DISPENSABLE);
-        if self.follower_space.is_full(wire.to) && self.members.applied().is_voter(wire.to) {
-            let serves = |voter: &ReplicaId| {
-                *voter != wire.to && self.is_live(context, *voter) && !self.follower_space.lacks_capacity(*voter)
-            };
-            if self.other_voters().filter(serves).count() < self.members.applied().voters.len() / 2 {
-                wire.room_blocks = rank;
-            }
-        }
+    pub(super) fn tell_demand(&self, now: Timestamp, wire: &mut RaftMessage, may_overdraw: bool) {
+        let Demand { blocks, rank } = self.waiting.demand(now);
+        wire.free_blocks = blocks.into();
+        wire.room_blocks = if may_overdraw { rank } else { rank | DISPENSABLE };
     }
 
     /// Queues the demand in a leader's message.
@@ -73,33 +94,6 @@ impl Group {
             rank: wire.room_blocks & !DISPENSABLE,
         };
         context.ledger.note_demand(wire.group, demand, context.now);
-        self.admission.may_overdraw = wire.room_blocks & DISPENSABLE == 0;
-    }
-
-    /// Whether so many blocks may be proposed now. If not, they are demanded, and the caller is to ask again.
-    pub(in crate::group) fn claim_free(&mut self, context: &mut DiskContext, blocks: u64) -> bool {
-        let now: Timestamp = context.now;
-        let demanded: u64 = self.admission.waiting.demand(now).blocks.into();
-        if demanded == 0 {
-            self.admission.waiting.since = now;
-        }
-        let needed: u64 = if blocks < demanded { demanded + blocks } else { blocks };
-        let fits = |room: Room| room.free_blocks >= needed;
-        let all_have: bool = self.all_have(context, fits);
-        let is_overdue: bool = now.since(self.admission.waiting.since) >= MINORITY_TIMEOUT;
-        self.admission.waiting.is_quorum_enough = !all_have && (self.admission.waiting.is_quorum_enough || is_overdue);
-        let is_granted: bool = all_have || (self.admission.waiting.is_quorum_enough && self.quorum_has(context, fits));
-        if blocks >= demanded {
-            self.admission.waiting.blocks = if is_granted {
-                0
-            } else {
-                u32::try_from(blocks).unwrap_or(u32::MAX)
-            };
-            self.admission.waiting.asked = now;
-            context
-                .ledger
-                .note_demand(self.spec.group, self.admission.waiting.demand(now), now);
-        }
-        is_granted
+        self.may_overdraw = wire.room_blocks & DISPENSABLE == 0;
     }
 }

@@ -42,17 +42,20 @@ mod zeros;
 use std::time::Duration;
 
 use cairn_api::block::BlockError;
+use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize, Lba};
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::{GatewayResult, PeerEntry, RaftMessage};
 
 use self::demand::Waiting;
-use self::zeros::Unapplied;
+use self::zeros::{Unapplied, index_growth};
 use super::Group;
 use super::follower_space::{NO_CAPACITY, TOLD_AFTER};
+use crate::disk::space::ledger::INDEX_CHARGE;
 use crate::disk::{DiskContext, Room};
 use crate::event::{BIN_WAIT, Waiter};
 use crate::map::Missing;
+use crate::pace::trims::LONG_TRIM_BLOCKS;
 use crate::time::Timestamp;
 
 /// Writes that wait for collection are refused after so long without any of them being taken.
@@ -86,6 +89,58 @@ impl Admission {
     /// Whether the leader has said that the quorum needs this replica.
     pub(super) const fn may_overdraw(&self) -> bool {
         self.may_overdraw
+    }
+
+    /// The disk has no room for so many blocks that the replica needs to keep up.
+    fn lacks(&mut self, context: &DiskContext, of: Shortage, blocks: u64) {
+        let since = context.now;
+        let lack = self.lack.get_or_insert(Lack {
+            of,
+            blocks,
+            since,
+            is_told: false,
+        });
+        (lack.of, lack.blocks) = (of, blocks);
+    }
+
+    /// The disk lacks `lacking` of the `needed` blocks of free capacity with which this replica could keep up.
+    pub(super) fn lacks_capacity(&mut self, context: &mut DiskContext, group: GroupId, lacking: u64, needed: u64) {
+        self.lacks(context, Shortage::Capacity, lacking);
+        context
+            .bin_waiters
+            .note(context.config.disk, group, Waiter::CatchUp, needed);
+    }
+
+    /// The disk has room for all that the replica needs.
+    pub(super) fn lacks_nothing(&mut self, context: &mut DiskContext, group: GroupId) {
+        if self.lack.take().is_some() {
+            context.tallies.set_starved(group, false);
+        }
+    }
+
+    /// Says once what keeps the replica behind, if that lasts.
+    pub(super) fn tick_lack(&mut self, context: &mut DiskContext, group: GroupId) {
+        let disk = context.config.disk;
+        if let Some(lack) = &mut self.lack
+            && !lack.is_told
+            && context.now.since(lack.since) >= TOLD_AFTER
+        {
+            lack.is_told = true;
+            context.tallies.set_starved(group, true);
+            let missing = ByteSize(lack.blocks * BLOCK_BYTES);
+            tracing::warn!(
+                %group, %disk, %missing,
+                "a replica cannot keep up, because its disk is full: delete or trim something there, or let a larger disk take its place \
+                 (`cairn disk replace`)"
+            );
+        }
+    }
+
+    /// Blocks for which the disk has had no room for long.
+    pub(super) fn lacking_blocks(&self) -> u64 {
+        self.lack
+            .as_ref()
+            .map_or(0, |lack| if lack.is_told { lack.blocks } else { 0 })
     }
 }
 
@@ -141,51 +196,6 @@ struct Lack {
 }
 
 impl Group {
-    /// The disk has no room for so many blocks that the replica needs to keep up.
-    pub(super) fn lacks(&mut self, context: &DiskContext, of: Shortage, blocks: u64) {
-        let since = context.now;
-        let lack = self.admission.lack.get_or_insert(Lack {
-            of,
-            blocks,
-            since,
-            is_told: false,
-        });
-        (lack.of, lack.blocks) = (of, blocks);
-    }
-
-    /// It has.
-    pub(super) fn lacks_nothing(&mut self, context: &mut DiskContext) {
-        if self.admission.lack.take().is_some() {
-            context.tallies.set_starved(self.spec.group, false);
-        }
-    }
-
-    /// Says once what keeps the replica behind, if that lasts.
-    pub(super) fn tick_lack(&mut self, context: &mut DiskContext) {
-        let (group, disk) = (self.spec.group, context.config.disk);
-        if let Some(lack) = &mut self.admission.lack
-            && !lack.is_told
-            && context.now.since(lack.since) >= TOLD_AFTER
-        {
-            lack.is_told = true;
-            context.tallies.set_starved(group, true);
-            let missing = ByteSize(lack.blocks * BLOCK_BYTES);
-            tracing::warn!(
-                %group, %disk, %missing,
-                "a replica cannot keep up, because its disk is full: delete or trim something there, or let a larger disk take its place \
-                 (`cairn disk replace`)"
-            );
-        }
-    }
-
-    /// Blocks for which the disk has had no room for long.
-    pub(super) fn lacking_blocks(&self) -> u64 {
-        self.admission
-            .lack
-            .as_ref()
-            .map_or(0, |lack| if lack.is_told { lack.blocks } else { 0 })
-    }
-
     /// Whether the disks of all members that count have room in this sense.
     pub(super) fn all_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
         self.all_data_have(context, &has_room) && self.needed_witness_room(context).is_none_or(has_room)
@@ -316,14 +326,6 @@ impl Group {
         grown
     }
 
-    /// The disk lacks `lacking` of the `needed` blocks of free capacity with which this replica could keep up.
-    pub(super) fn lacks_capacity(&mut self, context: &mut DiskContext, lacking: u64, needed: u64) {
-        self.lacks(context, Shortage::Capacity, lacking);
-        context
-            .bin_waiters
-            .note(context.config.disk, self.spec.group, Waiter::CatchUp, needed);
-    }
-
     /// The answer to a request that has to wait for garbage collection, if it has to.
     fn refuse_for_segments(&mut self, context: &mut DiskContext, blocks: u64) -> Option<GatewayResult> {
         if self.claim_free(context, blocks) {
@@ -363,9 +365,9 @@ impl Group {
                 0
             };
             if growth > room.room_blocks {
-                self.lacks_capacity(context, growth, growth);
+                self.admission.lacks_capacity(context, self.spec.group, growth, growth);
             } else if blocks > room.free_blocks {
-                self.lacks(context, Shortage::Segments, blocks);
+                self.admission.lacks(context, Shortage::Segments, blocks);
             } else {
                 room.room_blocks -= growth;
                 room.free_blocks -= blocks;
@@ -373,7 +375,7 @@ impl Group {
             }
             return wire.entries.truncate(place);
         }
-        self.lacks_nothing(context);
+        self.admission.lacks_nothing(context, self.spec.group);
     }
 
     /// The capacity that an entry takes, in blocks. The map is consulted only if the worst case exceeds `room_blocks`.
@@ -388,7 +390,7 @@ impl Group {
         let taken: u64 = if self.is_external() {
             0
         } else {
-            blocks + context.charge_for(self.index_growth(&header))
+            blocks + context.charge_for(index_growth(&self.map, &header))
         };
         if taken <= room_blocks {
             return taken;
@@ -407,6 +409,79 @@ impl Group {
         looked
             .map_err(|missing| context.load(self.spec.group, &self.map, missing))
             .ok()
+    }
+
+    /// The answer to zeros or a trim that cannot be admitted now. With `None`, the entry is to be proposed next.
+    pub(super) fn refuse_zeros(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
+        let EntryHeader::Zero {
+            lba,
+            blocks: blocks @ LONG_TRIM_BLOCKS..,
+            ..
+        } = *header
+        else {
+            return self.refuse_map_growth(context, header);
+        };
+        let Some(backlog) = self.admission.zeros.backlog(self.applied.index()) else {
+            return Some(GatewayResult::Retry);
+        };
+        let refusal: Option<GatewayResult> = self.refuse_map_growth(context, header);
+        if refusal.is_none() {
+            let index: u64 = self.last_proposed().index.get() + 1;
+            self.admission
+                .zeros
+                .note_long(&self.map, backlog, &(lba.0..lba.0 + blocks), index);
+        }
+        refusal
+    }
+
+    fn refuse_map_growth(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
+        let own: u64 = Some(index_growth(&self.map, header)).filter(|bytes| *bytes > 0)?;
+        let earlier: u64 = self.admission.zeros.growth(self.applied.index());
+        let blocks: u64 = context.charge_for(earlier + own);
+        if blocks > 0 {
+            // One at a time, so that each is charged against the map as it then is.
+            if earlier > 0 {
+                return Some(GatewayResult::Retry);
+            }
+            if !self.all_have(context, |room| room.room_blocks >= blocks)
+                && self.freed_by(context, header).is_none_or(|freed| freed < blocks)
+            {
+                return Some(self.refuse_growth(context, blocks));
+            }
+            if let Some(refusal) = self.refuse_for_segments(context, blocks.div_ceil(INDEX_CHARGE)) {
+                return Some(refusal);
+            }
+        }
+        let index: u64 = self.last_proposed().index.get() + 1;
+        self.admission.zeros.note_growth(earlier + own, index);
+        None
+    }
+
+    /// Puts the demand into a leader's message, and whether the quorum needs a recipient that is full.
+    pub(super) fn tell_demand(&self, context: &DiskContext, wire: &mut RaftMessage) {
+        let serves = |voter: &ReplicaId| {
+            *voter != wire.to && self.is_live(context, *voter) && !self.follower_space.lacks_capacity(*voter)
+        };
+        let may_overdraw: bool = self.follower_space.is_full(wire.to)
+            && self.members.applied().is_voter(wire.to)
+            && self.other_voters().filter(serves).count() < self.members.applied().voters.len() / 2;
+        self.admission.tell_demand(context.now, wire, may_overdraw);
+    }
+
+    /// Whether so many blocks may be proposed now. If not, they are demanded, and the caller is to ask again.
+    pub(super) fn claim_free(&mut self, context: &mut DiskContext, blocks: u64) -> bool {
+        let needed: u64 = self.admission.waiting.needed_for(context.now, blocks);
+        let fits = |room: Room| room.free_blocks >= needed;
+        let all_have: bool = self.all_have(context, fits);
+        let is_quorum_enough: bool = self.admission.waiting.note_space(context.now, all_have);
+        let is_granted: bool = all_have || (is_quorum_enough && self.quorum_has(context, fits));
+        // A write that is shorter than the demand does not change it.
+        if needed == blocks {
+            self.admission
+                .waiting
+                .note_answer(context, self.spec.group, blocks, is_granted);
+        }
+        is_granted
     }
 }
 

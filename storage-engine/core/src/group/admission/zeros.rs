@@ -9,13 +9,8 @@
 use std::ops::Range;
 
 use cairn_format::entry::EntryHeader;
-use cairn_format::peer::GatewayResult;
 
-use super::super::Group;
-use crate::disk::DiskContext;
-use crate::disk::space::ledger::INDEX_CHARGE;
-use crate::map::{IndexSize, LEAF_SLOTS};
-use crate::pace::trims::LONG_TRIM_BLOCKS;
+use crate::map::{BlockMap, IndexSize, LEAF_SLOTS};
 
 /// The leaves that admitted trims may still have to empty: 2 GiB of data, which take 50 ms.
 const BACKLOG_LEAVES_MAX: usize = 1024;
@@ -31,78 +26,41 @@ pub(super) struct Unapplied {
     long_index: u64,
 }
 
-impl Group {
-    /// The bytes that an entry without payload adds to the map at most.
-    pub(super) fn index_growth(&self, header: &EntryHeader) -> u64 {
-        let EntryHeader::Zero {
-            lba, blocks, allocate, ..
-        } = *header
-        else {
-            return 0;
-        };
-        let marked: Range<u64> = if allocate { 0..u64::MAX } else { self.map.base_range() };
-        let (start, end): (u64, u64) = (lba.0.max(marked.start), lba.0.saturating_add(blocks).min(marked.end));
-        if start >= end {
-            return 0;
-        }
-        (end.div_ceil(LEAF_SLOTS) - start / LEAF_SLOTS) * IndexSize::ZERO_LEAF_BYTES
+impl Unapplied {
+    /// The leaves that long trims still have to empty; `None` if they are too many to admit another.
+    pub(super) fn backlog(&self, applied: u64) -> Option<usize> {
+        Some(self.leaves * usize::from(applied < self.long_index)).filter(|backlog| *backlog < BACKLOG_LEAVES_MAX)
     }
 
-    /// The answer to zeros or a trim that cannot be admitted now. With `None`, the entry is to be proposed next.
-    pub(in crate::group) fn refuse_zeros(
-        &mut self,
-        context: &mut DiskContext,
-        header: &EntryHeader,
-    ) -> Option<GatewayResult> {
-        let EntryHeader::Zero {
-            lba,
-            blocks: blocks @ LONG_TRIM_BLOCKS..,
-            ..
-        } = *header
-        else {
-            return self.refuse_map_growth(context, header);
-        };
-        let backlog: usize =
-            self.admission.zeros.leaves * usize::from(self.applied.index() < self.admission.zeros.long_index);
-        if backlog >= BACKLOG_LEAVES_MAX {
-            return Some(GatewayResult::Retry);
-        }
-        let refusal: Option<GatewayResult> = self.refuse_map_growth(context, header);
-        if refusal.is_none() {
-            self.admission.zeros.leaves =
-                backlog + self.map.head_leaves_in(&(lba.0..lba.0 + blocks), BACKLOG_LEAVES_MAX);
-            self.admission.zeros.long_index = self.last_proposed().index.get() + 1;
-        }
-        refusal
+    /// Adds a long trim, which is to be the entry at `index`, to the backlog.
+    pub(super) fn note_long(&mut self, map: &BlockMap, backlog: usize, blocks: &Range<u64>, index: u64) {
+        self.leaves = backlog + map.head_leaves_in(blocks, BACKLOG_LEAVES_MAX);
+        self.long_index = index;
     }
 
-    fn refuse_map_growth(&mut self, context: &mut DiskContext, header: &EntryHeader) -> Option<GatewayResult> {
-        let own: u64 = Some(self.index_growth(header)).filter(|bytes| *bytes > 0)?;
-        let earlier: u64 = if self.applied.index() < self.admission.zeros.index {
-            self.admission.zeros.bytes
-        } else {
-            0
-        };
-        let blocks: u64 = context.charge_for(earlier + own);
-        if blocks > 0 {
-            // One at a time, so that each is charged against the map as it then is.
-            if earlier > 0 {
-                return Some(GatewayResult::Retry);
-            }
-            if !self.all_have(context, |room| room.room_blocks >= blocks)
-                && self.freed_by(context, header).is_none_or(|freed| freed < blocks)
-            {
-                return Some(self.refuse_growth(context, blocks));
-            }
-            if let Some(refusal) = self.refuse_for_segments(context, blocks.div_ceil(INDEX_CHARGE)) {
-                return Some(refusal);
-            }
-        }
-        self.admission.zeros = Unapplied {
-            bytes: earlier + own,
-            index: self.last_proposed().index.get() + 1,
-            ..self.admission.zeros
-        };
-        None
+    /// The bytes that admitted entries may still add to the map.
+    pub(super) const fn growth(&self, applied: u64) -> u64 {
+        if applied < self.index { self.bytes } else { 0 }
     }
+
+    /// The entries up to `index` may add so many bytes to the map.
+    pub(super) const fn note_growth(&mut self, bytes: u64, index: u64) {
+        (self.bytes, self.index) = (bytes, index);
+    }
+}
+
+/// The bytes that an entry without payload adds to the map at most.
+pub(super) fn index_growth(map: &BlockMap, header: &EntryHeader) -> u64 {
+    let EntryHeader::Zero {
+        lba, blocks, allocate, ..
+    } = *header
+    else {
+        return 0;
+    };
+    let marked: Range<u64> = if allocate { 0..u64::MAX } else { map.base_range() };
+    let (start, end): (u64, u64) = (lba.0.max(marked.start), lba.0.saturating_add(blocks).min(marked.end));
+    if start >= end {
+        return 0;
+    }
+    (end.div_ceil(LEAF_SLOTS) - start / LEAF_SLOTS) * IndexSize::ZERO_LEAF_BYTES
 }

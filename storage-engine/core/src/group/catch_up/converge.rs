@@ -106,7 +106,7 @@ struct Laggard {
     above_floor_until: Timestamp,
     /// Until then it slows nobody.
     spares_until: Timestamp,
-    /// For [`Group::skip_overwritten`].
+    /// For [`super::truncate::Retention::overwritten`].
     considered_bytes: u64,
 }
 
@@ -252,7 +252,12 @@ impl Group {
                 if context.now >= laggard.spares_until {
                     self.catch_up.convergence.relapse_until = context.now.after(SLOWNESS_TOLERATED);
                 }
-                self.skip_overwritten(context, replica, &mut laggard.considered_bytes);
+                if let Some(upto) =
+                    self.retention()
+                        .overwritten(context, &self.follower_space, replica, &mut laggard.considered_bytes)
+                {
+                    self.cut_log(upto);
+                }
                 self.catch_up.convergence.laggards.push(laggard);
             }
         }

@@ -10,30 +10,44 @@
 
 use cairn_api::ids::ReplicaId;
 use cairn_format::peer::Urgency;
+use raft::{RawNode, StateRole};
 
-use super::super::{BASE, Group};
+use super::super::GroupLog;
+use super::super::members::{Members, matched};
+use super::converge::Convergence;
 use crate::disk::DiskContext;
+use crate::event::{GroupSpec, Member};
+use crate::map::BlockMap;
 
 /// A new learner is given the log only if there are no more entries in it, and no more blocks in the volume.
 const LITTLE: u64 = 1024;
 /// What a read counts for at least: disks limit IOPS as well as throughput.
 const READ_BYTES_MIN: u64 = 16 << 10;
 
-impl Group {
-    /// It is the group's turn at the throttle.
-    pub(crate) fn resume_catch_up(&mut self, context: &mut DiskContext) {
-        self.ask_next(context);
-        self.serve_streams(context);
-    }
+/// A leader's view of how urgently each member needs to catch up.
+pub(in crate::group) struct Feed<'a, L> {
+    pub(super) spec: &'a GroupSpec,
+    pub(super) node: &'a RawNode<GroupLog>,
+    pub(super) members: &'a Members,
+    pub(super) convergence: &'a Convergence,
+    pub(super) is_live: L,
+}
 
+impl<L: Fn(&DiskContext, ReplicaId) -> bool> Feed<'_, L> {
     pub(super) fn urgency(&self, context: &DiskContext, replica: ReplicaId) -> Urgency {
-        let follows =
-            |voter: &ReplicaId| self.is_live(context, *voter) && self.matched(*voter) >= self.node.store().truncated();
+        let follows = |voter: &ReplicaId| {
+            (self.is_live)(context, *voter) && matched(self.node, *voter) >= self.node.store().truncated()
+        };
         if self.members.applied().is_voter(replica)
-            && self.other_voters().filter(follows).count() < self.members.applied().voters.len() / 2
+            && self
+                .members
+                .voters_except(ReplicaId(self.node.raft.id))
+                .filter(follows)
+                .count()
+                < self.members.applied().voters.len() / 2
         {
             Urgency::Needed
-        } else if self.catch_up.convergence.is_falling_behind(replica) {
+        } else if self.convergence.is_falling_behind(replica) {
             Urgency::FallingBehind
         } else {
             Urgency::Normal
@@ -43,7 +57,7 @@ impl Group {
     /// Whether an administrator keeps this replica from being rebuilt.
     pub(in crate::group) fn is_paused(&self, context: &DiskContext, replica: ReplicaId) -> bool {
         context.directives.are_rebuilds_paused()
-            && !self.is_external()
+            && !self.spec.is_external()
             && self.urgency(context, replica) != Urgency::Needed
     }
 
@@ -63,27 +77,20 @@ impl Group {
     }
 
     /// Whether the entries from `first` on are throttled: those to a learner, until it was sent all that is applied.
-    pub(in crate::group) fn is_fed(&self, replica: ReplicaId, first: u64) -> bool {
-        first <= self.applied.index()
+    pub(in crate::group) fn is_fed(&self, replica: ReplicaId, first: u64, applied: u64) -> bool {
+        first <= applied
             && !self.members.applied().is_voter(replica)
             && !self.members.applied().is_witness(replica)
-            && !self.is_external()
+            && !self.spec.is_external()
     }
 
-    /// Forgets the first entry, so that a learner that has nothing is offered the state.
-    pub(in crate::group) fn prefer_state(&mut self, context: &DiskContext) {
-        if self
-            .members
-            .applied()
-            .learners
-            .iter()
-            .any(|learner| self.matched(learner.replica) == 0 && !learner.is_witness())
-            && self.is_leader()
-            && !self.is_external()
+    /// Whether a learner that has nothing is to get the state rather than the log.
+    pub(super) fn prefers_state(&self, context: &DiskContext, map: &BlockMap, applied: u64) -> bool {
+        let is_empty = |learner: &Member| matched(self.node, learner.replica) == 0 && !learner.is_witness();
+        self.members.applied().learners.iter().any(is_empty)
+            && self.node.raft.state == StateRole::Leader
+            && !self.spec.is_external()
             && context.config.limits.log_kept_max != 0
-            && (self.applied.index() > LITTLE || self.map.blocks_in_all() > LITTLE)
-        {
-            self.node.mut_store().truncate_front(BASE + 1);
-        }
+            && (applied > LITTLE || map.blocks_in_all() > LITTLE)
     }
 }

@@ -1,15 +1,15 @@
 //! Installs a received state in place of the replica's own.
 
 use cairn_api::ids::{GroupId, LogIndex};
-use cairn_format::entry::EntryId;
+
 use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
-use cairn_format::volume_state::VolumeState;
-use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
+
+use raft::eraftpb::{Message, MessageType};
 
 use super::super::Group;
 use super::super::apply::Applied;
-use super::super::storage::snapshot_for;
+use super::super::storage::{membership_of, snapshot_for};
 use crate::disk::DiskContext;
 use crate::log::{Record, Ticket};
 use crate::map::BlockMap;
@@ -49,7 +49,7 @@ impl Group {
             self.catch_up.restoring = self.catch_up.receiver.take();
         } else {
             tracing::debug!(group = %self.spec.group, "the state that was received is not needed any more");
-            self.abandon_transfer(context);
+            self.transfers().abandon_transfer(context);
         }
     }
 
@@ -79,7 +79,7 @@ impl Group {
             self.map.install_mirrored(LogIndex(self.applied.index()), &state);
         } else {
             self.map.install_transfer(&state);
-            self.book_transfer(context);
+            self.catch_up.book_transfer(context, self.spec.group, &self.map);
             // Earlier releases cannot open the last one.
             context.checkpoint_needs.request();
         }
@@ -94,7 +94,7 @@ impl Group {
         self.fetches.clear();
         self.catch_up.installing = Some(number);
         self.catch_up.is_crowded_out = false;
-        self.lacks_nothing(context);
+        self.admission.lacks_nothing(context, self.spec.group);
         self.catch_up.floor = None;
         tracing::info!(%group, index, blocks = receiver.offer.blocks, "caught up with a state of the leader's");
         let members: Membership = membership_of(&state);
@@ -124,16 +124,6 @@ impl Group {
     }
 }
 
-/// The members as a state has them.
-pub(crate) fn membership_of(state: &VolumeState) -> Membership {
-    Membership {
-        revision: state.revision,
-        voters: state.voters.clone(),
-        learners: state.learners.clone(),
-        replica_last: state.replica_last,
-    }
-}
-
 /// raft-rs's form of an offer.
 pub(super) fn snapshot_message(offer: &CatchUpOffer) -> Message {
     let mut message: Message = Message::default();
@@ -141,14 +131,4 @@ pub(super) fn snapshot_message(offer: &CatchUpOffer) -> Message {
     (message.from, message.to, message.term) = (offer.from.get(), offer.to.get(), offer.term.get());
     message.set_snapshot(snapshot_for(&offer.state, offer.to));
     message
-}
-
-/// raft-rs's form of a state: who counts, and where the log goes on.
-pub(in crate::group) fn snapshot(last: EntryId, members: &ConfState) -> Snapshot {
-    let mut snapshot = Snapshot::default();
-    let metadata = snapshot.mut_metadata();
-    metadata.index = last.index.get();
-    metadata.term = last.term.get();
-    metadata.set_conf_state(members.clone());
-    snapshot
 }

@@ -14,11 +14,12 @@ use std::collections::BTreeMap;
 
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::peer::{CatchUpOffer, PeerMessage};
-use cairn_format::volume_state::VolumeState;
-use raft::eraftpb::Message;
+use cairn_format::volume_state::{STATE_SNAPSHOTS_MAX, VolumeState};
+use raft::eraftpb::{ConfState, Message};
 use raft::{Progress, ProgressState, SnapshotStatus};
 
 use super::super::Group;
+use super::super::storage::conf_state;
 use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
@@ -69,39 +70,32 @@ impl Group {
                 self.offer_to_witness(context, witness);
             }
         }
-        if wanted.iter().all(|replica| self.is_paused(context, *replica)) || !self.is_leader() {
+        if wanted.iter().all(|replica| self.feed().is_paused(context, *replica)) || !self.is_leader() {
             return;
         }
         // Made before a learner came it is of no use to it; whoever uses it comes first.
         let is_of_use = |state: &VolumeState| wanted.iter().all(|replica| state.has_member(*replica));
-        if !self.marked_state().is_some_and(is_of_use) && !self.is_mark_used(context) {
-            self.drop_mark();
-            self.make_mark();
+        if !self.transfers().marked_state().is_some_and(is_of_use) && !self.is_mark_used(context) {
+            self.transfers().drop_mark();
+            if let Some(state) = self.applied_state() {
+                let members: ConfState = conf_state(self.members.applied());
+                self.transfers().make_mark(state, members);
+            }
             self.catch_up.leading.needed = context.now;
         }
     }
 
     fn is_mark_used(&self, context: &DiskContext) -> bool {
-        let is_recent = |(replica, heard): (&ReplicaId, &Timestamp)| self.is_recent(context, *replica, *heard);
+        let is_recent = |(replica, heard): (&ReplicaId, &Timestamp)| self.members.is_recent(context, *replica, *heard);
         self.catch_up.mark.is_some() && self.catch_up.leading.heard.iter().any(is_recent)
-    }
-
-    /// The entry after which the receivers of the mark need the log, as far as that still has what they need.
-    pub(super) fn held_for_mark(&self) -> Option<u64> {
-        let mark: u64 = self.mark_state()?.index.get();
-        let needed = self
-            .node
-            .raft
-            .prs()
-            .iter()
-            .map(|(_, progress)| progress.matched.max(mark));
-        needed.filter(|index| *index >= self.node.store().truncated()).min()
     }
 
     /// The frame with the next entry, and how many times longer the log may be for it than for a lagging follower.
     pub(crate) fn frame_behind_mark(&self) -> Option<(u64, usize)> {
         Some((
-            self.node.store().frame_behind(self.held_for_mark()?)?,
+            self.node
+                .store()
+                .frame_behind(self.catch_up.held_for_mark(&self.node)?)?,
             2_usize.saturating_pow(self.catch_up.leading.outrun + 1),
         ))
     }
@@ -114,19 +108,19 @@ impl Group {
         self.tick_followers(context);
         self.tick_convergence(context);
         if self.catch_up.mark.is_some() {
-            self.yield_space(context, true);
+            self.transfers().yield_space(context, true);
         }
         let timeout = context.config.timing.election_timeout();
         let now = context.now;
         let mut silent = Vec::new();
         let mut is_needed = false;
-        let mark = self.mark_state().map_or(u64::MAX, |state| state.index.get());
+        let mark = self.catch_up.mark_state().map_or(u64::MAX, |state| state.index.get());
         let held_from = self.applied.index().saturating_sub(context.config.limits.log_kept_max);
         for (replica, progress) in self.node.raft.prs().iter() {
             let replica = ReplicaId(*replica);
             if progress.state == ProgressState::Snapshot {
                 let heard = self.catch_up.leading.heard.get(&replica);
-                let is_silent = heard.is_none_or(|heard| !self.is_recent(context, replica, *heard));
+                let is_silent = heard.is_none_or(|heard| !self.members.is_recent(context, replica, *heard));
                 if is_silent {
                     silent.push(replica);
                 } else {
@@ -139,7 +133,7 @@ impl Group {
                     (*matched, *since) = (progress.matched, now);
                 }
                 let since: Timestamp = *since;
-                is_needed |= progress.matched >= mark && self.is_recent(context, replica, since);
+                is_needed |= progress.matched >= mark && self.members.is_recent(context, replica, since);
             }
         }
         for replica in silent {
@@ -150,7 +144,7 @@ impl Group {
             self.catch_up.leading.needed = now;
         }
         if now.since(self.catch_up.leading.needed) >= timeout * MARK_PAUSE {
-            self.drop_mark();
+            self.transfers().drop_mark();
             self.catch_up.leading.outrun = 0;
         }
         self.skip_what_does_not_fit(now);
@@ -188,13 +182,13 @@ impl Group {
             return;
         }
         self.leave_round(to);
-        if self.is_paused(context, to) || self.is_set_aside(to) || self.is_itself_set_aside() {
+        if self.feed().is_paused(context, to) || self.is_set_aside(to) || self.is_itself_set_aside() {
             return;
         }
         let index = LogIndex(message.get_snapshot().get_metadata().index);
         let cut: Option<VolumeState> = self.node.store().cut().cloned();
         let state = cut
-            .or_else(|| self.marked_state().cloned())
+            .or_else(|| self.transfers().marked_state().cloned())
             .filter(|state| state.index == index);
         let (Some(state), Some(disk)) = (state, self.address(to)) else {
             // Dropped since. The state that raft-rs takes it for ends with the next tick.
@@ -206,7 +200,7 @@ impl Group {
             // Only a voter makes another receiver go through the addresses again.
             if self.members.applied().is_voter(to) || !self.is_mark_used(context) {
                 self.catch_up.leading.outrun += 1;
-                self.drop_mark();
+                self.transfers().drop_mark();
             }
             return;
         }
@@ -251,5 +245,31 @@ impl Group {
             mirrored: None,
         };
         context.send(disk, PeerMessage::CatchUpOffer(Box::new(offer)))
+    }
+
+    /// The state as of what is applied.
+    fn applied_state(&self) -> Option<VolumeState> {
+        if self.map.snapshot_count() > STATE_SNAPSHOTS_MAX {
+            tracing::error!(group = %self.spec.group, "more snapshots than a state can name: delete some");
+            return None;
+        }
+        let membership = self.members.applied();
+        Some(VolumeState {
+            index: LogIndex(self.applied.index()),
+            term: Term(self.applied.term()),
+            epoch: self.attachment.epoch(),
+            holder: self.attachment.holder(),
+            reservations: self.attachment.reservations().to_vec(),
+            standing: self.attachment.standing(),
+            size_blocks: self.map.size_blocks(),
+            base: self.map.base(),
+            filled_blocks: self.map.filled_blocks(),
+            snapshot_last: self.map.snapshot_last(),
+            revision: membership.revision,
+            replica_last: membership.replica_last,
+            voters: membership.voters.clone(),
+            learners: membership.learners.clone(),
+            snapshots: self.map.state_snapshots().collect(),
+        })
     }
 }

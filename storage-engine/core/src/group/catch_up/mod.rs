@@ -114,13 +114,18 @@ mod truncate;
 use cairn_api::ids::ReplicaId;
 use cairn_format::entry::EntryId;
 use cairn_format::peer::CatchUpOffer;
+use cairn_format::volume_state::VolumeState;
 
-use super::Group;
+use self::feed::Feed;
+use self::truncate::Retention;
+use super::admission::Admission;
+use super::{BASE, Group, GroupLog, Recovered};
 use crate::disk::DiskContext;
+use crate::event::GroupSpec;
+use crate::log::Ticket;
+use crate::map::BlockMap;
 use crate::time::Timestamp;
 
-pub(crate) use install::membership_of;
-pub(in crate::group) use install::snapshot;
 pub(crate) use receive::REPLY_ROOM_BLOCKS;
 
 /// A replica's side of state transfers, as their source or their target.
@@ -190,9 +195,95 @@ impl CatchUp {
     }
 }
 
+/// The parts of a replica that a state transfer may change: it keeps a mark in the map, or stages a received state there.
+pub(crate) struct Transfers<'a> {
+    catch_up: &'a mut CatchUp,
+    spec: &'a GroupSpec,
+    map: &'a mut BlockMap,
+    log: &'a mut GroupLog,
+    admission: &'a mut Admission,
+    /// When the replica was created or recovered.
+    started: Timestamp,
+}
+
 impl Group {
+    pub(crate) fn transfers(&mut self) -> Transfers<'_> {
+        Transfers {
+            catch_up: &mut self.catch_up,
+            spec: &self.spec,
+            map: &mut self.map,
+            log: self.node.mut_store(),
+            admission: &mut self.admission,
+            started: self.election.started(),
+        }
+    }
+
+    pub(super) fn feed(&self) -> Feed<'_, impl Fn(&DiskContext, ReplicaId) -> bool> {
+        Feed {
+            spec: &self.spec,
+            node: &self.node,
+            members: &self.members,
+            convergence: &self.catch_up.convergence,
+            is_live: |context: &DiskContext, replica: ReplicaId| self.is_live(context, replica),
+        }
+    }
+
+    fn retention(&self) -> Retention<'_> {
+        Retention {
+            node: &self.node,
+            members: &self.members,
+            map: &self.map,
+            applied: self.applied.index(),
+        }
+    }
+
     /// Whether it has given its state up, and has not reached the one that it did so for.
     pub(super) const fn is_renewed(&self) -> bool {
         self.catch_up.floor.is_some()
+    }
+
+    pub(crate) fn is_staging(&self) -> bool {
+        self.catch_up.is_staging(&self.map)
+    }
+
+    pub(crate) fn first_unstaged_frame(&self) -> Option<u64> {
+        self.catch_up.first_unstaged_frame()
+    }
+
+    pub(crate) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
+        self.catch_up.portion_placed(ticket, payload_block);
+    }
+
+    /// It is the group's turn at the throttle.
+    pub(crate) fn resume_catch_up(&mut self, context: &mut DiskContext) {
+        self.transfers().ask_next(context);
+        self.serve_streams(context);
+    }
+
+    /// The offer for which the replica is to begin anew.
+    pub(crate) const fn take_renewal(&mut self) -> Option<CatchUpOffer> {
+        self.catch_up.renewal.take()
+    }
+
+    pub(crate) fn into_renewed(self, state: &VolumeState) -> Recovered {
+        Recovered::left_of(self.spec, &self.node.raft, self.map, state)
+    }
+
+    /// Forgets the first entry, so that a learner that has nothing is offered the state.
+    pub(super) fn prefer_state(&mut self, context: &DiskContext) {
+        if self.feed().prefers_state(context, &self.map, self.applied.index()) {
+            self.node.mut_store().truncate_front(BASE + 1);
+        }
+    }
+
+    /// Forgets the entries that need not be kept. A state machine outside says itself where its log may be cut (`group::compaction`).
+    pub(super) fn truncate_log(&mut self, context: &DiskContext) {
+        if context.config.limits.log_kept_max != 0
+            && !self.is_external()
+            && !self.is_installing()
+            && let Some(upto) = self.retention().surplus(context, &self.catch_up)
+        {
+            self.node.mut_store().truncate_front(upto);
+        }
     }
 }

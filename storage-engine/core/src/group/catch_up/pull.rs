@@ -16,7 +16,7 @@ use cairn_format::portion::{Portion, Row};
 use cairn_format::transfer::{END, Prefix, Transfer};
 use cairn_format::volume_state::VolumeState;
 
-use super::super::Group;
+use super::Transfers;
 use super::batch::Extent;
 use super::flow::{REPLY_BYTES_MIN, reply_cost};
 use super::receive::{OpenRequest, REPLY_ROOM_BLOCKS, Receiver};
@@ -126,9 +126,9 @@ impl Receiver {
     }
 }
 
-impl Group {
+impl Transfers<'_> {
     /// Grants what may come now, and repeats a grant that has not been used up.
-    pub(crate) fn ask_next(&mut self, context: &mut DiskContext) {
+    pub(super) fn ask_next(&mut self, context: &mut DiskContext) {
         if self.yield_space(context, true) {
             return;
         }
@@ -176,7 +176,7 @@ impl Group {
     }
 
     /// A portion of the state has come, or the word that there is no such state.
-    pub(crate) fn catch_up_reply(&mut self, context: &mut DiskContext, from: DiskId, reply: CatchUpReply) {
+    pub(crate) fn take_reply(&mut self, context: &mut DiskContext, from: DiskId, reply: CatchUpReply) {
         let Some(receiver) = self
             .catch_up
             .receiver

@@ -12,6 +12,7 @@ use super::super::Group;
 use super::batch::Batches;
 use super::flow::RoundTrip;
 use super::install::snapshot_message;
+use super::renew::may_renew;
 use crate::disk::DiskContext;
 use crate::event::CatchUpStatus;
 use crate::log::Record;
@@ -89,7 +90,10 @@ impl Group {
             return;
         }
         let state: &VolumeState = &offer.state;
-        if !self.is_staging() && self.is_to_renew(context, &offer) && self.may_renew(context, &offer) {
+        if !self.is_staging()
+            && self.transfers().is_to_renew(context, &offer)
+            && may_renew(&mut self.witnessing, context, &offer)
+        {
             self.catch_up.renewal = Some(offer);
             return;
         }
@@ -100,16 +104,17 @@ impl Group {
                     receiver.in_full &= offer.mirrored.is_none();
                     (receiver.offer, receiver.source, receiver.is_gone) = (offer, disk, false);
                     receiver.heard = context.now;
-                    self.lacks_nothing(context);
+                    self.admission.lacks_nothing(context, self.spec.group);
                 }
             }
             Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => return,
             _ => self.begin_receiving(context, disk, offer),
         }
         self.catch_up.renewal = self
+            .transfers()
             .renewal_in_place(context)
-            .filter(|offer| self.may_renew(context, offer));
-        self.ask_next(context);
+            .filter(|offer| may_renew(&mut self.witnessing, context, offer));
+        self.transfers().ask_next(context);
     }
 
     /// A witness offers only the changes since its mirrored entry, so the replica must have applied that, and nothing of another state.
@@ -124,7 +129,7 @@ impl Group {
             return false;
         }
         if !self.map.may_stage_changes(&offer.state) {
-            self.abandon_transfer(context);
+            self.transfers().abandon_transfer(context);
             return false;
         }
         let staged_blocks: u64 = self.map.transfer().map_or(0, |transfer| transfer.staged_blocks);
@@ -147,15 +152,15 @@ impl Group {
     fn begin_receiving(&mut self, context: &mut DiskContext, source: DiskId, offer: CatchUpOffer) {
         let (group, have, state): (GroupId, LogIndex, &VolumeState) =
             (self.spec.group, LogIndex(self.applied.index()), &offer.state);
-        if self.is_rolling_back() || !self.is_map_at_rest() {
+        if self.map.is_rolling_back() || !self.is_map_at_rest() {
             return;
         }
-        self.drop_mark();
+        self.transfers().drop_mark();
         if !self.map.may_stage(have, state) || state.size_blocks < self.map.size_blocks() {
             tracing::warn!(%group, mark = %state.index, "the offered state does not follow from what the block map has");
-            return self.abandon_transfer(context);
+            return self.transfers().abandon_transfer(context);
         }
-        let Some(held_blocks) = self.admit_transfer(context, &offer) else {
+        let Some(held_blocks) = self.transfers().admit_transfer(context, &offer) else {
             return;
         };
         // A returning replica has most of the map already, and must not wait for hours behind a rebuild.
@@ -169,7 +174,7 @@ impl Group {
         }
         tracing::info!(%group, mark = %state.index, %have, from = %offer.from, "the log is too far behind: receiving the leader's state");
         let has_blocks: bool = !self.is_external() && !state.is_witness(self.replica);
-        if has_blocks && self.transfer_target() != Some(state.last()) {
+        if has_blocks && self.map.transfer_target() != Some(state.last()) {
             self.catch_up.is_crowded_out &= self.map.transfer().is_some();
             self.map.begin_transfer(have, state, held_blocks);
             context.log.push(Record::StageBegin {
@@ -182,7 +187,7 @@ impl Group {
         context
             .checkpoint_needs
             .request_if(self.map.transfer().and_then(Transfer::completed).is_some());
-        self.lacks_nothing(context);
+        self.admission.lacks_nothing(context, self.spec.group);
         self.catch_up.receiver = Some(Receiver {
             offer,
             source,
@@ -197,7 +202,7 @@ impl Group {
             is_stored: !has_blocks,
             bytes: 0,
         });
-        self.book_transfer(context);
+        self.catch_up.book_transfer(context, self.spec.group, &self.map);
     }
 
     /// Time passes: what was asked for and did not come is asked for again.
@@ -205,14 +210,14 @@ impl Group {
         if !self.is_staging() {
             return;
         }
-        if self.transfer_target().is_some_and(|target| self.needs_no(target)) {
-            self.abandon_transfer(context);
+        if self.map.transfer_target().is_some_and(|target| self.needs_no(target)) {
+            self.transfers().abandon_transfer(context);
         }
         self.catch_up
             .receiver
             .take_if(|receiver| context.is_overdue(receiver.source, receiver.heard, SILENCE_MAX));
-        self.book_transfer(context);
-        self.ask_next(context);
+        self.catch_up.book_transfer(context, self.spec.group, &self.map);
+        self.transfers().ask_next(context);
     }
 
     /// Whether it pulls a state from a leader.

@@ -6,7 +6,7 @@
 //!
 //! # Why no acknowledged write is lost
 //! The state is offered at an index `s` that the leader knows to be committed. This replica's log lacks the entry at `s`, or
-//! [`Group::offered`] would decline. A committed entry never leaves the log of a replica that acknowledged it, so this replica did not
+//! `Group::offered` would decline. A committed entry never leaves the log of a replica that acknowledged it, so this replica did not
 //! acknowledge `s`. The quorum that did excludes it, and has everything up to `s`. Nor did it acknowledge a committed entry after `s`,
 //! or its log would match the committed log through `s`. So no quorum depends on this disk.
 //!
@@ -27,16 +27,20 @@
 //! Renewal is one record: the one that creates a group, with the floor in place of the entry that precedes the log. Checkpoints store
 //! the floor until a state is installed. A start from an earlier checkpoint discards the whole map at that record.
 
-use cairn_api::ids::LogIndex;
+use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_format::entry::EntryId;
 use cairn_format::member::{Member, has_witness};
 use cairn_format::peer::{CatchUpOffer, RaftKind, RaftMessage};
 use cairn_format::volume_state::VolumeState;
-use raft::RaftLog;
 use raft::eraftpb::HardState;
+use raft::{Raft, RaftLog, StateRole};
 
-use super::super::{BASE, BASE_ENTRY, Group, GroupLog, Recovered};
+use super::super::witness::Witnessing;
+use super::super::{BASE, BASE_ENTRY, GroupLog, Recovered};
+use super::{CatchUp, Transfers};
 use crate::disk::DiskContext;
+use crate::event::GroupSpec;
+use crate::map::BlockMap;
 use crate::mutation::mutated;
 
 impl Recovered {
@@ -51,9 +55,24 @@ impl Recovered {
             ..Self::empty(self.spec, self.replica)
         }
     }
+
+    /// What is left of the replica when it begins anew.
+    pub(super) fn left_of(spec: GroupSpec, raft: &Raft<GroupLog>, mut map: BlockMap, state: &VolumeState) -> Self {
+        let mut found = Self::empty(spec, ReplicaId(raft.id));
+        let mut hard_state = HardState::default();
+        hard_state.set_term(raft.term);
+        hard_state.set_vote(raft.vote);
+        found.log.set_hard_state(hard_state);
+        let mut renewed: Self = found.renewed(state.last());
+        if map.transfer().is_some() {
+            map.disown(LogIndex(BASE), &renewed.map, state);
+            renewed.map = map;
+        }
+        renewed
+    }
 }
 
-impl Group {
+impl Transfers<'_> {
     /// Whether the replica is to give its own state up for the one that is offered: what it has received beside its own had to be given
     /// up for want of room, and would have to be again.
     pub(super) fn is_to_renew(&self, context: &DiskContext, offer: &CatchUpOffer) -> bool {
@@ -63,70 +82,46 @@ impl Group {
         let fits = offer.blocks <= room + own;
         self.catch_up.is_crowded_out && is_hopeless && fits && !mutated!(context.seeded, NeverRenewed)
     }
+}
 
-    /// Whether the others can do without this replica's state. If not, it asks to be demoted.
-    pub(super) fn may_renew(&mut self, context: &DiskContext, offer: &CatchUpOffer) -> bool {
-        let voters: &[Member] = &offer.state.voters;
-        let is_needed: bool = has_witness(voters) && voters.iter().any(|voter| voter.replica == self.replica);
-        if is_needed && offer.mirrored.is_none() {
-            self.witnessing.ask_for_demotion(context.now);
-        }
-        (!is_needed && offer.mirrored.is_none()) || mutated!(context.seeded, RenewsBesideWitness)
+/// Whether the others can do without this replica's state. If not, it asks to be demoted.
+pub(super) fn may_renew(witnessing: &mut Witnessing, context: &DiskContext, offer: &CatchUpOffer) -> bool {
+    let voters: &[Member] = &offer.state.voters;
+    let is_needed: bool = has_witness(voters) && voters.iter().any(|voter| voter.replica == offer.to);
+    if is_needed && offer.mirrored.is_none() {
+        witnessing.ask_for_demotion(context.now);
     }
+    (!is_needed && offer.mirrored.is_none()) || mutated!(context.seeded, RenewsBesideWitness)
+}
 
-    /// The offer for which the replica is to begin anew.
-    pub(crate) const fn take_renewal(&mut self) -> Option<CatchUpOffer> {
-        self.catch_up.renewal.take()
-    }
-
-    /// What is left of the replica when it begins anew.
-    pub(crate) fn into_renewed(mut self, state: &VolumeState) -> Recovered {
-        let mut found = Recovered::empty(self.spec.clone(), self.replica);
-        let mut hard_state = HardState::default();
-        hard_state.set_term(self.term());
-        hard_state.set_vote(self.node.raft.vote);
-        found.log.set_hard_state(hard_state);
-        let mut renewed: Recovered = found.renewed(state.last());
-        if self.map.transfer().is_some() {
-            self.map.disown(LogIndex(BASE), &renewed.map, state);
-            renewed.map = self.map;
-        }
-        renewed
-    }
-
+impl CatchUp {
     /// All up to here is applied.
-    pub(in crate::group) fn note_floor(&mut self, context: &mut DiskContext) {
-        context.checkpoint_needs.request_if(
-            self.catch_up
-                .floor
-                .take_if(|floor| floor.index.get() <= self.applied.index())
-                .is_some(),
-        );
+    pub(in crate::group) fn note_floor(&mut self, context: &mut DiskContext, applied: u64) {
+        context
+            .checkpoint_needs
+            .request_if(self.floor.take_if(|floor| floor.index.get() <= applied).is_some());
     }
 
     /// Whether the sender of a request for a vote may have it as far as the floor is concerned.
     pub(in crate::group) fn is_above_floor(&self, wire: &RaftMessage) -> bool {
-        self.catch_up
-            .floor
+        self.floor
             .is_none_or(|floor| (wire.log_term, wire.index) >= (floor.term, floor.index))
     }
 
     /// A heartbeat tells a follower to commit what it once confirmed. After a renewal it no longer has that. During a transfer it does
     /// not need it, and applying it would roll the transfer back.
-    pub(in crate::group) fn hold_commit_back(&self, wire: &mut RaftMessage) {
-        let log: &RaftLog<GroupLog> = &self.node.raft.raft_log;
-        if wire.kind == RaftKind::Heartbeat && self.transfer_target().is_some() {
+    pub(in crate::group) fn hold_commit_back(&self, log: &RaftLog<GroupLog>, map: &BlockMap, wire: &mut RaftMessage) {
+        if wire.kind == RaftKind::Heartbeat && map.transfer_target().is_some() {
             wire.commit = wire.commit.min(LogIndex(log.committed));
-        } else if wire.kind == RaftKind::Heartbeat && self.catch_up.floor.is_some() {
+        } else if wire.kind == RaftKind::Heartbeat && self.floor.is_some() {
             wire.commit = wire.commit.min(LogIndex(log.last_index()));
         }
     }
 
     /// Whether the next tick would let the replica campaign, which it must not.
-    pub(in crate::group) fn may_not_campaign(&self) -> bool {
-        let raft = &self.node.raft;
-        self.catch_up.floor.is_some()
-            && !self.is_leader()
+    pub(in crate::group) fn may_not_campaign(&self, raft: &Raft<GroupLog>) -> bool {
+        self.floor.is_some()
+            && raft.state != StateRole::Leader
             && raft.election_elapsed + 1 >= raft.randomized_election_timeout()
     }
 }

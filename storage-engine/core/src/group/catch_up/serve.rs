@@ -176,7 +176,8 @@ impl Group {
     }
 
     fn has_state_for(&mut self, request: &CatchUpRequest) -> bool {
-        self.marked_state().map(|state| (state.index, state.term)) == Some((request.mark, request.mark_term))
+        self.transfers().marked_state().map(|state| (state.index, state.term))
+            == Some((request.mark, request.mark_term))
             && self
                 .map
                 .mirrored()
@@ -233,7 +234,7 @@ impl Group {
             return false;
         };
         let request: CatchUpRequest = stream.request.clone();
-        if !self.has_state_for(&request) || context.is_link_full(to) || !self.may_feed(context, replica) {
+        if !self.has_state_for(&request) || context.is_link_full(to) || !self.feed().may_feed(context, replica) {
             return false;
         }
         // Whatever the rate, a client's request may have to wait behind one answer.
@@ -268,7 +269,7 @@ impl Group {
         };
         let reads: u64 = context.read_jointly(places, |rows| ReadPurpose::CatchUp { group, serial, rows });
         context.read_begun(Origin::Peer(to, 0), answer.bytes());
-        self.fed(context, replica, bytes, reads);
+        self.feed().fed(context, replica, bytes, reads);
         // Before the read ends, or a lifted throttle would put a whole window of reads in front of the clients.
         self.catch_up.convergence.delivered(replica, bytes);
         let stream: &mut Stream = &mut self.catch_up.serving.streams[place];
@@ -355,7 +356,7 @@ impl Group {
                 next,
                 portions: portions_of(rows),
             };
-            let urgency: Urgency = self.urgency(context, stream.replica);
+            let urgency: Urgency = self.feed().urgency(context, stream.replica);
             context.send(stream.to, reply(&stream.request, answer.at, urgency, kept, outcome));
         }
     }

@@ -10,43 +10,50 @@
 
 use std::time::Duration;
 
+use cairn_api::ids::GroupId;
 use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
 
-use super::super::Group;
-use super::REPLY_ROOM_BLOCKS;
+use super::{CatchUp, REPLY_ROOM_BLOCKS, Transfers};
 use crate::disk::DiskContext;
 use crate::disk::space::ledger::Booking;
+use crate::map::BlockMap;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
 /// A leader repeats its offer after an election timeout without a request.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Group {
-    fn booking(&self) -> Booking {
-        let Some(transfer) = self.map.transfer().filter(|transfer| transfer.rollback.is_none()) else {
+impl CatchUp {
+    fn booking(&self, map: &BlockMap) -> Booking {
+        let Some(transfer) = map.transfer().filter(|transfer| transfer.rollback.is_none()) else {
             return Booking {
                 reserved_blocks: 0,
-                surplus_blocks: self.map.mark_blocks(),
+                surplus_blocks: map.mark_blocks(),
             };
         };
-        let stored: u64 = self.map.blocks_in_all();
+        let stored: u64 = map.blocks_in_all();
         Booking {
-            reserved_blocks: transfer.held_blocks.saturating_sub(stored) * u64::from(self.catch_up.receiver.is_some()),
+            reserved_blocks: transfer.held_blocks.saturating_sub(stored) * u64::from(self.receiver.is_some()),
             surplus_blocks: stored.saturating_sub(transfer.held_blocks),
         }
     }
 
     /// Brings the ledger up to date.
-    pub(in crate::group) fn book_transfer(&self, context: &mut DiskContext) {
-        context.ledger.book_transfer(self.spec.group, self.booking());
+    pub(in crate::group) fn book_transfer(&self, context: &mut DiskContext, group: GroupId, map: &BlockMap) {
+        context.ledger.book_transfer(group, self.booking(map));
+    }
+}
+
+impl Transfers<'_> {
+    pub(super) fn book(&self, context: &mut DiskContext) {
+        self.catch_up.book_transfer(context, self.spec.group, self.map);
     }
 
     /// The blocks to charge for receiving a state, if the disk has the space.
     pub(super) fn admit_transfer(&mut self, context: &mut DiskContext, offer: &CatchUpOffer) -> Option<u64> {
-        self.book_transfer(context);
-        let charged: u64 = self.map.blocks_in_all() - self.booking().surplus_blocks;
+        self.book(context);
+        let charged: u64 = self.map.blocks_in_all() - self.catch_up.booking(self.map).surplus_blocks;
         let room: u64 = context.room_to_catch_up(self.spec.group, self.admission.may_overdraw());
         // Another offer of the same state never raises the charge.
         let same: Option<&Transfer> = self
@@ -56,18 +63,23 @@ impl Group {
         let blocks: u64 = same.map_or(offer.blocks, |transfer| transfer.held_blocks.min(offer.blocks));
         if blocks > charged + room {
             let lacking: u64 = blocks - charged - room;
-            self.lacks_capacity(context, lacking, lacking + context.room(false).room_blocks);
+            self.admission.lacks_capacity(
+                context,
+                self.spec.group,
+                lacking,
+                lacking + context.room(false).room_blocks,
+            );
             // Hours of work are not thrown away for a passing shortage.
-            if self.lacking_blocks() > 0 && !context.is_freeing() {
+            if self.admission.lacking_blocks() > 0 && !context.is_freeing() {
                 self.abandon_transfer(context);
             }
             return None;
         }
-        let is_bare: bool = self.is_external() || offer.state.is_witness(self.replica);
+        let is_bare: bool = self.spec.is_external() || offer.state.is_witness(offer.to);
         let needed: u64 = if is_bare { 1 } else { REPLY_ROOM_BLOCKS };
         if context.room(is_bare).free_blocks < needed {
             // Within its capacity, a disk gets free segments by garbage collection.
-            self.catch_up.is_crowded_out |= context.is_beyond_capacity(false) && !self.is_staging();
+            self.catch_up.is_crowded_out |= context.is_beyond_capacity(false) && !self.catch_up.is_staging(self.map);
             return None;
         }
         Some(charged.min(self.map.lasting_blocks()).max(blocks))
@@ -76,17 +88,17 @@ impl Group {
     /// Gives surplus back if the disk is beyond its capacity, or with `may_overdraw` beyond its overdraft. Returns whether the transfer
     /// has to pause.
     pub(crate) fn yield_space(&mut self, context: &mut DiskContext, may_overdraw: bool) -> bool {
-        if !context.is_beyond_capacity(may_overdraw) || self.booking().surplus_blocks == 0 {
-            self.catch_up.is_crowded_out &= self.transfer_target().is_none() || context.is_beyond_capacity(false);
+        if !context.is_beyond_capacity(may_overdraw) || self.catch_up.booking(self.map).surplus_blocks == 0 {
+            self.catch_up.is_crowded_out &= self.map.transfer_target().is_none() || context.is_beyond_capacity(false);
             return self.catch_up.is_crowded_out;
         }
         self.drop_mark();
-        self.book_transfer(context);
+        self.book(context);
         let heard: Timestamp = self
             .catch_up
             .receiver
             .as_ref()
-            .map_or(self.election.started(), |receiver| receiver.heard);
+            .map_or(self.started, |receiver| receiver.heard);
         let is_led: bool = context.now.since(heard) < OFFER_TIMEOUT;
         // Merging frees space, and so does an installation.
         if self.map.is_merging()
@@ -118,5 +130,15 @@ impl Group {
                 .offer
                 .clone(),
         )
+    }
+
+    /// The map has changed: gives a mark up that no longer fits, and brings the ledger up to date.
+    pub(in crate::group) fn settle_space(&mut self, context: &mut DiskContext) {
+        if self.catch_up.has_mark() {
+            self.yield_space(context, true);
+        }
+        if self.map.transfer().is_some() || self.catch_up.has_mark() || context.ledger.has_surplus() {
+            self.book(context);
+        }
     }
 }

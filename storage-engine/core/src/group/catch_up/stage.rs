@@ -1,78 +1,71 @@
 //! Merges the replies of a transfer into the replica's map, or rolls the transfer back, in bounded steps (`map::transfer`).
 
-use cairn_format::entry::EntryId;
 use cairn_format::transfer::Transfer;
 
-use super::super::Group;
 use super::batch::{Batches, Extent};
+use super::{CatchUp, Transfers};
 use crate::disk::DiskContext;
+use crate::group::table::count_garbage;
 use crate::log::Ticket;
-use crate::map::{DiskBlock, DiskRun, LEAF_SLOTS, Mismatch, Missing, StagedRow};
+use crate::map::{BlockMap, DiskBlock, DiskRun, LEAF_SLOTS, Mismatch, Missing, StagedRow};
 
-impl Group {
+impl CatchUp {
     /// Whether a state is being received, or a part of one is in the map.
-    pub(crate) fn is_staging(&self) -> bool {
-        self.catch_up.receiver.is_some() || self.catch_up.restoring.is_some() || self.map.transfer().is_some()
-    }
-
-    /// The last entry of the state that the map is on its way to.
-    pub(super) fn transfer_target(&self) -> Option<EntryId> {
-        self.map.transfer().and_then(Transfer::target)
-    }
-
-    pub(super) fn is_rolling_back(&self) -> bool {
-        self.map.transfer().is_some_and(|transfer| transfer.rollback.is_some())
+    pub(super) fn is_staging(&self, map: &BlockMap) -> bool {
+        self.receiver.is_some() || self.restoring.is_some() || map.transfer().is_some()
     }
 
     /// The first frame that may have received data which is not in the map yet.
-    pub(crate) fn first_unstaged_frame(&self) -> Option<u64> {
-        self.catch_up.receiver.as_ref()?.batches.first_frame()
+    pub(super) fn first_unstaged_frame(&self) -> Option<u64> {
+        self.receiver.as_ref()?.batches.first_frame()
     }
 
     /// A portion's frame was composed.
-    pub(crate) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
-        if let Some(receiver) = &mut self.catch_up.receiver {
+    pub(super) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
+        if let Some(receiver) = &mut self.receiver {
             receiver.batches.placed(ticket, DiskBlock(payload_block));
         }
     }
 
     /// Records up to `ticket` are durable.
     pub(in crate::group) const fn portions_durable(&mut self, ticket: Ticket) {
-        if let Some(receiver) = &mut self.catch_up.receiver {
+        if let Some(receiver) = &mut self.receiver {
             receiver.batches.durable = ticket;
         }
     }
 
-    /// Stops receiving, and returns the map to the replica's own state, unless raft-rs has taken the received one already.
-    pub(in crate::group) fn abandon_transfer(&mut self, context: &mut DiskContext) {
-        self.catch_up.receiver = None;
-        if self.transfer_target().is_some() && self.catch_up.restoring.is_none() {
-            tracing::info!(group = %self.spec.group, "rolling a state transfer back");
-            self.map.begin_rollback();
-            self.book_transfer(context);
-        }
-    }
-
-    pub(in crate::group) fn has_transfer_step(&self) -> bool {
-        self.is_rolling_back()
+    pub(in crate::group) fn has_transfer_step(&self, map: &BlockMap) -> bool {
+        map.is_rolling_back()
             || self
-                .catch_up
                 .receiver
                 .as_ref()
                 .is_some_and(|receiver| receiver.batches.ready().is_some())
     }
+}
+
+impl Transfers<'_> {
+    /// Stops receiving, and returns the map to the replica's own state, unless raft-rs has taken the received one already.
+    pub(in crate::group) fn abandon_transfer(&mut self, context: &mut DiskContext) {
+        self.catch_up.receiver = None;
+        if self.map.transfer_target().is_some() && self.catch_up.restoring.is_none() {
+            tracing::info!(group = %self.spec.group, "rolling a state transfer back");
+            self.map.begin_rollback();
+            self.book(context);
+        }
+    }
 
     /// Stages or rolls back about so many slots. Returns `false` if it waits for leaves and has not advanced.
-    pub(in crate::group) fn transfer_step(&mut self, context: &mut DiskContext, slots_max: u64) -> bool {
+    pub(in crate::group) fn step(&mut self, context: &mut DiskContext, slots_max: u64) -> bool {
         let before: Option<Transfer> = self.map.transfer().copied();
-        let missing: Missing = if self.is_rolling_back() {
+        let missing: Missing = if self.map.is_rolling_back() {
             self.map.roll_back(slots_max)
         } else {
             self.stage_batches(context, slots_max)
         };
         let has_advanced: bool = missing.is_empty() || self.map.transfer() != before.as_ref();
-        context.load(self.spec.group, &self.map, missing);
-        self.account(context);
+        context.load(self.spec.group, self.map, missing);
+        count_garbage(context, self.map);
+        self.settle_space(context);
         // A complete state is installed once a checkpoint has it. After a rollback, one makes the disk readable by earlier releases.
         context.checkpoint_needs.request_if(
             self.map

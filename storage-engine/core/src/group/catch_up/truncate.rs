@@ -9,18 +9,45 @@
 
 use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
-use raft::Progress;
+use raft::{Progress, RawNode};
 
-use super::super::Group;
+use super::super::GroupLog;
+use super::super::follower_space::FollowerSpace;
+use super::super::members::{Members, matched};
+use super::CatchUp;
 use crate::disk::DiskContext;
+use crate::map::BlockMap;
 
 /// A state costs a checkpoint and scattered reads, so it replaces only a log that has so many times its data.
 const STATE_GAIN_MIN: u64 = 3;
 
-impl Group {
-    /// Cuts the log in front of a member for which a state is far cheaper. That takes a scan of the map's directory, so it is considered
+impl CatchUp {
+    /// The entry after which the receivers of the mark need the log, as far as that still has what they need.
+    pub(super) fn held_for_mark(&self, node: &RawNode<GroupLog>) -> Option<u64> {
+        let mark: u64 = self.mark_state()?.index.get();
+        let needed = node.raft.prs().iter().map(|(_, progress)| progress.matched.max(mark));
+        needed.filter(|index| *index >= node.store().truncated()).min()
+    }
+}
+
+/// What decides where a volume's log may be cut.
+pub(super) struct Retention<'a> {
+    pub(super) node: &'a RawNode<GroupLog>,
+    pub(super) members: &'a Members,
+    pub(super) map: &'a BlockMap,
+    pub(super) applied: u64,
+}
+
+impl Retention<'_> {
+    /// Where to cut the log in front of a member for which a state is far cheaper. That takes a scan of the map's directory, so it is considered
     /// only when the member lacks twice `considered_bytes`.
-    pub(super) fn skip_overwritten(&mut self, context: &DiskContext, replica: ReplicaId, considered_bytes: &mut u64) {
+    pub(super) fn overwritten(
+        &self,
+        context: &DiskContext,
+        space: &FollowerSpace,
+        replica: ReplicaId,
+        considered_bytes: &mut u64,
+    ) -> Option<u64> {
         let Some(&Progress {
             matched,
             next_idx,
@@ -29,7 +56,7 @@ impl Group {
         }) = self.node.raft.prs().get(replica.get())
         else {
             *considered_bytes = 0;
-            return;
+            return None;
         };
         let unsent_bytes: u64 = self.node.store().bytes_after(next_idx);
         if unsent_bytes < (context.config.limits.link_bytes_max as u64).max(2 * *considered_bytes)
@@ -37,14 +64,13 @@ impl Group {
             || context.config.limits.log_kept_max == 0
             || !self.may_take_log_from(context, replica, next_idx)
         {
-            return;
+            return None;
         }
         *considered_bytes = unsent_bytes;
         let changed_bytes: u64 = self.map.transfer_blocks(LogIndex(matched)) * BLOCK_BYTES;
         // It keeps its own state until it has the new one.
-        if changed_bytes < (unsent_bytes / STATE_GAIN_MIN).min(self.follower_space.capacity_bytes(replica)) {
-            self.cut_log(next_idx.min(self.applied.index()));
-        }
+        (changed_bytes < (unsent_bytes / STATE_GAIN_MIN).min(space.capacity_bytes(replica)))
+            .then_some(next_idx.min(self.applied))
     }
 
     /// Whether nobody else needs the entries up to `upto`, and no setting would hold this member's state back more than its log.
@@ -58,22 +84,19 @@ impl Group {
             && !self.node.raft.prs().iter().any(needs_them)
     }
 
-    /// Forgets what need not be kept, once it is worth it.
-    pub(in crate::group) fn truncate_log(&mut self, context: &DiskContext) {
+    /// The last entry that need not be kept, once it is worth cutting the log there.
+    pub(super) fn surplus(&self, context: &DiskContext, catch_up: &CatchUp) -> Option<u64> {
         let kept = context.config.limits.log_kept_max;
-        // A state machine outside reads its commands from the log, and says itself where that may be cut (`group::compaction`).
-        if kept == 0 || self.is_external() || self.is_installing() {
-            return;
-        }
-        let held = self.held_for_mark().unwrap_or(u64::MAX);
-        let upto = self.applied.index().saturating_sub(kept).min(held);
+        let held = catch_up.held_for_mark(self.node).unwrap_or(u64::MAX);
+        let upto = self.applied.saturating_sub(kept).min(held);
         let worthwhile: u64 = self.node.store().truncated() + kept / 8;
         if upto > worthwhile
             && let upto = upto.min(self.held_for_voters(context))
             && upto > worthwhile
         {
-            self.node.mut_store().truncate_front(upto);
+            return Some(upto);
         }
+        None
     }
 
     /// The entry after which voters need the log, as far as that is cheaper for them than a state.
@@ -86,9 +109,10 @@ impl Group {
         let is_served = |matched: &u64| {
             *matched >= self.node.store().truncated() && self.node.store().bytes_after(*matched) < bytes_max
         };
-        self.other_voters()
+        self.members
+            .voters_except(ReplicaId(self.node.raft.id))
             .filter(|voter| !self.members.applied().is_witness(*voter))
-            .map(|voter| self.matched(voter))
+            .map(|voter| matched(self.node, voter))
             .filter(is_served)
             .min()
             .unwrap_or(u64::MAX)

@@ -89,7 +89,7 @@ impl Group {
 
     /// Whether a follower would soon reach the index of a question, by the log.
     pub(super) fn is_comparable(&self, context: &DiskContext, replica: ReplicaId) -> bool {
-        let mark: u64 = self.mark_state().map_or(0, |state| state.index.get());
+        let mark: u64 = self.catch_up.mark_state().map_or(0, |state| state.index.get());
         let progress = self.node.raft.prs().get(replica.get());
         progress.is_some_and(|own| own.state != ProgressState::Snapshot && own.matched >= mark.max(1))
             && !self.members.applied().is_witness(replica)
@@ -107,7 +107,7 @@ impl Group {
 
     /// Whether it is a learner that lacks entries, and is sent none while rebuilds are paused.
     fn waits_for_rebuilds(&self, context: &DiskContext, replica: ReplicaId) -> bool {
-        self.is_paused(context, replica)
+        self.feed().is_paused(context, replica)
             && !self.members.applied().is_voter(replica)
             && self.matched(replica) < self.node.raft.raft_log.committed
     }

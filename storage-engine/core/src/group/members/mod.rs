@@ -60,6 +60,7 @@
 //! memory (`Entry.data`), and passes the header as `Entry.context`. [`header_of`] finds the header in either form, and [`raft_entry`]
 //! restores the entry's type from a header that came from a peer or the disk.
 
+mod congestion;
 mod swap;
 
 use std::collections::BTreeMap;
@@ -67,9 +68,10 @@ use std::collections::BTreeMap;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::member::{Member, MemberChange};
+use raft::RawNode;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
-use super::Group;
+use super::{Group, GroupLog};
 use crate::disk::{DiskContext, Origin};
 use crate::event::{CommandError, CommandId, CommandReply};
 use crate::log::Ticket;
@@ -96,6 +98,12 @@ fn conf_change_of(change: &MemberChange) -> ConfChangeV2 {
         MemberChange::Remove(_) => ConfChangeType::RemoveNode,
     };
     conf_change(kind, change.replica())
+}
+
+/// The last entry that a replica has acknowledged to this leader.
+pub(super) fn matched(node: &RawNode<GroupLog>, replica: ReplicaId) -> u64 {
+    let progress = node.raft.prs().get(replica.get());
+    progress.map_or(0, |progress| progress.matched)
 }
 
 /// A change of members that is applied, and on its way to be known to a restart.
@@ -162,6 +170,19 @@ impl Members {
             self.pending_revision = Some(PendingRevision { record, revision });
         }
     }
+
+    /// Where messages to a replica go.
+    fn address(&self, replica: ReplicaId) -> Option<DiskId> {
+        self.applied
+            .member(replica)
+            .map(|member| member.disk)
+            .or_else(|| self.strangers.get(&replica).copied())
+    }
+
+    pub(super) fn voters_except(&self, own: ReplicaId) -> impl Iterator<Item = ReplicaId> {
+        let voters = self.applied.voters.iter().map(|member| member.replica);
+        voters.filter(move |replica| *replica != own)
+    }
 }
 
 impl Group {
@@ -175,9 +196,7 @@ impl Group {
 
     /// Where messages to a replica go.
     pub(super) fn address(&self, replica: ReplicaId) -> Option<DiskId> {
-        self.member(replica)
-            .map(|member| member.disk)
-            .or_else(|| self.members.strangers.get(&replica).copied())
+        self.members.address(replica)
     }
 
     /// The replica of this group on a disk, if one is known.
@@ -235,9 +254,7 @@ impl Group {
 
     /// The other voters.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = ReplicaId> {
-        let own = self.replica;
-        let voters = self.members.applied.voters.iter().map(|member| member.replica);
-        voters.filter(move |replica| *replica != own)
+        self.members.voters_except(self.replica)
     }
 
     /// Whether members have changed since this was last asked.
@@ -353,8 +370,7 @@ impl Group {
     }
 
     pub(super) fn matched(&self, replica: ReplicaId) -> u64 {
-        let progress = self.node.raft.prs().get(replica.get());
-        progress.map_or(0, |progress| progress.matched)
+        matched(&self.node, replica)
     }
 
     /// Whether a member answers, and its disk does too.
@@ -372,7 +388,7 @@ impl Group {
                 .lease
                 .last_answer(self.term(), replica)
                 .max(self.answered_before_waking(replica))
-                .is_some_and(|stamp| self.is_recent(context, replica, stamp))
+                .is_some_and(|stamp| self.members.is_recent(context, replica, stamp))
             || self.awaits_first_answer(context, replica)
     }
 
@@ -435,5 +451,16 @@ impl Group {
         self.members.has_changed = true;
         tracing::info!(group = %self.spec.group, index, ?change, voters = ?self.members.applied.voters, "members changed");
         true
+    }
+
+    /// Whether a member has had no time yet to answer this leader over a congested link.
+    #[cold]
+    fn awaits_first_answer(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+        self.address(replica).is_some_and(|disk| context.is_congested(disk))
+            && self.members.is_recent(
+                context,
+                replica,
+                self.catch_up.leading_since().max(self.hibernation.woke_at()),
+            )
     }
 }

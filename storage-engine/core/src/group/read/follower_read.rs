@@ -13,15 +13,15 @@
 //! too. Reads without a leader do not, because after a disaster no append will come. That leaves one gap: a client that keeps a deleted
 //! snapshot open, of a replica that restarted between the installation and the deletion, and has had no leader since.
 
-use cairn_api::ids::SnapshotId;
 use cairn_format::peer::{RaftKind, RaftMessage};
+use raft::Raft;
 
 use super::Reads;
-use crate::disk::base::Query;
 use crate::disk::{DiskContext, Origin};
 use crate::event::Base;
-use crate::group::Group;
-use crate::mutation::mutated;
+use crate::group::GroupLog;
+use crate::group::apply::Applied;
+use crate::map::BlockMap;
 
 /// What is known about the completeness of a replica's snapshots.
 #[derive(Debug, Default)]
@@ -39,43 +39,39 @@ impl Reads {
             first_append: None,
         };
     }
-}
 
-impl Group {
     /// A message is about to be stepped, with the commit index that its sender gave it.
-    pub(in crate::group) fn note_first_append(&mut self, wire: &RaftMessage) {
-        if self.reads.completeness.first_append.is_none()
+    pub(in crate::group) fn note_first_append(&mut self, raft: &Raft<GroupLog>, wire: &RaftMessage) {
+        if self.completeness.first_append.is_none()
             && wire.kind == RaftKind::Append
-            && wire.term.get() >= self.term()
-            && wire.index.get() >= self.node.store().truncated()
+            && wire.term.get() >= raft.term
+            && wire.index.get() >= raft.store().truncated()
         {
-            self.reads.completeness.first_append = Some((wire.term.get(), wire.commit.get()));
+            self.completeness.first_append = Some((wire.term.get(), wire.commit.get()));
         }
     }
 
-    fn are_snapshots_complete(&self) -> bool {
-        let is_applied = |(term, commit): (u64, u64)| self.applied.term() >= term && self.applied.index() >= commit;
-        self.reads.completeness.first_append.is_some_and(is_applied)
+    fn are_snapshots_complete(&self, applied: &Applied) -> bool {
+        let is_applied = |(term, commit): (u64, u64)| applied.term() >= term && applied.index() >= commit;
+        self.completeness.first_append.is_some_and(is_applied)
     }
 
-    /// Whether this replica answers a query without asking a quorum or holding a lease.
-    pub(in crate::group) fn serves_snapshot_alone(&self, context: &DiskContext, origin: Origin, query: Query) -> bool {
-        let snapshot: SnapshotId = match query {
-            Query::Blocks { snapshot: Some(id), .. } | Query::Status { snapshot: Some(id), .. } => id,
-            _ => return false,
-        };
-        let lacks_data: bool = self.map.is_witness() && !mutated!(context.seeded, WitnessServesReads);
-        let may_differ: bool = self.is_itself_set_aside() || self.awaits_findings(context);
-        if self.is_leader() || lacks_data || may_differ || self.map.snapshot(snapshot).is_none() {
-            return false;
-        }
-        if self.leader().is_none() {
-            return !self.reads.completeness.has_installed || self.are_snapshots_complete();
+    /// Whether a replica that does not lead may answer this reader from its snapshots.
+    pub(super) fn trusts_snapshots(
+        &self,
+        context: &DiskContext,
+        origin: Origin,
+        has_leader: bool,
+        applied: &Applied,
+        map: &BlockMap,
+    ) -> bool {
+        if !has_leader {
+            return !self.completeness.has_installed || self.are_snapshots_complete(applied);
         }
         // Only the leader can ask for blocks that are still in a backup.
         origin.is_background()
-            && self.are_snapshots_complete()
-            && !self.map.base().is_some_and(Base::is_backup)
+            && self.are_snapshots_complete(applied)
+            && !map.base().is_some_and(Base::is_backup)
             && !context.latency.is_suspect(context.now)
     }
 }

@@ -121,7 +121,8 @@ impl Group {
         let is_leased = self.lease_end(context).is_some_and(|end| context.now < end);
         if is_leased || mutated!(context.seeded, ReadsWithoutLease) {
             let committed = self.node.raft.raft_log.committed;
-            let Some(index) = blocks_of(query).and_then(|blocks| self.unapplied_write_to(context, &blocks)) else {
+            let Some(index) = blocks_of(query).and_then(|blocks| self.early_acks.unapplied_write_to(context, &blocks))
+            else {
                 return self.answer(context, origin, query, committed);
             };
             return self.reads.confirming.push(Confirming {
@@ -153,6 +154,7 @@ impl Group {
         page: Option<&PageAt<'_>>,
     ) -> Option<Located> {
         let is_current: bool = self
+            .early_acks
             .unapplied_write_to(context, &(lba.0..lba.0 + blocks as u64))
             .is_none();
         let may_read: bool = is_current
@@ -336,7 +338,10 @@ impl Group {
         if self.reads.confirming.is_empty() {
             return;
         }
-        let delay: Option<Duration> = self.most_delayed_disk(context).map(|disk| context.link_delay(disk));
+        let delay: Option<Duration> = self
+            .members
+            .most_delayed_disk(context)
+            .map(|disk| context.link_delay(disk));
         let timeout: Duration = context.config.timing.election_timeout() + delay.unwrap_or_default();
         let now = context.now;
         let is_old = |waiting: &Confirming| now.since(waiting.since) > timeout;
@@ -604,6 +609,21 @@ impl Group {
             Reader::Filling(plan) => self.fill_read(context, &plan, &pieces, done.failure.as_ref()),
             Reader::Reverting(write) => self.revert_read(context, write, &pieces, done.failure.is_some()),
         }
+    }
+
+    /// Whether this replica answers a query without asking a quorum or holding a lease.
+    fn serves_snapshot_alone(&self, context: &DiskContext, origin: Origin, query: Query) -> bool {
+        let snapshot: SnapshotId = match query {
+            Query::Blocks { snapshot: Some(id), .. } | Query::Status { snapshot: Some(id), .. } => id,
+            _ => return false,
+        };
+        let lacks_data: bool = self.map.is_witness() && !mutated!(context.seeded, WitnessServesReads);
+        let may_differ: bool = self.is_itself_set_aside() || self.awaits_findings(context);
+        if self.is_leader() || lacks_data || may_differ || self.map.snapshot(snapshot).is_none() {
+            return false;
+        }
+        self.reads
+            .trusts_snapshots(context, origin, self.leader().is_some(), &self.applied, &self.map)
     }
 }
 

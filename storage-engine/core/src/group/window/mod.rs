@@ -20,21 +20,26 @@
 mod retained;
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
-use cairn_api::units::BLOCK_SIZE;
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::peer::{PeerEntry, RaftKind, RaftMessage};
 use raft::eraftpb::{Message, MessageType};
 use raft::{Inflights, ProgressState};
 
 use self::retained::Retained;
+use super::fetch::read_frame;
 use super::outbox::Held;
 use super::storage::payload_blocks;
-use super::{Group, MESSAGES_IN_FLIGHT_MAX};
+use super::{Group, GroupLog, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::DiskContext;
+use crate::disk::joint_read::JointPlaces;
 use crate::disk::send_queue::SEND_BYTES_MAX;
+use crate::event::DiskFault;
+use crate::log::FrameRead;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
@@ -75,6 +80,10 @@ impl Followers {
 
     pub(super) fn held_messages(&self) -> usize {
         self.list.iter().map(|follower| follower.held.len()).sum()
+    }
+
+    pub(super) fn release_all_retained(&mut self, context: &mut DiskContext, log: &mut GroupLog) {
+        while self.retained.release_oldest(context, log) {}
     }
 }
 
@@ -198,7 +207,8 @@ impl Group {
 
     /// Leaves in an append what one message takes. Returns the rest, and the bytes of what is left.
     fn split_append(&self, wire: &mut RaftMessage) -> (Option<RaftMessage>, usize) {
-        let (mut total, withheld): (usize, Option<u64>) = (0, self.first_withheld(wire.to));
+        let (mut total, withheld): (usize, Option<u64>) =
+            (0, self.witnessing.first_withheld(self.members.applied(), wire.to));
         for (place, entry) in wire.entries.iter().enumerate() {
             let bytes: usize = self.entry_bytes(entry.index.get(), &entry.header);
             if place > 0 && (total + bytes > SEND_BYTES_MAX || withheld == Some(entry.index.get())) {
@@ -257,8 +267,8 @@ impl Group {
         let Some(reads) = self.post(context, wire) else {
             return false;
         };
-        if self.is_fed(to, first) {
-            self.fed(context, to, bytes as u64, reads);
+        if self.feed().is_fed(to, first, self.applied.index()) {
+            self.feed().fed(context, to, bytes as u64, reads);
             context.catch_up.appended(
                 self.spec.group,
                 context.now,
@@ -272,7 +282,7 @@ impl Group {
     /// Whether anything but the link's window keeps entries from a follower: its free space, or the limits on rebuilds. Entries that are
     /// not committed were admitted with its space in mind.
     fn may_send_from(&mut self, context: &mut DiskContext, to: ReplicaId, first: u64) -> bool {
-        if let Some(withheld) = self.first_withheld(to) {
+        if let Some(withheld) = self.witnessing.first_withheld(self.members.applied(), to) {
             return first < withheld;
         }
         if first > self.node.raft.raft_log.committed {
@@ -280,8 +290,8 @@ impl Group {
         }
         let sent_bytes: usize = self.followers.get_mut(to).map_or(0, |follower| follower.sent_bytes);
         self.follower_space.has_free_bytes(to, sent_bytes as u64)
-            && (!self.is_fed(to, first)
-                || (context.catch_up.admits_append(self.spec.group, context.now) && self.may_feed(context, to)))
+            && (!self.feed().is_fed(to, first, self.applied.index())
+                || (context.catch_up.admits_append(self.spec.group, context.now) && self.feed().may_feed(context, to)))
     }
 
     /// Queues the paced followers that have something to be sent, and leaves those to raft-rs that were sent everything.
@@ -353,9 +363,12 @@ impl Group {
     /// Releases the payload that was sent, and fetches what raft-rs has found missing: a state, or old headers.
     #[inline]
     pub(super) fn prepare_next_appends(&mut self, context: &mut DiskContext) {
-        self.release_retained(context);
+        let first_withheld = |to: ReplicaId| self.witnessing.first_withheld(self.members.applied(), to);
+        self.followers
+            .retained
+            .release(context, &mut self.node, &self.proposals, first_withheld);
         self.serve_lagging(context);
-        self.start_fetches(context);
+        self.fetches.start(context, self.spec.group, self.node.mut_store());
     }
 
     /// Has raft-rs make one append, and sends it. Returns whether the follower's next index has advanced.
@@ -470,7 +483,7 @@ impl Group {
     pub(super) fn tick_followers(&mut self, context: &mut DiskContext) {
         for place in 0..self.followers.list.len() {
             let follower: &Follower = &self.followers.list[place];
-            if follower.sent_bytes > 0 && !self.is_recent(context, follower.replica, follower.heard) {
+            if follower.sent_bytes > 0 && !self.members.is_recent(context, follower.replica, follower.heard) {
                 self.unreachable(context, follower.replica);
             }
         }
@@ -486,5 +499,59 @@ impl Group {
             }
         }
         self.end_streams(context, only);
+    }
+
+    /// These entries have become durable.
+    pub(super) fn release_or_retain(&mut self, context: &DiskContext, entries: RangeInclusive<u64>) {
+        let first_withheld = |to: ReplicaId| self.witnessing.first_withheld(self.members.applied(), to);
+        self.followers
+            .retained
+            .release_or_retain(context, &mut self.node, entries, first_withheld);
+    }
+
+    /// The beginnings of neighbouring frames were read back. After an error each is read alone, since a payload may have caused it.
+    pub(crate) fn joint_fetch_read(
+        &mut self,
+        context: &mut DiskContext,
+        fetch: u64,
+        frames: &JointPlaces,
+        result: &Result<Bytes, DiskFault>,
+    ) {
+        for (place, data) in frames.split(result) {
+            let frame: FrameRead = FrameRead::of(place.run.block * BLOCK_BYTES);
+            match data {
+                Some(data) => self.fetch_read(context, fetch, frame, Ok(data)),
+                None => read_frame(context, self.spec.group, fetch, frame),
+            }
+        }
+    }
+
+    /// A frame's header was read back, or the beginning of one.
+    pub(crate) fn fetch_read(
+        &mut self,
+        context: &mut DiskContext,
+        fetch: u64,
+        frame: FrameRead,
+        result: Result<Bytes, DiskFault>,
+    ) {
+        if self
+            .fetches
+            .frame_read(context, self.spec.group, &mut self.node, fetch, frame, result)
+        {
+            self.give_way(context);
+        }
+    }
+
+    /// What a follower lacks cannot be read back here. Payload is fetched from a peer, a frame's header is not: a replica
+    /// that has the entries leads on, and sends them. If there is none raft-rs asks again after the next heartbeat.
+    fn give_way(&mut self, context: &mut DiskContext) {
+        if !self.is_leader() {
+            return;
+        }
+        if let Some(successor) = self.successor(context)
+            && self.transfer(context, successor)
+        {
+            tracing::warn!(group = %self.spec.group, %successor, "old entries are lost here: another replica is to lead");
+        }
     }
 }

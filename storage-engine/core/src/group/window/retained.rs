@@ -8,53 +8,64 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use cairn_api::ids::ReplicaId;
-use raft::ProgressState;
+use raft::{ProgressState, RawNode, StateRole};
 
 use crate::disk::{DiskContext, Origin};
-use crate::group::Group;
+use crate::group::GroupLog;
+use crate::group::proposals::Proposals;
 use crate::mutation::mutated;
 
 /// Consecutive ranges of entries, with the bytes of the first ones, which count against the budget.
-pub(super) type Retained = VecDeque<(RangeInclusive<u64>, Option<usize>)>;
+#[derive(Default)]
+pub(super) struct Retained {
+    ranges: VecDeque<(RangeInclusive<u64>, Option<usize>)>,
+}
 
 /// The budget is this part of what the disk grants to its peers, as a divisor.
 const BUDGET_PART: usize = 3;
 
-impl Group {
-    /// Whether one of these entries is the next for some follower.
-    fn is_awaited(&self, entries: &RangeInclusive<u64>) -> bool {
-        self.is_leader()
-            && self.node.raft.prs().iter().any(|(replica, progress)| {
-                entries.contains(&progress.next_idx)
-                    && progress.state == ProgressState::Replicate
-                    && *replica != self.replica.get()
-                    && self
-                        .first_withheld(ReplicaId(*replica))
-                        .is_none_or(|first| first == u64::MAX)
-            })
-    }
+/// Whether one of these entries is the next for some follower that is sent payload.
+fn is_awaited(
+    node: &RawNode<GroupLog>,
+    entries: &RangeInclusive<u64>,
+    first_withheld: impl Fn(ReplicaId) -> Option<u64>,
+) -> bool {
+    node.raft.state == StateRole::Leader
+        && node.raft.prs().iter().any(|(replica, progress)| {
+            entries.contains(&progress.next_idx)
+                && progress.state == ProgressState::Replicate
+                && *replica != node.raft.id
+                && first_withheld(ReplicaId(*replica)).is_none_or(|first| first == u64::MAX)
+        })
+}
 
+impl Retained {
     /// These entries have become durable.
-    pub(in crate::group) fn release_or_retain(&mut self, context: &mut DiskContext, entries: RangeInclusive<u64>) {
-        if (self.followers.retained.is_empty() && !self.is_awaited(&entries))
+    pub(super) fn release_or_retain(
+        &mut self,
+        context: &DiskContext,
+        node: &mut RawNode<GroupLog>,
+        entries: RangeInclusive<u64>,
+        first_withheld: impl Fn(ReplicaId) -> Option<u64>,
+    ) {
+        if (self.ranges.is_empty() && !is_awaited(node, &entries, first_withheld))
             || mutated!(context.seeded, PayloadNotRetained)
         {
-            return self.node.mut_store().release_payload(entries);
+            return node.mut_store().release_payload(entries);
         }
-        self.followers.retained.push_back((entries, None));
+        self.ranges.push_back((entries, None));
     }
 
-    fn charge_retained(&mut self, context: &mut DiskContext) {
-        let charged: usize = self.followers.retained.partition_point(|(_, bytes)| bytes.is_some());
-        for (entries, charge) in self.followers.retained.range_mut(charged..) {
-            if self
-                .proposals
+    fn charge(&mut self, context: &mut DiskContext, log: &GroupLog, proposals: &Proposals) {
+        let charged: usize = self.ranges.partition_point(|(_, bytes)| bytes.is_some());
+        for (entries, charge) in self.ranges.range_mut(charged..) {
+            if proposals
                 .get(*entries.end())
                 .is_some_and(|proposal| matches!(proposal.origin, Origin::Local(_)))
             {
                 return;
             }
-            let kept = entries.clone().filter_map(|index| self.node.store().get(index));
+            let kept = entries.clone().filter_map(|index| log.get(index));
             context
                 .tallies
                 .retain(*charge.insert(kept.map(|entry| entry.payload.len()).sum()));
@@ -63,28 +74,34 @@ impl Group {
 
     /// Releases what was sent, or exceeds the budget.
     #[inline]
-    pub(in crate::group) fn release_retained(&mut self, context: &mut DiskContext) {
-        if self.followers.retained.is_empty() {
+    pub(super) fn release(
+        &mut self,
+        context: &mut DiskContext,
+        node: &mut RawNode<GroupLog>,
+        proposals: &Proposals,
+        first_withheld: impl Fn(ReplicaId) -> Option<u64>,
+    ) {
+        if self.ranges.is_empty() {
             return;
         }
-        self.charge_retained(context);
-        while let Some((entries, charge)) = self.followers.retained.front() {
+        self.charge(context, node.store(), proposals);
+        while let Some((entries, charge)) = self.ranges.front() {
             let is_affordable: bool = charge.is_none()
                 || context.tallies.retained_bytes() <= context.config.limits.receive_bytes_max / BUDGET_PART;
-            if is_affordable && self.is_awaited(entries) {
+            if is_affordable && is_awaited(node, entries, &first_withheld) {
                 return;
             }
-            self.release_oldest_retained(context);
+            self.release_oldest(context, node.mut_store());
         }
     }
 
     /// Returns whether there was any.
-    pub(in crate::group) fn release_oldest_retained(&mut self, context: &mut DiskContext) -> bool {
-        let Some((entries, bytes)) = self.followers.retained.pop_front() else {
+    pub(super) fn release_oldest(&mut self, context: &mut DiskContext, log: &mut GroupLog) -> bool {
+        let Some((entries, bytes)) = self.ranges.pop_front() else {
             return false;
         };
         context.tallies.release(bytes.unwrap_or(0));
-        self.node.mut_store().release_payload(entries);
+        log.release_payload(entries);
         true
     }
 }

@@ -65,6 +65,21 @@ pub(super) struct Mirroring {
     room_blocks_max: u64,
 }
 
+impl super::Witnessing {
+    /// If the member is a witness: the first entry that it is not sent now.
+    #[inline]
+    pub(in crate::group) fn first_withheld(&self, members: &Membership, to: ReplicaId) -> Option<u64> {
+        let mirroring: &Mirroring = self.mirroring.as_deref()?;
+
+        members
+            .is_witness(to)
+            .then(|| match mirroring.sends_payload && members.is_voter(to) {
+                true => u64::MAX,
+                false => mirroring.released + 1,
+            })
+    }
+}
+
 impl Group {
     /// The replica has been elected, or a witness was added.
     pub(in crate::group) fn begin_mirroring(&mut self, context: &DiskContext) {
@@ -158,19 +173,6 @@ impl Group {
         self.adjust_voters(context);
     }
 
-    /// If the member is a witness: the first entry that it is not sent now.
-    #[inline]
-    pub(in crate::group) fn first_withheld(&self, to: ReplicaId) -> Option<u64> {
-        let mirroring: &Mirroring = self.witnessing.mirroring.as_deref()?;
-        let members: &Membership = self.members.applied();
-        members
-            .is_witness(to)
-            .then(|| match mirroring.sends_payload && members.is_voter(to) {
-                true => u64::MAX,
-                false => mirroring.released + 1,
-            })
-    }
-
     /// Makes an append fit for its recipient. Returns `false` if it is not to be sent.
     pub(in crate::group) fn adapt_append(
         &mut self,
@@ -178,7 +180,7 @@ impl Group {
         wire: &mut RaftMessage,
         state: ProgressState,
     ) -> bool {
-        let Some(withheld) = self.first_withheld(wire.to) else {
+        let Some(withheld) = self.witnessing.first_withheld(self.members.applied(), wire.to) else {
             return true;
         };
         // Only a state tells a new replica that it is a witness.

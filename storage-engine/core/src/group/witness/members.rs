@@ -78,7 +78,7 @@ impl Group {
         }
         if matches!(change, MemberChange::Demote(_)) {
             // The next offer has to show the replica as a learner.
-            self.drop_mark();
+            self.transfers().drop_mark();
         }
     }
 

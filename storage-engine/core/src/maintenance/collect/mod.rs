@@ -268,7 +268,7 @@ impl Collector {
         if is_starved && context.dying_segments() == usize::from(context.discards.is_in_flight()) {
             groups
                 .values_mut()
-                .for_each(|group| _ = group.yield_space(context, false));
+                .for_each(|group| _ = group.transfers().yield_space(context, false));
         }
     }
 

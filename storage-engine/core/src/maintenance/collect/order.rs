@@ -21,7 +21,7 @@ pub(super) fn next(
     let VolumePart { group, blocks } = context.defrag.first()?;
     let blocks_max: u64 = room(context, group, blocks.start);
     let data = match groups.get(&group) {
-        Some(state) => match state.data_in(blocks.clone()) {
+        Some(state) => match state.stored_blocks().data_in(blocks.clone()) {
             Ok(data) => data,
             Err(missing) => {
                 context.load(group, state.map(), missing);

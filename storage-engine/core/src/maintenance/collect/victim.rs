@@ -428,7 +428,7 @@ impl Victim {
     pub(super) fn sift(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         while let Some(named) = self.named.front() {
             if let Some(group) = groups.get(&named.group) {
-                match group.if_live(named, context.segments.bitmap_mut()) {
+                match group.stored_blocks().if_live(named, context.segments.bitmap_mut()) {
                     Ok(live) => self.wanted.extend(live),
                     Err(_) => break,
                 }
@@ -502,7 +502,9 @@ impl Victim {
             return self.taken.push((moving, data));
         }
         let replica = groups.get(&moving.group);
-        let Some((group, source)) = replica.and_then(|group| Some((group, group.source_of(moving.lba)?))) else {
+        let Some((group, source)) =
+            replica.and_then(|group| Some((group, group.stored_blocks().source_of(moving.lba)?)))
+        else {
             self.damage = self.damage.max(Damage::Found);
             return;
         };
@@ -575,9 +577,9 @@ impl Victim {
             }
         };
         if from == LeafId::FIRST {
-            state.kept_in(&range, &mut found);
+            state.stored_blocks().kept_in(&range, &mut found);
         }
-        match state.live_in(&range, from, &mut found) {
+        match state.stored_blocks().live_in(&range, from, &mut found) {
             Ok(Some(next)) => self.search = Search::From(number, next),
             Ok(None) => self.search = Search::From(number.next(), LeafId::FIRST),
             Err(missing) => {
