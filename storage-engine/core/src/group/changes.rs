@@ -6,33 +6,30 @@
 //! refuses. Only the full listing of a *clone* that still has a base needs the leader. The difference between two of a clone's
 //! snapshots is in its own map.
 
-use std::collections::BTreeMap;
-
 use cairn_api::block::Allocation;
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use cairn_api::ids::{LogIndex, SnapshotId};
 use cairn_api::units::Lba;
 
-use super::Group;
-use crate::disk::DiskContext;
+use super::moving::StoredBlocks;
 use crate::disk::base::{self, ShownContent};
 use crate::disk::pager::Unseen;
-use crate::event::{ChangesPart, ChangesRequest, CommandError, CommandReply, Member};
-use crate::map::{Change, ChangeKind, ChangedRows, View};
+use crate::event::{ChangesPart, ChangesRequest, CommandError, CommandReply};
+use crate::map::{Change, ChangeKind, ChangedRows, Maps, View};
 
 /// Leaves that one request looks at: those of 256 MiB of a full volume, so that whoever else waits for the core hardly notices.
 const LEAVES_MAX: usize = 128;
 /// Rows of one answer: 100 KiB.
 const ROWS_MAX: usize = 4096;
 
-impl Group {
-    /// The first part, from a block on, of what changed from one snapshot to a later one.
-    pub(crate) fn changes(
+impl StoredBlocks<'_> {
+    /// The first part, from a block on, of what changed from one snapshot to a later one. `may_see_base` is asked only if a clone's base has
+    /// to be looked at.
+    pub(super) fn changes(
         &self,
-        context: &DiskContext,
-        groups: &BTreeMap<GroupId, Self>,
+        groups: &dyn Maps,
         request: ChangesRequest,
+        may_see_base: impl FnOnce() -> Result<(), Unseen<CommandError>>,
     ) -> Result<CommandReply, Unseen<CommandError>> {
-        self.refuse_unless_serving()?;
         let refuse = |reason: String| Unseen::Refused(CommandError::Refused(reason));
         let find = |snapshot: SnapshotId| {
             let view = self.map.snapshot(snapshot);
@@ -54,7 +51,8 @@ impl Group {
             )));
         }
         let ChangedRows { rows, next } = if from.is_none() && self.map.base().is_some() {
-            self.allocated(context, groups, to, request.lba)?
+            may_see_base()?;
+            self.allocated(groups, to, request.lba)?
         } else {
             let looked = self
                 .map
@@ -68,24 +66,16 @@ impl Group {
         }))
     }
 
-    fn refuse_unless_serving(&self) -> Result<(), Unseen<CommandError>> {
-        if !self.serves_nobody() {
-            return Ok(());
-        }
-        let leader: Option<Member> = self.leader_member().filter(|_| !self.is_leader()).copied();
-        Err(Unseen::Refused(CommandError::NotLeader { leader }))
-    }
-
     /// The first part, from a block on, of what a revert would write now.
-    pub(crate) fn changes_back(
+    pub(super) fn changes_back(
         &self,
         ChangesRequest { to, lba, .. }: ChangesRequest,
+        applied: u64,
     ) -> Result<CommandReply, Unseen<CommandError>> {
-        self.refuse_unless_serving()?;
         let unknown = || Unseen::Refused(CommandError::Refused(format!("this replica has no snapshot {to}")));
         let (target, size_blocks): (View<'_>, u64) =
             (self.map.snapshot(to).ok_or_else(unknown)?, self.map.size_blocks());
-        let (begun, lba): (LogIndex, Lba) = (LogIndex(self.applied.index()), lba.min(Lba(size_blocks)));
+        let (begun, lba): (LogIndex, Lba) = (LogIndex(applied), lba.min(Lba(size_blocks)));
         let ChangedRows { rows, next } = self
             .map
             .look(|map| map.now().changes_back(target, begun, lba, LEAVES_MAX, ROWS_MAX))
@@ -97,20 +87,8 @@ impl Group {
         }))
     }
 
-    /// All that a snapshot of a clone shows, its base's blocks included. Only the leader looks at the base ([`crate::disk::base`]): one
-    /// that is sure to lead.
-    fn allocated(
-        &self,
-        context: &DiskContext,
-        groups: &BTreeMap<GroupId, Self>,
-        to: View<'_>,
-        lba: Lba,
-    ) -> Result<ChangedRows, Unseen<CommandError>> {
-        let is_leased = self.lease_end(context).is_some_and(|end| context.now < end);
-        if !is_leased || !self.leads_with_all_applied() {
-            let leader = self.leader_member().filter(|_| !self.is_leader()).cloned();
-            return Err(Unseen::Refused(CommandError::NotLeader { leader }));
-        }
+    /// All that a snapshot of a clone shows, its base's blocks included.
+    fn allocated(&self, groups: &dyn Maps, to: View<'_>, lba: Lba) -> Result<ChangedRows, Unseen<CommandError>> {
         let range = base::step_of(groups, to, lba.0..to.size_blocks());
         let (mut rows, mut next): (Vec<Change>, Option<Lba>) =
             (Vec::new(), (range.end < to.size_blocks()).then_some(Lba(range.end)));

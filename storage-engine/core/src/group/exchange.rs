@@ -159,8 +159,8 @@ impl Group {
             return;
         }
         self.succession.heard(wire);
-        if self.witnessing.is_leading() {
-            self.note_answer_for_mirroring(context, wire);
+        if self.witnessing.is_leading() && self.witnessing.note_answer(self.term(), wire) {
+            self.advance_mirrored(context);
         }
         let room = Room {
             free_blocks: wire.free_blocks,
@@ -211,7 +211,7 @@ impl Group {
             RaftKind::Append | RaftKind::Heartbeat => {
                 wire.stamp_ns = context.now.as_nanos();
                 self.tell_demand(context, &mut wire);
-                self.tell_mirrored(&mut wire);
+                self.witnessing.tell_mirrored(&mut wire);
             }
             RaftKind::AppendResponse | RaftKind::HeartbeatResponse => {
                 let room: Room = self.space_credit(context);

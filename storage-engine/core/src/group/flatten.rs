@@ -215,7 +215,9 @@ impl Group {
             return false;
         }
         plan.crcs.is_empty()
-            || (!self.spares_witness(context, false)
+            || (!self
+                .witnessing
+                .spares_witness(context, &self.members, &self.follower_space, false)
                 && !context.is_log_full(self.spec.group)
                 && self.claim_free(context, needed))
     }

@@ -188,7 +188,9 @@ impl Group {
                 .timely_beat(voter.disk)
                 .filter(|_| self.lease.last_answer(self.term(), voter.replica) >= Some(self.hibernation.woke_at))
                 .filter(|_| self.matched(voter.replica) == self.applied.index() && self.is_live(context, voter.replica))
-                .filter(|_| !voter.is_witness() || self.knows_mirrored(voter.replica))
+                .filter(|_| {
+                    !voter.is_witness() || self.witnessing.knows_mirrored(&self.lease, self.term(), voter.replica)
+                })
                 .map(|beat| (beat, voter.is_witness()))
         };
         let beats: Option<Vec<(Beat, bool)>> = others

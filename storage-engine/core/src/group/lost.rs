@@ -4,18 +4,18 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_api::ids::{DiskId, GroupId, LogIndex};
+use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::{BLOCK_SIZE, Lba};
 use cairn_format::checksum::crc32c;
 use cairn_format::entry::EntryHeader;
 use cairn_format::lost::{may_have_placeholder, placeholders};
 use cairn_format::portion::{Portion, RowContent};
 
-use super::Group;
+use super::moving::StoredBlocks;
 use crate::disk::DiskContext;
 use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
-use crate::event::Supplied;
+use crate::event::{GroupSpec, Supplied};
 use crate::map::{LocatedBlock, Missing, Slot};
 use crate::mutation::mutated;
 
@@ -33,6 +33,11 @@ impl Carrying {
 
     pub(super) const fn lift_fence(&mut self) {
         self.is_fenced = false;
+    }
+
+    /// Returns whether it was not fenced before.
+    pub(super) const fn fence(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_fenced, true)
     }
 }
 
@@ -53,63 +58,41 @@ pub(super) fn note_received(context: &mut DiskContext, group: GroupId, portion: 
     }
 }
 
-impl Group {
-    /// Lists the placeholders in the payload of an entry.
-    #[cold]
-    pub(super) fn note_placeholders(
-        &self,
-        context: &mut DiskContext,
-        index: LogIndex,
-        header: &Bytes,
-        payload: &Bytes,
-    ) {
-        let (first, birth, crcs): (u64, u64, Vec<u32>) = match EntryHeader::decode(header) {
-            Ok(EntryHeader::Write { lba, block_crcs, .. }) => (lba.0, index.get(), block_crcs),
-            Ok(EntryHeader::Fill { lba, skip, block_crcs }) => (lba.0 + skip, 0, block_crcs),
-            _ => return,
-        };
-        for offset in placeholders(payload, crcs.into_iter()) {
-            if !mutated!(context.seeded, PlaceholderNotListed) {
-                context.lost.insert(self.spec.group, first + offset, birth, index);
-            }
+/// Lists the placeholders in the payload of an entry.
+#[cold]
+pub(super) fn note_placeholders(
+    context: &mut DiskContext,
+    group: GroupId,
+    index: LogIndex,
+    header: &Bytes,
+    payload: &Bytes,
+) {
+    let (first, birth, crcs): (u64, u64, Vec<u32>) = match EntryHeader::decode(header) {
+        Ok(EntryHeader::Write { lba, block_crcs, .. }) => (lba.0, index.get(), block_crcs),
+        Ok(EntryHeader::Fill { lba, skip, block_crcs }) => (lba.0 + skip, 0, block_crcs),
+        _ => return,
+    };
+    for offset in placeholders(payload, crcs.into_iter()) {
+        if !mutated!(context.seeded, PlaceholderNotListed) {
+            context.lost.insert(group, first + offset, birth, index);
         }
     }
+}
 
-    /// Whether a lost block is copied as a placeholder. The meta group has none: a command is whole or useless.
-    pub(super) fn copies_placeholders(&self, context: &DiskContext) -> bool {
-        !self.is_external() && !mutated!(context.seeded, LossStopsCopies)
-    }
+/// Whether a lost block is copied as a placeholder. The meta group has none: a command is whole or useless.
+pub(super) fn copies_placeholders(context: &DiskContext, spec: &GroupSpec) -> bool {
+    !spec.is_external() && !mutated!(context.seeded, LossStopsCopies)
+}
 
-    /// Stops the replica until its core ends, or until it is chosen as the survivor of a salvage.
-    pub(crate) fn fence(&mut self) {
-        if !std::mem::replace(&mut self.carrying.is_fenced, true) {
-            tracing::info!(group = %self.spec.group, replica = %self.replica, "fenced: this replica only supplies blocks");
-            self.step_down();
-        }
-    }
-
-    /// Whether a disk could supply blocks of this volume.
-    pub(crate) fn may_be_supplied_by(&self, context: &DiskContext, disk: DiskId) -> bool {
-        self.replica_on(disk).is_some() || context.repairs.donors(self.spec.group).contains(&disk)
-    }
-
-    /// Whether the entry may still be applied here.
-    pub(crate) fn awaits(&self, index: LogIndex) -> bool {
-        (self.applied.index() + 1..=self.node.raft.raft_log.last_index()).contains(&index.get())
-    }
-
-    /// The volume that this one was cloned from, also once it is flattened.
-    pub(crate) fn source(&self) -> Option<GroupId> {
-        self.spec.base.filter(|base| !base.is_backup()).map(|base| base.group)
-    }
-
-    pub(crate) const fn applied(&self) -> u64 {
-        self.applied.index()
-    }
-
+impl StoredBlocks<'_> {
     /// Reads other versions that have the bytes of these listed blocks, which are this volume's or a clone's. A revert or a flattening
     /// that met a read error has left the snapshot's block intact.
-    pub(crate) fn read_twins(&self, context: &mut DiskContext, lost: &Loss) {
+    pub(super) fn read_twins(
+        &self,
+        context: &mut DiskContext,
+        lost: &Loss,
+        find_lost: impl Fn(&mut DiskContext, &Loss, Consumer),
+    ) {
         for (offset, wanted) in (0..).zip(&lost.crcs) {
             let (lba, own): (u64, u64) = (lost.at + offset, lost.block + offset);
             let twin = |slot: Slot| match slot {
@@ -122,7 +105,7 @@ impl Group {
                 .look(|map| map.slots_at(Lba(lba)).filter_map(twin).find(is_intact))
             {
                 let (crcs, data): (Vec<u32>, Option<Bytes>) = (vec![*wanted], None);
-                self.find_lost(
+                find_lost(
                     context,
                     &Loss {
                         group: self.spec.group,

@@ -368,7 +368,8 @@ impl Group {
         self.admission.begin_leading();
         self.succession = leader_transfer::Succession::default();
         self.comparing.begin_leading();
-        self.begin_mirroring(context);
+        self.witnessing
+            .begin_mirroring(context, &self.members, &self.node.raft.raft_log);
     }
 
     fn stop_leading(&mut self, context: &mut DiskContext) {
@@ -403,6 +404,15 @@ impl Group {
     /// Where the volume's blocks are.
     pub(crate) fn map(&self) -> &BlockMap {
         &self.map
+    }
+
+    /// The volume that this one was cloned from, also once it is flattened.
+    pub(crate) fn source(&self) -> Option<GroupId> {
+        self.spec.base.filter(|base| !base.is_backup()).map(|base| base.group)
+    }
+
+    pub(crate) const fn applied(&self) -> u64 {
+        self.applied.index()
     }
 }
 

@@ -12,6 +12,7 @@ use cairn_format::entry::{BlockCrcs, EntryHeader};
 use cairn_format::peer::{PeerEntry, RaftMessage, RepairSource};
 
 use super::Group;
+use super::lost::{copies_placeholders, note_placeholders};
 use super::storage::payload_blocks;
 use super::storage::{GroupLog, LogEntry};
 use crate::disk::joint_read::{JointPlaces, PiecePlace};
@@ -131,8 +132,8 @@ impl Group {
             RepairOutcome::Lost { blocks, .. } => {
                 let payload: Bytes = blocks.concat().into();
                 self.withhold_acknowledgement(context, index);
-                self.note_placeholders(context, index, &header, &payload);
-                match self.copies_placeholders(context) {
+                note_placeholders(context, self.spec.group, index, &header, &payload);
+                match copies_placeholders(context, &self.spec) {
                     true => self.complete_entry(context, entry, payload),
                     false => self.unreachable(context, entry.to),
                 }

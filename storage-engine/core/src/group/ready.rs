@@ -11,6 +11,7 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 
 use super::Group;
+use super::lost::note_placeholders;
 use super::message::{self, header_of};
 use super::storage::{Location, LogEntry};
 use crate::disk::DiskContext;
@@ -214,7 +215,7 @@ impl Group {
             let header = header_of(&entry).clone();
             self.load_ahead(context, &header);
             if may_have_placeholder(&payload) {
-                self.note_placeholders(context, index, &header, &payload);
+                note_placeholders(context, self.spec.group, index, &header, &payload);
             }
             ticket = Some(context.log.push(Record::Entry {
                 group: self.spec.group,
@@ -308,14 +309,46 @@ impl Group {
             }
         }
         self.catch_up.portions_durable(ticket);
-        self.uncommitted_durable(context, ticket);
+        self.uncommitted.durable(
+            context,
+            self.spec.group,
+            &mut self.node.raft.raft_log,
+            self.applied.index(),
+            ticket,
+        );
     }
 
     /// An entry's frame was composed.
     pub(crate) fn place(&mut self, index: LogIndex, term: Term, location: Location) {
         let (index, term) = (index.get(), term.get());
-        if !self.is_copy(index, term, location) {
+        if !self.uncommitted.is_copy(self.node.store(), index, term, location) {
             self.node.mut_store().place(index, term, location);
+        }
+    }
+
+    /// The state machine outside holds everything up to `applied`.
+    pub(crate) fn start_apply(&mut self, context: &mut DiskContext, applied: LogIndex) {
+        self.external.start(applied);
+        self.deliver_external(context);
+    }
+
+    fn deliver_external(&mut self, context: &mut DiskContext) {
+        if self.is_external() {
+            self.external
+                .deliver(context, self.spec.group, self.node.store(), self.applied.index());
+        }
+    }
+
+    /// Time passes: uncommitted entries are written anew if the log has grown behind them. A leader soon commits what it has, or leads
+    /// no more.
+    pub(super) fn tick_uncommitted(&mut self, context: &mut DiskContext) {
+        if self.uncommitted.may_begin(context.now)
+            && !self.is_leader()
+            && !self.is_installing()
+            && self.persistence.is_idle()
+        {
+            self.uncommitted
+                .begin_if_due(context, self.spec.group, &self.node.raft.raft_log, self.applied.index());
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A group's part in block repair: which peers to ask for lost blocks, and where to find those that peers ask for.
 
-use cairn_api::ids::{DiskId, ReplicaId};
+use bytes::Bytes;
+use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_api::units::Lba;
 use cairn_format::entry::{BlockCrcs, EntryId};
 use cairn_format::peer::{PeerMessage, RepairRefusal, RepairRequest, RepairSource, WantedBlock};
@@ -11,6 +12,7 @@ use crate::disk::postponed::Postponed;
 use crate::disk::repair::loss::Loss;
 use crate::disk::repair::serve::{LostBlock, entry_places};
 use crate::disk::repair::{Consumer, RepairOutcome};
+use crate::event::DiskFault;
 use crate::map::Slot;
 
 impl Group {
@@ -32,9 +34,15 @@ impl Group {
             Consumer::Read { read, piece, .. } => self.piece_repaired(context, read, piece, outcome),
             Consumer::Outbox(entry) => self.outbox_repaired(context, entry, outcome),
             Consumer::CatchUp(row) => self.catch_up_repaired(context, row, outcome),
-            Consumer::External { index } => self.external_repaired(context, index, outcome),
-            Consumer::Uncommitted { serial, index } => self.uncommitted_repaired(context, serial, index, outcome),
-            Consumer::Twin { lba, .. } => self.twin_read(context, lba, &outcome),
+            Consumer::External { index } => {
+                self.external
+                    .repaired(context, self.spec.group, self.node.store(), index, outcome)
+            }
+            Consumer::Uncommitted { serial, index } => {
+                self.uncommitted
+                    .repaired(context, &self.spec, &self.node.raft.raft_log, serial, index, outcome)
+            }
+            Consumer::Twin { lba, .. } => self.stored_blocks().twin_read(context, lba, &outcome),
             Consumer::Scrub { .. } | Consumer::Listed | Consumer::Later => {}
         }
     }
@@ -106,6 +114,58 @@ impl Group {
         match store.frames_from(index.get(), 1).first() {
             Some(offset) => context.search_for_peer(from, request, wanted, *offset),
             None => context.refuse_repair(from, &request, RepairRefusal::Absent),
+        }
+    }
+
+    /// Stops the replica until its core ends, or until it is chosen as the survivor of a salvage.
+    pub(crate) fn fence(&mut self) {
+        if self.carrying.fence() {
+            tracing::info!(group = %self.spec.group, replica = %self.replica, "fenced: this replica only supplies blocks");
+            self.step_down();
+        }
+    }
+
+    /// Whether a disk could supply blocks of this volume.
+    pub(crate) fn may_be_supplied_by(&self, context: &DiskContext, disk: DiskId) -> bool {
+        self.replica_on(disk).is_some() || context.repairs.donors(self.spec.group).contains(&disk)
+    }
+
+    /// Whether the entry may still be applied here.
+    pub(crate) fn awaits(&self, index: LogIndex) -> bool {
+        (self.applied.index() + 1..=self.node.raft.raft_log.last_index()).contains(&index.get())
+    }
+
+    pub(crate) fn read_twins(&self, context: &mut DiskContext, lost: &Loss) {
+        self.stored_blocks()
+            .read_twins(context, lost, |context, loss, consumer| {
+                self.find_lost(context, loss, consumer)
+            });
+    }
+
+    /// Delivers a command's payload that was read back, or has it repaired.
+    pub(crate) fn external_read(&mut self, context: &mut DiskContext, index: u64, result: Result<Bytes, DiskFault>) {
+        if let Some(loss) = self
+            .external
+            .payload_read(context, self.spec.group, self.node.store(), index, result)
+        {
+            self.find_lost(context, &loss, Consumer::External { index });
+        }
+    }
+
+    /// Rewrites an uncommitted entry's payload that was read back, or has it repaired.
+    pub(crate) fn uncommitted_read(
+        &mut self,
+        context: &mut DiskContext,
+        serial: u64,
+        index: u64,
+        result: Result<Bytes, DiskFault>,
+    ) {
+        let (group, log) = (self.spec.group, &self.node.raft.raft_log);
+        if let Some(loss) = self
+            .uncommitted
+            .payload_read(context, group, log, serial, index, result)
+        {
+            self.find_lost(context, &loss, Consumer::Uncommitted { serial, index });
         }
     }
 }

@@ -229,7 +229,11 @@ impl Group {
         if self.is_held(context) && !mutated!(context.seeded, HoldForgotten) {
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
-        if self.waits_for_witness(context, header) || self.awaits_first_round(context) {
+        if self
+            .witnessing
+            .waits_for_witness(context, &self.members, &self.follower_space, header)
+            || self.awaits_first_round(context)
+        {
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         let blocks = u64::from(header.payload_blocks());

@@ -130,7 +130,14 @@ impl Group {
                 return context.end_command(id, Err(CommandError::Refused(reason)));
             }
             RestoreStep::Complete { below, .. } => Ok(self.complete(context, origin, *below)),
-            RestoreStep::Supply(pieces) if self.spares_witness(context, self.demand.awaits(pieces)) => {
+            RestoreStep::Supply(pieces)
+                if self.witnessing.spares_witness(
+                    context,
+                    &self.members,
+                    &self.follower_space,
+                    self.demand.awaits(pieces),
+                ) =>
+            {
                 let reason: String = format!(
                     "a replica of group {group} is missing, and the witness keeps its space for clients: start that replica's node"
                 );

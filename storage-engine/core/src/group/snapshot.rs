@@ -25,8 +25,10 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
+use crate::disk::pager::Unseen;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandError, CommandId, CommandReply};
+use crate::event::{ChangesRequest, CommandError, CommandId, CommandReply, Member};
+use crate::map::Maps;
 
 /// Snapshots of one volume. Each costs a look while what it keeps is read, and some memory; and all of them must fit the
 /// state that is given to a replica which is behind the log, those included that were asked for at the same time. Should there
@@ -122,6 +124,34 @@ impl Group {
         self.map.merge_step(slots_max);
         self.account(context);
         Some(self.is_merging())
+    }
+
+    /// Serves [`crate::event::Command::Changes`]. Only a leader that is sure to lead looks at a clone's base ([`crate::disk::base`]).
+    pub(crate) fn changes(
+        &self,
+        context: &DiskContext,
+        groups: &dyn Maps,
+        request: ChangesRequest,
+    ) -> Result<CommandReply, Unseen<CommandError>> {
+        self.redirect_if(self.serves_nobody())?;
+        self.stored_blocks().changes(groups, request, || {
+            let is_leased: bool = self.lease_end(context).is_some_and(|end| context.now < end);
+            self.redirect_if(!is_leased || !self.leads_with_all_applied())
+        })
+    }
+
+    /// Serves [`crate::event::Command::ChangesBack`].
+    pub(crate) fn changes_back(&self, request: ChangesRequest) -> Result<CommandReply, Unseen<CommandError>> {
+        self.redirect_if(self.serves_nobody())?;
+        self.stored_blocks().changes_back(request, self.applied.index())
+    }
+
+    fn redirect_if(&self, is_refused: bool) -> Result<(), Unseen<CommandError>> {
+        if !is_refused {
+            return Ok(());
+        }
+        let leader: Option<Member> = self.leader_member().filter(|_| !self.is_leader()).copied();
+        Err(Unseen::Refused(CommandError::NotLeader { leader }))
     }
 }
 

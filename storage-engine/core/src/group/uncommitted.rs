@@ -30,17 +30,19 @@
 //! space.
 
 use bytes::Bytes;
-use cairn_api::ids::{LogIndex, Term};
+use cairn_api::ids::{GroupId, LogIndex, Term};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::entry::BlockCrcs;
 use cairn_format::peer::RepairSource;
+use raft::RaftLog;
 
+use super::lost::note_placeholders;
 use super::storage::payload_blocks;
-use super::{Group, Location};
+use super::{GroupLog, Location};
+use crate::disk::repair::RepairOutcome;
 use crate::disk::repair::loss::Loss;
-use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{DiskContext, ReadPurpose};
-use crate::event::DiskFault;
+use crate::event::{DiskFault, GroupSpec};
 use crate::log::{Record, Ticket};
 use crate::time::Timestamp;
 
@@ -87,24 +89,29 @@ pub(super) struct Uncommitted {
     next: Timestamp,
 }
 
-impl Group {
-    /// Time passes: uncommitted entries are written anew if the log has grown behind them.
-    pub(super) fn tick_uncommitted(&mut self, context: &mut DiskContext) {
-        let may_begin = self.uncommitted.rewriting.is_none()
-            && self.uncommitted.written.is_none()
-            && context.now >= self.uncommitted.next;
-        // A leader commits what it has soon, or leads no more.
-        let is_quiet = !self.is_leader() && !self.is_installing() && self.persistence.is_idle();
-        if !(may_begin && is_quiet && self.holds_log(context)) {
+impl Uncommitted {
+    pub(super) fn may_begin(&self, now: Timestamp) -> bool {
+        self.rewriting.is_none() && self.written.is_none() && now >= self.next
+    }
+
+    /// Begins to write the entries after `applied` anew, if they hold the disk's log.
+    pub(super) fn begin_if_due(
+        &mut self,
+        context: &mut DiskContext,
+        group: GroupId,
+        log: &RaftLog<GroupLog>,
+        applied: u64,
+    ) {
+        if !holds_log(context, log, applied) {
             return;
         }
-        let store = self.node.store();
-        let (first, last) = (self.applied.index() + 1, store.last());
+        let store = &log.store;
+        let (first, last) = (applied + 1, store.last());
         let Some(last_term) = store.term_at(last) else { return };
-        self.uncommitted.serial_last += 1;
-        tracing::info!(group = %self.spec.group, first, last, "uncommitted entries hold the disk's log: rewriting them");
-        self.uncommitted.rewriting = Some(Rewriting {
-            serial: self.uncommitted.serial_last,
+        self.serial_last += 1;
+        tracing::info!(%group, first, last, "uncommitted entries hold the disk's log: rewriting them");
+        self.rewriting = Some(Rewriting {
+            serial: self.serial_last,
             first,
             last,
             last_term,
@@ -113,51 +120,19 @@ impl Group {
             batch: Vec::new(),
             reading: 0,
         });
-        self.read_uncommitted(context);
-    }
-
-    /// Whether nothing but uncommitted entries keeps so much of the log that it is worth writing them anew.
-    fn holds_log(&self, context: &DiskContext) -> bool {
-        let log = &context.log;
-        let applied: u64 = self.applied.index();
-        let is_waiting: bool = self.node.raft.raft_log.committed == applied && self.node.store().last() > applied;
-        let Some(oldest) = is_waiting.then(|| self.oldest_frame_needed()).flatten() else {
-            return false;
-        };
-        let held = log.window_len().saturating_sub(1 + log.ordinal(oldest).unwrap_or(0));
-        let held_max = if log.free_segments_count() > context.ledger.low() {
-            context.window_segments_usual()
-        } else {
-            HELD_SEGMENTS_MAX
-        };
-        // A damaged header has to leave the log, whatever that costs.
-        let holds_damage: bool = held > 0
-            && context
-                .checkpoint_needs
-                .damaged_frame()
-                .is_some_and(|first| log.ordinal(oldest) <= Some(log.ordinal_of(first)));
-        if held <= held_max && !holds_damage {
-            return false;
-        }
-        let store = self.node.store();
-        let entries = (self.applied.index() + 1..=store.last()).filter_map(|index| store.get(index));
-        let blocks: u64 = entries
-            .map(|entry| u64::from(payload_blocks(&entry.header).unwrap_or(0)) + 1)
-            .sum();
-        (holds_damage || blocks * GROWN_BY_MIN <= held as u64 * context.config.geometry.segment_blocks())
-            && blocks <= log.free_blocks_in_reserve()
+        self.read_batch(context, group, log);
     }
 
     /// Reads the next batch.
-    fn read_uncommitted(&mut self, context: &mut DiskContext) {
-        let Some(rewriting) = &mut self.uncommitted.rewriting else {
+    fn read_batch(&mut self, context: &mut DiskContext, group: GroupId, log: &RaftLog<GroupLog>) {
+        let Some(rewriting) = &mut self.rewriting else {
             return;
         };
-        let (store, mut all) = (self.node.store(), 0);
+        let (store, mut all) = (&log.store, 0);
         for index in rewriting.next..=rewriting.last {
             let blocks = store.get(index).map(|entry| payload_blocks(&entry.header));
             let (Some(entry), Some(Ok(blocks))) = (store.get(index), blocks) else {
-                return self.leave_uncommitted(context);
+                return self.give_up(context);
             };
             all += u64::from(blocks);
             if all > BATCH_BLOCKS_MAX && !rewriting.batch.is_empty() {
@@ -167,7 +142,7 @@ impl Group {
             if blocks > 0 {
                 rewriting.reading += 1;
                 let purpose = ReadPurpose::Uncommitted {
-                    group: self.spec.group,
+                    group,
                     serial: rewriting.serial,
                     index,
                 };
@@ -182,29 +157,33 @@ impl Group {
                 block,
             });
         }
-        self.write_uncommitted(context);
+        self.write_batch(context, group, log);
     }
 
-    /// The payload of an entry was read back.
-    pub(crate) fn uncommitted_read(
+    /// The payload of an entry was read back. Returns what has to be repaired, if it is damaged.
+    pub(super) fn payload_read(
         &mut self,
         context: &mut DiskContext,
+        group: GroupId,
+        log: &RaftLog<GroupLog>,
         serial: u64,
         index: u64,
         result: Result<Bytes, DiskFault>,
-    ) {
-        let Some(entry) = self.copied_entry(serial, index) else {
-            return;
-        };
+    ) -> Option<Loss> {
+        let entry: &CopiedEntry = self.copied_entry(serial, index)?;
         let Ok(crcs) = BlockCrcs::of_header(&entry.header) else {
-            return self.leave_uncommitted(context);
+            self.give_up(context);
+            return None;
         };
         match result {
-            Ok(payload) if crcs.verify(&payload).is_ok() => self.complete_copy(context, serial, index, payload),
+            Ok(payload) if crcs.verify(&payload).is_ok() => {
+                self.complete_copy(context, group, log, serial, index, payload);
+                None
+            }
             result => {
                 let (term, block, crcs): (Term, u64, Vec<u32>) = (Term(entry.term), entry.block, crcs.iter().collect());
-                let loss = Loss {
-                    group: self.spec.group,
+                Some(Loss {
+                    group,
                     source: RepairSource::Entry {
                         index: LogIndex(index),
                         term,
@@ -213,16 +192,17 @@ impl Group {
                     block,
                     crcs,
                     data: result.ok(),
-                };
-                self.find_lost(context, &loss, Consumer::Uncommitted { serial, index });
+                })
             }
         }
     }
 
     /// The repair of such a payload has ended. Lost blocks of a volume are rewritten as placeholders.
-    pub(super) fn uncommitted_repaired(
+    pub(super) fn repaired(
         &mut self,
         context: &mut DiskContext,
+        spec: &GroupSpec,
+        log: &RaftLog<GroupLog>,
         serial: u64,
         index: u64,
         outcome: RepairOutcome,
@@ -230,69 +210,80 @@ impl Group {
         let Some(header) = self.copied_entry(serial, index).map(|entry| entry.header.clone()) else {
             return;
         };
+        let group: GroupId = spec.group;
         match outcome {
-            RepairOutcome::Found(blocks) => self.complete_copy(context, serial, index, blocks.concat().into()),
-            RepairOutcome::Lost { blocks, .. } if !self.is_external() => {
-                let payload: Bytes = blocks.concat().into();
-                self.note_placeholders(context, LogIndex(index), &header, &payload);
-                self.complete_copy(context, serial, index, payload);
+            RepairOutcome::Found(blocks) => {
+                self.complete_copy(context, group, log, serial, index, blocks.concat().into())
             }
-            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.leave_uncommitted(context),
+            RepairOutcome::Lost { blocks, .. } if !spec.is_external() => {
+                let payload: Bytes = blocks.concat().into();
+                note_placeholders(context, group, LogIndex(index), &header, &payload);
+                self.complete_copy(context, group, log, serial, index, payload);
+            }
+            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.give_up(context),
         }
     }
 
     /// An entry of the batch, unless that attempt was abandoned.
     fn copied_entry(&mut self, serial: u64, index: u64) -> Option<&mut CopiedEntry> {
-        let rewriting: &mut Rewriting = self.uncommitted.rewriting.as_mut().filter(|own| own.serial == serial)?;
+        let rewriting: &mut Rewriting = self.rewriting.as_mut().filter(|own| own.serial == serial)?;
         rewriting.batch.get_mut(usize::try_from(index - rewriting.next).ok()?)
     }
 
-    fn complete_copy(&mut self, context: &mut DiskContext, serial: u64, index: u64, payload: Bytes) {
+    fn complete_copy(
+        &mut self,
+        context: &mut DiskContext,
+        group: GroupId,
+        log: &RaftLog<GroupLog>,
+        serial: u64,
+        index: u64,
+        payload: Bytes,
+    ) {
         if let Some(entry) = self.copied_entry(serial, index) {
             entry.payload = payload;
-            self.uncommitted.rewriting.iter_mut().for_each(|own| own.reading -= 1);
-            self.write_uncommitted(context);
+            self.rewriting.iter_mut().for_each(|own| own.reading -= 1);
+            self.write_batch(context, group, log);
         }
     }
 
     /// Writes the batch, if all of it is here.
-    fn write_uncommitted(&mut self, context: &mut DiskContext) {
-        let Some(rewriting) = self.uncommitted.rewriting.as_mut().filter(|batch| batch.reading == 0) else {
+    fn write_batch(&mut self, context: &mut DiskContext, group: GroupId, log: &RaftLog<GroupLog>) {
+        let Some(rewriting) = self.rewriting.as_mut().filter(|batch| batch.reading == 0) else {
             return;
         };
-        let store = self.node.store();
+        let store = &log.store;
         let is_as_it_was = store.last() == rewriting.last && store.term_at(rewriting.last) == Some(rewriting.last_term);
-        let is_uncommitted = self.node.raft.raft_log.committed < rewriting.first;
+        let is_uncommitted = log.committed < rewriting.first;
         let blocks = |entry: &CopiedEntry| entry.payload.len() as u64 / BLOCK_BYTES + 1;
         let fits = rewriting.batch.iter().map(blocks).sum::<u64>() <= context.log.free_blocks_in_reserve();
         if !(is_as_it_was && is_uncommitted && fits) {
-            return self.leave_uncommitted(context);
+            return self.give_up(context);
         }
         for entry in std::mem::take(&mut rewriting.batch) {
             let ticket = context.log.push(Record::Entry {
-                group: self.spec.group,
+                group,
                 term: Term(entry.term),
                 index: LogIndex(rewriting.next),
                 header: entry.header,
                 payload: entry.payload,
             });
             rewriting.next += 1;
-            self.uncommitted.written = Some(ticket);
+            self.written = Some(ticket);
         }
     }
 
     /// Gives it up for now: the first places stay.
-    fn leave_uncommitted(&mut self, context: &DiskContext) {
-        self.uncommitted.rewriting = None;
-        self.uncommitted.next = context.now.after(context.config.timing.election_timeout());
+    fn give_up(&mut self, context: &DiskContext) {
+        self.rewriting = None;
+        self.next = context.now.after(context.config.timing.election_timeout());
     }
 
     /// The frame of an entry was composed. Says whether that is a copy of one that has its place.
-    pub(super) fn is_copy(&mut self, index: u64, term: u64, location: Location) -> bool {
-        let entry = self.node.store().get(index);
+    pub(super) fn is_copy(&mut self, log: &GroupLog, index: u64, term: u64, location: Location) -> bool {
+        let entry = log.get(index);
         let is_copy = entry.is_some_and(|entry| entry.term == term && entry.location.is_some());
         if is_copy
-            && let Some(rewriting) = &mut self.uncommitted.rewriting
+            && let Some(rewriting) = &mut self.rewriting
             && rewriting.first + rewriting.places.len() as u64 == index
         {
             rewriting.places.push(location);
@@ -301,24 +292,64 @@ impl Group {
     }
 
     /// Records up to `ticket` are durable: with the last copy, the new places count.
-    pub(super) fn uncommitted_durable(&mut self, context: &mut DiskContext, ticket: Ticket) {
-        if self.uncommitted.written.take_if(|written| *written <= ticket).is_none() {
+    pub(super) fn durable(
+        &mut self,
+        context: &mut DiskContext,
+        group: GroupId,
+        log: &mut RaftLog<GroupLog>,
+        applied: u64,
+        ticket: Ticket,
+    ) {
+        if self.written.take_if(|written| *written <= ticket).is_none() {
             return;
         }
         let is_over = |rewriting: &mut Rewriting| rewriting.next > rewriting.last;
-        let Some(over) = self.uncommitted.rewriting.take_if(is_over) else {
-            return self.read_uncommitted(context);
+        let Some(over) = self.rewriting.take_if(is_over) else {
+            return self.read_batch(context, group, log);
         };
-        let store = self.node.mut_store();
+        let store = &mut log.store;
         let is_there = store.term_at(over.last) == Some(over.last_term);
         if !is_there || over.first + over.places.len() as u64 <= over.last {
-            return self.leave_uncommitted(context);
+            return self.give_up(context);
         }
         // What was applied meanwhile is where its map says.
         let copies = (over.first..).zip(over.places);
-        store.replace_places(copies.filter(|(index, _)| *index > self.applied.index()));
+        store.replace_places(copies.filter(|(index, _)| *index > applied));
         context
             .checkpoint_needs
             .request_if(context.log.free_segments_count() <= context.ledger.low());
     }
+}
+
+/// Whether nothing but uncommitted entries keeps so much of the log that it is worth writing them anew.
+fn holds_log(context: &DiskContext, raft_log: &RaftLog<GroupLog>, applied: u64) -> bool {
+    let (log, store) = (&context.log, &raft_log.store);
+    let is_waiting: bool = raft_log.committed == applied && store.last() > applied;
+    let Some(oldest) = is_waiting
+        .then(|| store.frame_behind(applied.max(store.truncated())))
+        .flatten()
+    else {
+        return false;
+    };
+    let held = log.window_len().saturating_sub(1 + log.ordinal(oldest).unwrap_or(0));
+    let held_max = if log.free_segments_count() > context.ledger.low() {
+        context.window_segments_usual()
+    } else {
+        HELD_SEGMENTS_MAX
+    };
+    // A damaged header has to leave the log, whatever that costs.
+    let holds_damage: bool = held > 0
+        && context
+            .checkpoint_needs
+            .damaged_frame()
+            .is_some_and(|first| log.ordinal(oldest) <= Some(log.ordinal_of(first)));
+    if held <= held_max && !holds_damage {
+        return false;
+    }
+    let entries = (applied + 1..=store.last()).filter_map(|index| store.get(index));
+    let blocks: u64 = entries
+        .map(|entry| u64::from(payload_blocks(&entry.header).unwrap_or(0)) + 1)
+        .sum();
+    (holds_damage || blocks * GROWN_BY_MIN <= held as u64 * context.config.geometry.segment_blocks())
+        && blocks <= log.free_blocks_in_reserve()
 }

@@ -79,6 +79,7 @@ impl Running {
                 !group.is_staging() && self.verifier.ask(&self.context, number),
             )),
             RepairStep::Supply(pieces) => group
+                .stored_blocks()
                 .supply_lost(&mut self.context, pieces)
                 .map(CommandReply::Count)
                 .map_err(|missing| Unseen::Evicted(number, missing)),

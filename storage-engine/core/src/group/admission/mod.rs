@@ -198,7 +198,11 @@ struct Lack {
 impl Group {
     /// Whether the disks of all members that count have room in this sense.
     pub(super) fn all_have(&self, context: &DiskContext, has_room: impl Fn(Room) -> bool) -> bool {
-        self.all_data_have(context, &has_room) && self.needed_witness_room(context).is_none_or(has_room)
+        self.all_data_have(context, &has_room)
+            && self
+                .witnessing
+                .needed_witness_room(context, &self.members, &self.follower_space)
+                .is_none_or(has_room)
     }
 
     /// The same, without a witness.
@@ -310,7 +314,8 @@ impl Group {
             let room: Option<Room> = if member.replica == self.replica {
                 Some(self.space_credit(context))
             } else if member.is_witness() {
-                self.needed_witness_room(context)
+                self.witnessing
+                    .needed_witness_room(context, &self.members, &self.follower_space)
             } else {
                 let reported: Option<Room> = self.follower_space.reported(member.replica, now, away_after);
                 reported.or_else(|| self.follower_space.of(member.replica, now, away_after))

@@ -181,7 +181,7 @@ impl Group {
             self.offer_to_witness(context, to);
             return;
         }
-        self.leave_round(to);
+        self.comparing.leave_round(to);
         if self.feed().is_paused(context, to) || self.is_set_aside(to) || self.is_itself_set_aside() {
             return;
         }
@@ -222,7 +222,7 @@ impl Group {
     pub(in crate::group) fn offer_to_witness(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
         let applied: u64 = self.applied.index();
         let is_due: bool =
-            self.is_leader() && (self.is_mirrored(applied) || self.is_left_to_other_witness(to, applied));
+            self.is_leader() && (self.witnessing.is_mirrored(applied) || self.is_left_to_other_witness(to, applied));
         let Some(disk) = self.address(to).filter(|disk| is_due && context.links.is_up(*disk)) else {
             return false;
         };

@@ -22,6 +22,7 @@ use crate::disk::repair::loss::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{DiskContext, Origin, ReadPurpose, StateRow, blocks_match};
 use crate::event::DiskFault;
+use crate::group::lost::copies_placeholders;
 use crate::map::DiskRun;
 use crate::time::Timestamp;
 
@@ -326,7 +327,7 @@ impl Group {
         let to: ReplicaId = self.catch_up.serving.streams[place].replica;
         match outcome {
             RepairOutcome::Found(blocks) => self.complete_row(context, row, blocks.concat().into()),
-            RepairOutcome::Lost { blocks, .. } if self.copies_placeholders(context) => {
+            RepairOutcome::Lost { blocks, .. } if copies_placeholders(context, &self.spec) => {
                 self.complete_row(context, row, blocks.concat().into());
             }
             RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.end_streams(context, Some(to)),

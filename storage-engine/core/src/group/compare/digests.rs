@@ -10,9 +10,9 @@ use cairn_format::peer::{
     ComparisonMessage, ComparisonStep, Digests, LeafDigests, PeerMessage, Question, RunningDigest,
 };
 
-use super::Comparing;
+use super::{Comparer, Comparing};
 use crate::disk::DiskContext;
-use crate::group::Group;
+
 use crate::map::{Missing, mix};
 
 /// A question that waits for its index.
@@ -55,7 +55,7 @@ impl Comparing {
     }
 }
 
-impl Group {
+impl Comparer<'_> {
     /// A follower is asked by the leader of its term.
     pub(super) fn take_question(
         &mut self,
@@ -69,7 +69,8 @@ impl Group {
             round: message.round,
             first_leaf: question.first_leaf,
         };
-        self.note_difference(message.from, &question.set_aside);
+        self.comparing
+            .note_difference(self.members, message.from, &question.set_aside);
         question.previous.into_iter().for_each(|own| self.comparing.adopt(own));
         if self.applied.index() > message.at.get() {
             return self.answer_question(context, asked, message.at, ComparisonStep::Missed);
@@ -77,23 +78,17 @@ impl Group {
         (self.comparing.due, self.comparing.asked) = (message.at.get(), Some(asked));
     }
 
-    /// Takes the digests if they are due. Returns `false` if the next entry has to wait for that, because a leaf is being read.
-    #[inline]
-    pub(in crate::group) fn may_pass_index(&mut self, context: &mut DiskContext) -> bool {
-        self.comparing.due != self.applied.index() || self.take_digests(context)
-    }
-
     #[cold]
-    fn take_digests(&mut self, context: &mut DiskContext) -> bool {
+    pub(super) fn take_digests(&mut self, context: &mut DiskContext) -> bool {
         let (Some(asked), at) = (self.comparing.asked, LogIndex(self.applied.index())) else {
             return true;
         };
-        let has_own_state: bool = self.map.transfer().is_none() && !self.map.is_witness() && !self.is_renewed();
+        let has_own_state: bool = self.map.transfer().is_none() && !self.map.is_witness() && !self.is_renewed;
         let (map, missing): (LeafDigests, Missing) = match asked.first_leaf {
             Some(first) if has_own_state => self.map.leaf_digests(first),
             _ => Default::default(),
         };
-        context.load(self.spec.group, &self.map, missing);
+        context.load(self.spec.group, self.map, missing);
         if asked.first_leaf.is_some() && map.next == asked.first_leaf {
             context.pager.wait(self.spec.group);
             return false;
@@ -133,13 +128,13 @@ impl Group {
     }
 
     pub(super) fn send_comparison(&self, context: &mut DiskContext, message: ComparisonMessage) {
-        if let Some(disk) = self.address(message.to) {
+        if let Some(disk) = self.members.address(message.to) {
             context.send(disk, PeerMessage::Comparison(Box::new(message)));
         }
     }
 
     fn state_digest(&self) -> u64 {
-        let (members, attachment) = (self.members.applied(), &self.attachment);
+        let (members, attachment) = (self.members.applied(), self.attachment);
         let numbers: [u64; 8] = [
             self.applied.term(),
             attachment.epoch().get(),

@@ -29,7 +29,7 @@ use cairn_format::member::MemberChange;
 use super::Leading;
 use crate::config::ComparisonMode;
 use crate::disk::DiskContext;
-use crate::event::{CommandError, CommandId, Comparison, ComparisonPace, Difference, Report};
+use crate::event::{CommandError, CommandId, Comparison, ComparisonPace, Difference};
 use crate::group::Group;
 use crate::time::Timestamp;
 
@@ -38,16 +38,6 @@ const CLEARED_TIMEOUTS: u32 = 30;
 /// Election timeouts for which a transfer of leadership waits for its round.
 const SUCCESSOR_TIMEOUTS: u32 = 5;
 const BEING_COMPARED: &str = "the replicas are being compared: ask again";
-
-/// A difference, as far as this replica knows.
-pub(super) struct Finding {
-    difference: Difference,
-    /// The leader that found the latest part of it.
-    by: Option<ReplicaId>,
-    /// The catalogue has all of it.
-    pub(super) is_recorded: bool,
-    next_report: Timestamp,
-}
 
 /// What a pass allows.
 pub(super) struct Cleared {
@@ -79,97 +69,35 @@ pub(super) enum Successor {
 }
 
 impl Group {
-    fn finding(&self) -> Option<&Finding> {
-        let finding: &Finding = self.comparing.finding.as_ref()?;
-        (finding.difference.generation == self.members.applied().generation()).then_some(finding)
-    }
-
-    /// The replicas that differ from the version that clients use.
-    pub(in crate::group) fn set_aside(&self) -> &[ReplicaId] {
-        self.finding().map_or(&[], |own| &own.difference.set_aside)
-    }
-
-    /// Whether this replica is one of them.
+    /// Whether this replica differs from the version that clients use.
     pub(crate) fn is_itself_set_aside(&self) -> bool {
         self.is_set_aside(self.replica)
     }
 
     #[inline]
     pub(in crate::group) fn is_set_aside(&self, replica: ReplicaId) -> bool {
-        self.comparing.finding.is_some() && self.set_aside().contains(&replica)
+        self.comparing.is_set_aside(&self.members, replica)
     }
 
     /// Whether this replica may be set aside without knowing it.
     pub(in crate::group) fn awaits_findings(&self, context: &DiskContext) -> bool {
         context.config.limits.comparison == ComparisonMode::Unknown
             && !self.is_external()
-            && self.data_followers().next().is_some()
-    }
-
-    fn set_finding(&mut self, mut set_aside: Vec<ReplicaId>, by: Option<ReplicaId>, is_recorded: bool) {
-        set_aside.sort_unstable();
-        set_aside.dedup();
-        let generation: u8 = self.members.applied().generation();
-        self.comparing.finding = Some(Finding {
-            difference: Difference { generation, set_aside },
-            by,
-            is_recorded,
-            next_report: Timestamp::default(),
-        });
-    }
-
-    /// A leader has found these replicas different.
-    pub(super) fn note_difference(&mut self, by: ReplicaId, replicas: &[ReplicaId]) {
-        if !self.is_set_aside(by) && !replicas.iter().all(|replica| self.is_set_aside(*replica)) {
-            self.set_finding([self.set_aside(), replicas].concat(), Some(by), false);
-        }
+            && self.members.data_followers(self.replica).next().is_some()
     }
 
     /// The catalogue has this difference.
     pub(crate) fn take_recorded_difference(&mut self, recorded: &Difference) {
-        if recorded.generation != self.members.applied().generation() {
-            return;
-        }
-        let by: Option<ReplicaId> = self.finding().and_then(|own| own.by);
-        let is_void: bool = by.is_some_and(|by| recorded.set_aside.contains(&by));
-        let more = self
-            .set_aside()
-            .iter()
-            .filter(|own| !is_void && !recorded.set_aside.contains(own));
-        let more: Vec<ReplicaId> = more.copied().collect();
-        self.set_finding(
-            [&recorded.set_aside[..], &more].concat(),
-            by.filter(|_| !more.is_empty()),
-            more.is_empty(),
-        );
+        self.comparing.take_recorded_difference(&self.members, recorded);
     }
 
     pub(super) fn found_different(&mut self, context: &mut DiskContext, replica: ReplicaId) {
         if !self.is_set_aside(replica) {
             tracing::error!(group = %self.spec.group, %replica, "a replica differs from its leader, and is set aside");
-            self.note_difference(self.replica, &[replica]);
+            self.comparing.note_difference(&self.members, self.replica, &[replica]);
             self.wake(context);
-            self.report_difference(context);
-        }
-    }
-
-    /// Tells the control plane once in each election timeout, until the catalogue has it.
-    fn report_difference(&mut self, context: &mut DiskContext) {
-        let generation: u8 = self.members.applied().generation();
-        self.comparing
-            .finding
-            .take_if(|own| own.difference.generation != generation);
-        if let Some(finding) = &mut self.comparing.finding
-            && let Some(by) = finding
-                .by
-                .filter(|_| !finding.is_recorded && context.now >= finding.next_report)
-        {
-            finding.next_report = context.now.after(context.config.timing.election_timeout());
-            context.report(Report::ReplicasDiffer {
-                group: self.spec.group,
-                by,
-                difference: finding.difference.clone(),
-            });
+            self.comparing
+                .report_difference(context, self.spec.group, &self.members);
         }
     }
 
@@ -181,11 +109,12 @@ impl Group {
 
     pub(super) fn tick_guards(&mut self, context: &mut DiskContext) {
         if self.comparing.finding.is_some() {
-            self.report_difference(context);
+            self.comparing
+                .report_difference(context, self.spec.group, &self.members);
         }
         if self.is_itself_set_aside() && !self.is_transferring() {
             // The finder is known to have the version in use. Another successor may merely not have been compared yet.
-            let finder: Option<ReplicaId> = self.finding().and_then(|own| own.by);
+            let finder: Option<ReplicaId> = self.comparing.finding(&self.members).and_then(|own| own.by);
             if !finder.is_some_and(|to| self.is_live(context, to) && self.transfer(context, to)) {
                 self.successor(context).map(|to| self.transfer(context, to));
             }
@@ -241,7 +170,7 @@ impl Group {
             ChangeRequest::Swap { .. } => Vec::new(),
         };
         let may_wait: bool = self.compares(context)
-            && self.set_aside().is_empty()
+            && self.comparing.set_aside(&self.members).is_empty()
             && self
                 .comparing
                 .leading
@@ -307,7 +236,7 @@ impl Group {
         if self.is_external() || !matches!(change, MemberChange::Promote(_) | MemberChange::Remove(_)) {
             return Ok(());
         }
-        if !self.set_aside().is_empty() {
+        if !self.comparing.set_aside(&self.members).is_empty() {
             return Err(
                 "the replicas differ: no member changes until the volume is salvaged from one of them".to_owned(),
             );

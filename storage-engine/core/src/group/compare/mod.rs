@@ -24,17 +24,27 @@
 //! one version. If nobody can tell which version that is, all are set aside. The catalogue keeps that across restarts.
 
 mod digests;
+mod findings;
 mod guard;
 mod pass;
 mod probation;
 mod round;
 
-use cairn_api::ids::{DiskId, LogIndex, Term};
+use cairn_api::ids::{DiskId, LogIndex, ReplicaId, Term};
 use cairn_format::peer::{ComparisonMessage, ComparisonStep, RunningDigest};
+use raft::{ProgressState, RawNode};
 
-use super::{Group, Recovered};
+use self::pass::Pass;
+use self::probation::{Repeat, Verdict};
+use self::round::{Answer, Round};
+use super::apply::Applied;
+use super::attachment::Attachment;
+use super::members::Members;
+use super::{BASE, Group, GroupLog, Recovered};
+use crate::config::ComparisonMode;
 use crate::disk::DiskContext;
-use crate::event::CommandError;
+use crate::event::{CommandError, CommandId, CommandReply, ComparedReplica, Comparison, ComparisonPace, GroupSpec};
+use crate::map::BlockMap;
 use crate::time::Timestamp;
 
 pub(crate) use guard::ChangeRequest;
@@ -49,7 +59,7 @@ pub(super) struct Comparing {
     last: Option<(LogIndex, RunningDigest)>,
     /// The last term in which the replica has served clients with its present state; 0 for none.
     served: Term,
-    finding: Option<guard::Finding>,
+    finding: Option<findings::Finding>,
     leading: Option<Box<Leading>>,
 }
 
@@ -57,13 +67,13 @@ pub(super) struct Comparing {
 #[derive(Default)]
 struct Leading {
     round_last: u64,
-    round: Option<round::Round>,
+    round: Option<Round>,
     /// The index up to which all followers were compared.
     compared: u64,
     next_round: Timestamp,
     /// The last index whose commit was announced for a round.
     announced: u64,
-    pass: Option<pass::Pass>,
+    pass: Option<Pass>,
     cleared: Option<guard::Cleared>,
     deferred: Option<guard::Deferred>,
     successor: Option<guard::Successor>,
@@ -112,9 +122,40 @@ impl Comparing {
         let is_busy = |leading: &Leading| leading.pass.is_some() || leading.successor.is_some();
         self.leading.as_deref().is_some_and(is_busy) || self.finding.as_ref().is_some_and(|own| !own.is_recorded)
     }
+
+    fn pass_mut(&mut self) -> Option<&mut Pass> {
+        self.leading.as_mut()?.pass.as_mut()
+    }
+}
+
+/// A replica as it takes and judges digests: it reads its own state, and changes only [`Comparing`].
+struct Comparer<'a> {
+    comparing: &'a mut Comparing,
+    spec: &'a GroupSpec,
+    replica: ReplicaId,
+    node: &'a RawNode<GroupLog>,
+    members: &'a Members,
+    map: &'a BlockMap,
+    attachment: &'a Attachment,
+    applied: &'a Applied,
+    is_renewed: bool,
 }
 
 impl Group {
+    fn comparer(&mut self) -> Comparer<'_> {
+        Comparer {
+            is_renewed: self.is_renewed(),
+            comparing: &mut self.comparing,
+            spec: &self.spec,
+            replica: self.replica,
+            node: &self.node,
+            members: &self.members,
+            map: &self.map,
+            attachment: &self.attachment,
+            applied: &self.applied,
+        }
+    }
+
     /// Whether this leader compares its followers now.
     fn compares(&self, context: &DiskContext) -> bool {
         self.leads_with_all_applied() && self.is_compared(context)
@@ -132,9 +173,12 @@ impl Group {
         }
         match &message.step {
             ComparisonStep::Question(_) if self.is_leader() => {}
-            ComparisonStep::Question(question) => self.take_question(context, message, question),
-            ComparisonStep::Answer(digests) => self.take_answer(message.from, message.round, Some(digests.clone())),
-            ComparisonStep::Missed => self.take_answer(message.from, message.round, None),
+            ComparisonStep::Question(question) => self.comparer().take_question(context, message, question),
+            ComparisonStep::Answer(digests) => {
+                self.comparer()
+                    .take_answer(message.from, message.round, Some(digests.clone()))
+            }
+            ComparisonStep::Missed => self.comparer().take_answer(message.from, message.round, None),
         }
         self.continue_comparison(context) || self.applied.has_backlog()
     }
@@ -192,5 +236,262 @@ impl Group {
         if self.comparing.asked.take_if(|own| own.by == self.replica).is_some() {
             self.comparing.due = u64::MAX;
         }
+    }
+
+    /// Takes the digests if they are due. Returns `false` if the next entry has to wait for that, because a leaf is being read.
+    #[inline]
+    pub(super) fn may_pass_index(&mut self, context: &mut DiskContext) -> bool {
+        self.comparing.due != self.applied.index() || self.comparer().take_digests(context)
+    }
+
+    /// Whether a follower would soon reach the index of a question, by the log.
+    fn is_comparable(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+        let mark: u64 = self.catch_up.mark_state().map_or(0, |state| state.index.get());
+        let progress = self.node.raft.prs().get(replica.get());
+        progress.is_some_and(|own| own.state != ProgressState::Snapshot && own.matched >= mark.max(1))
+            && !self.members.applied().is_witness(replica)
+            && (self.is_live(context, replica) || self.has_carried_new_leader(context, replica))
+            && self.is_close(replica)
+            && !self.waits_for_rebuilds(context, replica)
+    }
+
+    /// Whether it has all that a leader on probation has committed. Its disk may be stalled, but there may be nobody else to ask.
+    fn has_carried_new_leader(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+        !self.has_passed_probation()
+            && self.answers_in_time(context, replica)
+            && self.matched(replica) >= self.node.raft.raft_log.committed
+    }
+
+    /// Whether it is a learner that lacks entries, and is sent none while rebuilds are paused.
+    fn waits_for_rebuilds(&self, context: &DiskContext, replica: ReplicaId) -> bool {
+        self.feed().is_paused(context, replica)
+            && !self.members.applied().is_voter(replica)
+            && self.matched(replica) < self.node.raft.raft_log.committed
+    }
+
+    fn comparable_followers(&self, context: &DiskContext) -> Vec<ReplicaId> {
+        let followers = self.members.data_followers(self.replica);
+        followers.filter(|own| self.is_comparable(context, *own)).collect()
+    }
+
+    fn begin_round(&mut self, context: &mut DiskContext) {
+        let followers: Vec<ReplicaId> = self.comparable_followers(context);
+        self.comparer().begin_round(context, &followers);
+    }
+
+    /// Acts on the answers that have come. Returns whether the group has to be driven again.
+    #[cold]
+    fn continue_round(&mut self, context: &mut DiskContext) -> bool {
+        let is_leader: bool = self.is_leader();
+        let leading: Option<&mut Leading> = self.comparing.leading.as_deref_mut().filter(|_| is_leader);
+        let Some(judgement) = leading.and_then(Leading::judge_round) else {
+            return false;
+        };
+        if judgement.announces {
+            self.node.ping();
+        }
+        for (replica, is_equal) in judgement.verdicts {
+            if is_equal {
+                self.hand_over_if_awaited(context, replica);
+            } else {
+                self.found_different(context, replica);
+            }
+        }
+        if let Some((round, leading)) = judgement.ended.as_ref().zip(self.comparing.leading.as_mut()) {
+            leading.note_end(round, self.members.data_followers(self.replica));
+            self.end_step(context, round);
+        }
+        judgement.needs_drive
+    }
+
+    /// Repeats or ends a round that is late, and begins one that is due.
+    fn tick_round(&mut self, context: &mut DiskContext) {
+        let Some(leading) = &self.comparing.leading else { return };
+        let Some(round) = &leading.round else {
+            if leading.is_round_due(context.now, self.applied.index()) {
+                self.begin_round(context);
+            }
+            return;
+        };
+        let is_late: bool = context.now.since(round.asked_at) >= context.config.timing.election_timeout();
+        let is_over: bool = round.is_over(context);
+        for replica in round.awaited() {
+            if is_over || !self.is_live(context, replica) {
+                self.comparing.leave_round(replica);
+            }
+        }
+        if is_late {
+            self.comparer().ask_awaited(context);
+        }
+    }
+
+    /// Serves [`crate::event::Command::Compare`].
+    pub(crate) fn compare(&mut self, context: &mut DiskContext, id: CommandId, pace: ComparisonPace) {
+        let pass: Option<&Pass> = self.comparing.leading.as_ref().and_then(|own| own.pass.as_ref());
+        let refusal: Option<CommandError> = if !self.is_leader() {
+            Some(CommandError::NotLeader {
+                leader: self.leader_member().copied(),
+            })
+        } else if self.is_external() || context.config.limits.comparison == ComparisonMode::Off {
+            Some(CommandError::Refused(
+                "only volumes are compared, once all engines are upgraded".to_owned(),
+            ))
+        } else if !self.compares(context) || pass.is_some_and(Pass::is_full) {
+            Some(CommandError::Busy("the replicas cannot be compared now"))
+        } else {
+            None
+        };
+        if let Some(error) = refusal {
+            return context.end_command(id, Err(error));
+        }
+        // What a pass has compared already is older than the request. An urgent pass is not begun again, or it might never end.
+        let is_queued: bool = pace == ComparisonPace::Full && pass.is_some_and(Pass::is_urgent);
+        if pass.is_none() || (pace == ComparisonPace::Full && !is_queued) {
+            self.begin_pass(context, pace, false);
+        }
+        match self.comparing.pass_mut() {
+            Some(pass) if is_queued => pass.queued.push(id),
+            Some(pass) => pass.waiting.push(id),
+            None => context.end_command(id, Err(CommandError::Busy("the leader is new"))),
+        }
+    }
+
+    /// Begins a pass, in place of one that is under way. A change of members does not wait for followers that cannot be compared now.
+    fn begin_pass(&mut self, context: &mut DiskContext, pace: ComparisonPace, is_for_change: bool) {
+        let follower = |replica: ReplicaId| ComparedReplica {
+            replica,
+            ..ComparedReplica::default()
+        };
+        let followers: Vec<ComparedReplica> = self
+            .members
+            .data_followers(self.replica)
+            .filter(|own| !is_for_change || self.is_comparable(context, *own))
+            .map(follower)
+            .collect();
+        let Some(leading) = &mut self.comparing.leading else {
+            return;
+        };
+        leading.begin_pass(context, followers, pace, is_for_change);
+        self.begin_round(context);
+    }
+
+    /// A round has ended: continues the pass, if there is one.
+    fn end_step(&mut self, context: &mut DiskContext, round: &Round) {
+        let Some(step) = self.comparing.pass_mut().and_then(|pass| pass.end_step(context, round)) else {
+            return;
+        };
+        for replica in step.different {
+            self.found_different(context, replica);
+        }
+        if step.is_last {
+            self.end_pass(context, round.at);
+        } else if step.is_urgent {
+            self.begin_round(context);
+        }
+    }
+
+    fn end_pass(&mut self, context: &mut DiskContext, index: LogIndex) {
+        let Some(pass) = self.comparing.leading.as_mut().and_then(|own| own.pass.take()) else {
+            return;
+        };
+        let comparison = Comparison {
+            leader: self.replica,
+            index,
+            followers: pass.followers,
+        };
+        for id in pass.waiting {
+            context.end_command(id, Ok(CommandReply::Compared(comparison.clone())));
+        }
+        if pass.is_for_change {
+            self.clear_for_change(context, &comparison, pass.given_up);
+        }
+        for id in pass.queued {
+            match self.comparing.pass_mut() {
+                Some(next) => next.waiting.push(id),
+                None => self.compare(context, id, ComparisonPace::Full),
+            }
+        }
+    }
+
+    /// Whether a leader has begun to serve. It has then applied an entry of its term.
+    #[inline]
+    pub(super) fn has_passed_probation(&self) -> bool {
+        self.comparing.served.get() == self.term()
+    }
+
+    /// Whether a leader has to refuse writes, because they might overwrite a difference.
+    #[inline]
+    pub(super) fn awaits_first_round(&self, context: &DiskContext) -> bool {
+        !self.has_passed_probation()
+            && self.is_compared(context)
+            && self.members.data_followers(self.replica).next().is_some()
+    }
+
+    /// Whether the group's replicas are compared at all.
+    fn is_compared(&self, context: &DiskContext) -> bool {
+        context.config.limits.comparison == ComparisonMode::On && !self.is_external()
+    }
+
+    /// Takes a new leader one step further. Returns whether the group has to be driven again.
+    #[cold]
+    fn continue_probation(&mut self, context: &mut DiskContext) -> bool {
+        if !self.is_leader() || self.applied.term() != self.term() || self.serves_nobody() {
+            return false;
+        }
+        let is_empty: bool = self.applied.index() == BASE + 1;
+        if self.awaits_first_round(context) && !is_empty {
+            if self.ask_comparable(context) {
+                // They would otherwise learn of the commit only with the next heartbeat.
+                self.node.ping();
+                return true;
+            }
+            match self.comparer().verdict(context) {
+                Verdict::Wait => {
+                    let repeat: Option<Repeat> = self.comparer().due_repeat(context);
+                    match repeat {
+                        Some(Repeat::Round) => self.begin_round(context),
+                        Some(Repeat::Question) => self.comparer().ask_awaited(context),
+                        None => {}
+                    }
+                    return repeat.is_some();
+                }
+                Verdict::Serve => _ = self.continue_round(context),
+                Verdict::SetAside { by, replicas } => {
+                    self.stand_aside(context, by, &replicas);
+                    return true;
+                }
+            }
+        }
+        self.comparing.served = Term(self.term());
+        true
+    }
+
+    /// Begins the round, or adds the followers to it that have become comparable since. Returns whether anybody was asked.
+    fn ask_comparable(&mut self, context: &mut DiskContext) -> bool {
+        let mut followers: Vec<ReplicaId> = self.comparable_followers(context);
+        let Some(round) = self.comparing.round_mut() else {
+            self.begin_round(context);
+            self.may_pass_index(context);
+            return !followers.is_empty();
+        };
+        followers.retain(|replica| !round.answers.contains_key(replica));
+        if followers.is_empty() {
+            return false;
+        }
+        round
+            .answers
+            .extend(followers.into_iter().map(|replica| (replica, Answer::Awaited)));
+        self.comparer().ask_awaited(context);
+        true
+    }
+
+    /// Sets these replicas aside, this one among them, and hands over if another is left.
+    fn stand_aside(&mut self, context: &mut DiskContext, by: ReplicaId, replicas: &[ReplicaId]) {
+        tracing::error!(group = %self.spec.group, ?replicas, "these replicas may lack the version that clients know, and are set aside");
+        self.comparing.note_difference(&self.members, by, replicas);
+        // A question tells the followers. The successor would otherwise take this leader for a peer that may have served.
+        self.begin_round(context);
+        self.forget_round();
+        self.tick_guards(context);
     }
 }

@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use cairn_api::ids::{LogIndex, ReplicaId};
+use cairn_api::ids::ReplicaId;
 use cairn_format::peer::Digests;
 
+use super::Leading;
 use super::round::{Answer, Round};
-use crate::config::ComparisonMode;
 use crate::disk::DiskContext;
-use crate::event::{CommandError, CommandId, CommandReply, ComparedReplica, Comparison, ComparisonPace};
-use crate::group::Group;
+use crate::event::{CommandId, ComparedReplica, ComparisonPace};
+
 use crate::map::LEAF_SLOTS;
 use crate::time::Timestamp;
 
@@ -43,6 +43,14 @@ pub(super) struct Pass {
     repeats: u32,
 }
 
+/// The outcome of one part of a pass.
+pub(super) struct Step {
+    /// The followers that have differed so far.
+    pub(super) different: Vec<ReplicaId>,
+    pub(super) is_last: bool,
+    pub(super) is_urgent: bool,
+}
+
 impl Pass {
     /// The leaf that the next part begins with, unless the pass pauses.
     pub(super) fn due_leaf(&self, now: Timestamp) -> Option<u64> {
@@ -67,6 +75,34 @@ impl Pass {
             }
         }
         next.filter(|_| !self.followers.is_empty())
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.waiting.len() + self.queued.len() >= WAITING_MAX
+    }
+
+    /// A round has ended: takes the pass one part further, unless the round was about none or has to be repeated.
+    pub(super) fn end_step(&mut self, context: &DiskContext, round: &Round) -> Option<Step> {
+        let own: &Digests = round.own.as_ref().filter(|_| round.question.first_leaf.is_some())?;
+        let has_answered = |follower: &ComparedReplica| judged(round, follower.replica).is_some();
+        if !self.followers.iter().all(has_answered) && self.repeats < REPEATS_MAX && !round.is_over(context) {
+            self.repeats += 1;
+            return None;
+        }
+        let silent = self.followers.extract_if(.., |one| !has_answered(one));
+        self.given_up.extend(silent.map(|one| one.replica));
+        let next: Option<u64> = self.add_part(round, own);
+        (self.next_leaf, self.repeats) = (next.unwrap_or(0), 0);
+        let is_urgent: bool = self.is_urgent();
+        if !is_urgent {
+            self.resumes = context.now.after(context.now.since(round.began) * PAUSE_RATIO);
+        }
+        let different = self.followers.iter().filter(|one| one.differs());
+        Some(Step {
+            different: different.map(|one| one.replica).collect(),
+            is_last: next.is_none(),
+            is_urgent,
+        })
     }
 }
 
@@ -97,57 +133,17 @@ fn add_differences(follower: &mut ComparedReplica, own: &Digests, theirs: &Diges
     }
 }
 
-impl Group {
-    /// Serves [`crate::event::Command::Compare`].
-    pub(crate) fn compare(&mut self, context: &mut DiskContext, id: CommandId, pace: ComparisonPace) {
-        let pass: Option<&Pass> = self.comparing.leading.as_ref().and_then(|own| own.pass.as_ref());
-        let refusal: Option<CommandError> = if !self.is_leader() {
-            Some(CommandError::NotLeader {
-                leader: self.leader_member().copied(),
-            })
-        } else if self.is_external() || context.config.limits.comparison == ComparisonMode::Off {
-            Some(CommandError::Refused(
-                "only volumes are compared, once all engines are upgraded".to_owned(),
-            ))
-        } else if !self.compares(context)
-            || pass.is_some_and(|pass| pass.waiting.len() + pass.queued.len() >= WAITING_MAX)
-        {
-            Some(CommandError::Busy("the replicas cannot be compared now"))
-        } else {
-            None
-        };
-        if let Some(error) = refusal {
-            return context.end_command(id, Err(error));
-        }
-        // What a pass has compared already is older than the request. An urgent pass is not begun again, or it might never end.
-        let is_queued: bool = pace == ComparisonPace::Full && pass.is_some_and(Pass::is_urgent);
-        if pass.is_none() || (pace == ComparisonPace::Full && !is_queued) {
-            self.begin_pass(context, pace, false);
-        }
-        let pass: Option<&mut Pass> = self.comparing.leading.as_mut().and_then(|own| own.pass.as_mut());
-        match pass {
-            Some(pass) if is_queued => pass.queued.push(id),
-            Some(pass) => pass.waiting.push(id),
-            None => context.end_command(id, Err(CommandError::Busy("the leader is new"))),
-        }
-    }
-
-    /// Begins a pass, in place of one that is under way. A change of members does not wait for followers that cannot be compared now.
-    pub(super) fn begin_pass(&mut self, context: &mut DiskContext, pace: ComparisonPace, is_for_change: bool) {
-        let follower = |replica: ReplicaId| ComparedReplica {
-            replica,
-            ..ComparedReplica::default()
-        };
-        let followers: Vec<ComparedReplica> = self
-            .data_followers()
-            .filter(|own| !is_for_change || self.is_comparable(context, *own))
-            .map(follower)
-            .collect();
-        let Some(leading) = &mut self.comparing.leading else {
-            return;
-        };
-        let before: Option<Pass> = leading.pass.take();
-        leading.pass = Some(Pass {
+impl Leading {
+    /// Begins a pass, in place of one that is under way.
+    pub(super) fn begin_pass(
+        &mut self,
+        context: &DiskContext,
+        followers: Vec<ComparedReplica>,
+        pace: ComparisonPace,
+        is_for_change: bool,
+    ) {
+        let before: Option<Pass> = self.pass.take();
+        self.pass = Some(Pass {
             pace,
             is_for_change: is_for_change || before.as_ref().is_some_and(|own| own.is_for_change),
             waiting: before.map(|own| [own.waiting, own.queued].concat()).unwrap_or_default(),
@@ -158,63 +154,5 @@ impl Group {
             resumes: context.now,
             repeats: 0,
         });
-        self.begin_round(context);
-    }
-
-    /// A round has ended: takes the pass one part further, if the round was about one.
-    pub(super) fn end_step(&mut self, context: &mut DiskContext, round: &Round) {
-        let pass: Option<&mut Pass> = self.comparing.leading.as_mut().and_then(|own| own.pass.as_mut());
-        let (Some(pass), Some(own), Some(_)) = (pass, &round.own, round.question.first_leaf) else {
-            return;
-        };
-        let has_answered = |follower: &ComparedReplica| judged(round, follower.replica).is_some();
-        if !pass.followers.iter().all(has_answered) && pass.repeats < REPEATS_MAX && !round.is_over(context) {
-            pass.repeats += 1;
-            return;
-        }
-        let silent = pass.followers.extract_if(.., |one| !has_answered(one));
-        pass.given_up.extend(silent.map(|one| one.replica));
-        let next: Option<u64> = pass.add_part(round, own);
-        (pass.next_leaf, pass.repeats) = (next.unwrap_or(0), 0);
-        let is_urgent: bool = pass.is_urgent();
-        if !is_urgent {
-            pass.resumes = context.now.after(context.now.since(round.began) * PAUSE_RATIO);
-        }
-        let different = pass.followers.iter().filter(|one| one.differs());
-        for replica in Vec::from_iter(different.map(|one| one.replica)) {
-            self.found_different(context, replica);
-        }
-        match next {
-            None => self.end_pass(context, round.at),
-            Some(_) if is_urgent => self.begin_round(context),
-            Some(_) => {}
-        }
-    }
-
-    fn end_pass(&mut self, context: &mut DiskContext, index: LogIndex) {
-        let Some(pass) = self.comparing.leading.as_mut().and_then(|own| own.pass.take()) else {
-            return;
-        };
-        let comparison = Comparison {
-            leader: self.replica,
-            index,
-            followers: pass.followers,
-        };
-        for id in pass.waiting {
-            context.end_command(id, Ok(CommandReply::Compared(comparison.clone())));
-        }
-        if pass.is_for_change {
-            self.clear_for_change(context, &comparison, pass.given_up);
-        }
-        for id in pass.queued {
-            self.join_next_pass(context, id);
-        }
-    }
-
-    fn join_next_pass(&mut self, context: &mut DiskContext, id: CommandId) {
-        match self.comparing.leading.as_mut().and_then(|own| own.pass.as_mut()) {
-            Some(pass) => pass.waiting.push(id),
-            None => self.compare(context, id, ComparisonPace::Full),
-        }
     }
 }

@@ -29,10 +29,10 @@ use std::time::Duration;
 use cairn_api::ids::{ReplicaId, Term};
 use cairn_format::peer::Digests;
 
+use super::Comparer;
 use super::round::{Answer, Round};
-use crate::config::ComparisonMode;
 use crate::disk::DiskContext;
-use crate::group::{BASE, Group, GroupLog};
+use crate::group::GroupLog;
 
 const GRACE_TICKS: u32 = 2;
 
@@ -40,7 +40,7 @@ const GRACE_TICKS: u32 = 2;
 type Version<'a> = (ReplicaId, &'a Digests);
 
 /// What a new leader concludes from its round.
-enum Verdict {
+pub(super) enum Verdict {
     Wait,
     Serve,
     /// These replicas, which include the leader, are set aside on the word of `by`.
@@ -48,6 +48,13 @@ enum Verdict {
         by: ReplicaId,
         replicas: Vec<ReplicaId>,
     },
+}
+
+/// What a new leader repeats while it waits.
+#[derive(Clone, Copy)]
+pub(super) enum Repeat {
+    Round,
+    Question,
 }
 
 /// The last term in which a replica that starts has served; 0 if its log does not tell. One that has voted for itself in the term of
@@ -103,98 +110,38 @@ impl Round {
     }
 }
 
-impl Group {
-    /// Whether a leader has begun to serve. It has then applied an entry of its term.
-    #[inline]
-    pub(in crate::group) fn has_passed_probation(&self) -> bool {
-        self.comparing.served.get() == self.term()
-    }
-
-    /// Whether a leader has to refuse writes, because they might overwrite a difference.
-    #[inline]
-    pub(in crate::group) fn awaits_first_round(&self, context: &DiskContext) -> bool {
-        !self.has_passed_probation() && self.is_compared(context) && self.data_followers().next().is_some()
-    }
-
-    /// Whether the group's replicas are compared at all.
-    pub(super) fn is_compared(&self, context: &DiskContext) -> bool {
-        context.config.limits.comparison == ComparisonMode::On && !self.is_external()
-    }
-
-    /// Takes a new leader one step further. Returns whether the group has to be driven again.
-    #[cold]
-    pub(super) fn continue_probation(&mut self, context: &mut DiskContext) -> bool {
-        if !self.is_leader() || self.applied.term() != self.term() || self.serves_nobody() {
-            return false;
-        }
-        let is_empty: bool = self.applied.index() == BASE + 1;
-        if self.awaits_first_round(context) && !is_empty {
-            if self.ask_comparable(context) {
-                // They would otherwise learn of the commit only with the next heartbeat.
-                self.node.ping();
-                return true;
-            }
-            match self.verdict(context) {
-                Verdict::Wait => return self.repeat_question(context),
-                Verdict::Serve => _ = self.continue_round(context),
-                Verdict::SetAside { by, replicas } => {
-                    self.stand_aside(context, by, &replicas);
-                    return true;
-                }
-            }
-        }
-        self.comparing.served = Term(self.term());
-        true
-    }
-
-    /// Begins the round, or adds the followers to it that have become comparable since. Returns whether anybody was asked.
-    fn ask_comparable(&mut self, context: &mut DiskContext) -> bool {
-        let mut followers: Vec<ReplicaId> = self.comparable_followers(context);
-        let Some(round) = self.round_mut() else {
-            self.begin_round(context);
-            self.may_pass_index(context);
-            return !followers.is_empty();
-        };
-        followers.retain(|replica| !round.answers.contains_key(replica));
-        if followers.is_empty() {
-            return false;
-        }
-        round
-            .answers
-            .extend(followers.into_iter().map(|replica| (replica, Answer::Awaited)));
-        self.ask_awaited(context);
-        true
-    }
-
-    /// Asks again, once in each election timeout, those whose answer is lost or who had none. Returns whether it did.
-    fn repeat_question(&mut self, context: &mut DiskContext) -> bool {
+impl Comparer<'_> {
+    /// How to ask again, once in each election timeout, those whose answer is lost or who had none.
+    pub(super) fn due_repeat(&mut self, context: &DiskContext) -> Option<Repeat> {
         let (applied, has_peers_answer): (u64, bool) = (self.applied.index(), self.versions().len() > 1);
         let timeout: Duration = context.config.timing.election_timeout();
-        let Some(round) = self
+        let round: &mut Round = self
+            .comparing
             .round_mut()
-            .filter(|own| context.now.since(own.asked_at) >= timeout)
-        else {
-            return false;
-        };
+            .filter(|own| context.now.since(own.asked_at) >= timeout)?;
         if applied > round.at.get() && !has_peers_answer {
             // The followers may be beyond the index, too.
-            self.begin_round(context);
-        } else {
-            round.answers.retain(|_, own| !matches!(own, Answer::Missed));
-            self.ask_awaited(context);
+            return Some(Repeat::Round);
         }
-        true
+        round.answers.retain(|_, own| !matches!(own, Answer::Missed));
+        Some(Repeat::Question)
     }
 
     /// See the module.
     fn peers(&self) -> impl Iterator<Item = ReplicaId> {
-        let followers = self.data_followers();
-        followers.filter(move |own| self.members.applied().is_voter(*own) && !self.is_set_aside(*own))
+        let followers = self.members.data_followers(self.replica);
+        followers.filter(move |own| {
+            self.members.applied().is_voter(*own) && !self.comparing.is_set_aside(self.members, *own)
+        })
     }
 
     /// The leader's own version, and then those of the peers that have answered. Empty until it has its own.
     fn versions(&self) -> Vec<Version<'_>> {
-        let Some((round, own)) = self.round().and_then(|round| Some((round, round.own.as_ref()?))) else {
+        let Some((round, own)) = self
+            .comparing
+            .round()
+            .and_then(|round| Some((round, round.own.as_ref()?)))
+        else {
             return Vec::new();
         };
         let theirs = round
@@ -208,18 +155,29 @@ impl Group {
         let mut terms = (0..=self.applied.index())
             .rev()
             .map_while(|index| self.node.store().term_at(index));
-        Term(terms.find(|term| *term != self.term()).unwrap_or(self.term() - 1))
+        Term(
+            terms
+                .find(|term| *term != self.node.raft.term)
+                .unwrap_or(self.node.raft.term - 1),
+        )
     }
 
-    fn verdict(&self, context: &DiskContext) -> Verdict {
-        let Some(round) = self.round() else {
+    pub(super) fn verdict(&self, context: &DiskContext) -> Verdict {
+        let Some(round) = self.comparing.round() else {
             return Verdict::Serve;
         };
         let versions: Vec<Version<'_>> = self.versions();
         let (peers, voters): (usize, usize) = (self.peers().count(), self.members.applied().voters.len());
         let needs_peer: bool = voters - peers <= voters / 2;
-        let is_linked = |replica: ReplicaId| self.address(replica).is_some_and(|disk| context.links.is_up(disk));
-        let mut unasked = self.data_followers().filter(|own| !round.answers.contains_key(own));
+        let is_linked = |replica: ReplicaId| {
+            self.members
+                .address(replica)
+                .is_some_and(|disk| context.links.is_up(disk))
+        };
+        let mut unasked = self
+            .members
+            .data_followers(self.replica)
+            .filter(|own| !round.answers.contains_key(own));
         if (needs_peer && versions.len() < 2) || !round.ends_probation(context, unasked.any(is_linked)) {
             return Verdict::Wait;
         }
@@ -237,15 +195,5 @@ impl Group {
             },
             None => Verdict::Wait,
         }
-    }
-
-    /// Sets these replicas aside, this one among them, and hands over if another is left.
-    fn stand_aside(&mut self, context: &mut DiskContext, by: ReplicaId, replicas: &[ReplicaId]) {
-        tracing::error!(group = %self.spec.group, ?replicas, "these replicas may lack the version that clients know, and are set aside");
-        self.note_difference(by, replicas);
-        // A question tells the followers. The successor would otherwise take this leader for a peer that may have served.
-        self.begin_round(context);
-        self.forget_round();
-        self.tick_guards(context);
     }
 }

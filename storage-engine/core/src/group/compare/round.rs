@@ -1,15 +1,15 @@
 //! A leader's side of a round: one question to its followers, and the verdict on their answers.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::peer::{ComparisonMessage, ComparisonStep, Digests, Question};
-use raft::ProgressState;
 
 use super::digests::Asked;
+use super::pass::Pass;
+use super::{Comparer, Comparing, Leading};
 use crate::disk::DiskContext;
-use crate::group::Group;
+
 use crate::time::Timestamp;
 
 /// Election timeouts after which a round ends without the answers that are missing.
@@ -49,7 +49,7 @@ impl Round {
         self.answers.values().any(|own| matches!(own, Answer::Awaited))
     }
 
-    fn awaited(&self) -> Vec<ReplicaId> {
+    pub(super) fn awaited(&self) -> Vec<ReplicaId> {
         let awaited = self.answers.iter().filter(|(_, own)| matches!(own, Answer::Awaited));
         awaited.map(|(replica, _)| *replica).collect()
     }
@@ -72,56 +72,73 @@ impl Round {
     }
 }
 
-impl Group {
+/// What follows from the answers that have come.
+pub(super) struct Judgement {
+    /// Whether each of those followers is equal.
+    pub(super) verdicts: Vec<(ReplicaId, bool)>,
+    /// The round, if no answer is awaited any more.
+    pub(super) ended: Option<Round>,
+    /// Followers are to be told of the commit now, not with the next append or heartbeat.
+    pub(super) announces: bool,
+    pub(super) needs_drive: bool,
+}
+
+impl Leading {
+    /// Judges the answers that have come, once the leader has its own digests.
+    pub(super) fn judge_round(&mut self) -> Option<Judgement> {
+        let round: &mut Round = self.round.as_mut().filter(|round| round.own.is_some())?;
+        let (verdicts, at): (Vec<(ReplicaId, bool)>, u64) = (round.judge(), round.at.get());
+        let is_urgent: bool = self.successor.is_some() || self.pass.as_ref().is_some_and(Pass::is_urgent);
+        let ended: Option<Round> = self.round.take_if(|round| !round.is_awaiting());
+        let announces: bool = ended.is_none() && is_urgent && std::mem::replace(&mut self.announced, at) != at;
+        let has_sequel: bool = self.successor.is_some() || self.pass.is_some();
+        let needs_drive: bool = announces
+            || (has_sequel && (ended.is_some() || !verdicts.is_empty()))
+            || verdicts.iter().any(|(_, is_equal)| !is_equal);
+        Some(Judgement {
+            verdicts,
+            ended,
+            announces,
+            needs_drive,
+        })
+    }
+
+    /// A round has ended. Its index counts as compared if all followers have answered.
+    pub(super) fn note_end(&mut self, round: &Round, mut followers: impl Iterator<Item = ReplicaId>) {
+        if followers.all(|replica| matches!(round.answers.get(&replica), Some(Answer::Judged { .. }))) {
+            self.compared = round.at.get();
+        }
+    }
+
+    pub(super) fn is_round_due(&self, now: Timestamp, applied: u64) -> bool {
+        (now >= self.next_round && self.compared != applied)
+            || self.successor.is_some()
+            || self.pass.as_ref().is_some_and(|pass| pass.due_leaf(now).is_some())
+    }
+}
+
+impl Comparing {
     pub(super) fn round(&self) -> Option<&Round> {
-        self.comparing.leading.as_ref()?.round.as_ref()
+        self.leading.as_ref()?.round.as_ref()
     }
 
     pub(super) fn round_mut(&mut self) -> Option<&mut Round> {
-        self.comparing.leading.as_mut()?.round.as_mut()
+        self.leading.as_mut()?.round.as_mut()
     }
 
-    pub(super) fn data_followers(&self) -> impl Iterator<Item = ReplicaId> {
-        let members = self.members.applied().all();
-        let others = members.filter(|member| !member.is_witness() && member.replica != self.replica);
-        others.map(|member| member.replica)
+    /// The follower's answer is no longer waited for, and would not count.
+    pub(in crate::group) fn leave_round(&mut self, replica: ReplicaId) {
+        if let Some(answer @ Answer::Awaited) = self.round_mut().and_then(|round| round.answers.get_mut(&replica)) {
+            *answer = Answer::Missed;
+        }
     }
+}
 
-    /// Whether a follower would soon reach the index of a question, by the log.
-    pub(super) fn is_comparable(&self, context: &DiskContext, replica: ReplicaId) -> bool {
-        let mark: u64 = self.catch_up.mark_state().map_or(0, |state| state.index.get());
-        let progress = self.node.raft.prs().get(replica.get());
-        progress.is_some_and(|own| own.state != ProgressState::Snapshot && own.matched >= mark.max(1))
-            && !self.members.applied().is_witness(replica)
-            && (self.is_live(context, replica) || self.has_carried_new_leader(context, replica))
-            && self.is_close(replica)
-            && !self.waits_for_rebuilds(context, replica)
-    }
-
-    /// Whether it has all that a leader on probation has committed. Its disk may be stalled, but there may be nobody else to ask.
-    fn has_carried_new_leader(&self, context: &DiskContext, replica: ReplicaId) -> bool {
-        !self.has_passed_probation()
-            && self.answers_in_time(context, replica)
-            && self.matched(replica) >= self.node.raft.raft_log.committed
-    }
-
-    /// Whether it is a learner that lacks entries, and is sent none while rebuilds are paused.
-    fn waits_for_rebuilds(&self, context: &DiskContext, replica: ReplicaId) -> bool {
-        self.feed().is_paused(context, replica)
-            && !self.members.applied().is_voter(replica)
-            && self.matched(replica) < self.node.raft.raft_log.committed
-    }
-
-    pub(super) fn comparable_followers(&self, context: &DiskContext) -> Vec<ReplicaId> {
-        let followers = self.data_followers();
-        followers.filter(|own| self.is_comparable(context, *own)).collect()
-    }
-
+impl Comparer<'_> {
     /// Begins a round, in place of one that is under way. It takes the next step of a pass, if that is due.
-    pub(super) fn begin_round(&mut self, context: &mut DiskContext) {
-        let (followers, set_aside): (Vec<ReplicaId>, Vec<ReplicaId>) =
-            (self.comparable_followers(context), self.set_aside().to_vec());
-        let (at, term): (u64, Term) = (self.node.raft.raft_log.last_index(), Term(self.term()));
+    pub(super) fn begin_round(&mut self, context: &mut DiskContext, followers: &[ReplicaId]) {
+        let set_aside: Vec<ReplicaId> = self.comparing.set_aside(self.members).to_vec();
+        let (at, term): (u64, Term) = (self.node.raft.raft_log.last_index(), Term(self.node.raft.term));
         let Some(leading) = &mut self.comparing.leading else {
             return;
         };
@@ -152,8 +169,10 @@ impl Group {
     }
 
     pub(super) fn ask_awaited(&mut self, context: &mut DiskContext) {
-        let (group, from, term) = (self.spec.group, self.replica, Term(self.term()));
-        let Some(round) = self.round_mut() else { return };
+        let (group, from, term) = (self.spec.group, self.replica, Term(self.node.raft.term));
+        let Some(round) = self.comparing.round_mut() else {
+            return;
+        };
         round.asked_at = context.now;
         let message = |to: ReplicaId| ComparisonMessage {
             group,
@@ -172,90 +191,13 @@ impl Group {
     /// A replica has reached the index of a round, or has missed it.
     pub(super) fn take_answer(&mut self, from: ReplicaId, number: u64, digests: Option<Digests>) {
         let is_own: bool = from == self.replica;
-        let Some(round) = self.round_mut().filter(|round| round.number == number) else {
+        let Some(round) = self.comparing.round_mut().filter(|round| round.number == number) else {
             return;
         };
         if is_own {
             round.own = digests;
         } else if let Some(answer @ Answer::Awaited) = round.answers.get_mut(&from) {
             *answer = digests.map_or(Answer::Missed, Answer::Received);
-        }
-    }
-
-    /// The follower's answer is no longer waited for, and would not count.
-    pub(in crate::group) fn leave_round(&mut self, replica: ReplicaId) {
-        if let Some(answer @ Answer::Awaited) = self.round_mut().and_then(|round| round.answers.get_mut(&replica)) {
-            *answer = Answer::Missed;
-        }
-    }
-
-    /// Acts on the answers that have come. Returns whether the group has to be driven again.
-    #[cold]
-    pub(super) fn continue_round(&mut self, context: &mut DiskContext) -> bool {
-        let is_leader: bool = self.is_leader();
-        let Some(leading) = self.comparing.leading.as_mut().filter(|_| is_leader) else {
-            return false;
-        };
-        let Some(round) = leading.round.as_mut().filter(|round| round.own.is_some()) else {
-            return false;
-        };
-        let (verdicts, at): (Vec<(ReplicaId, bool)>, u64) = (round.judge(), round.at.get());
-        let is_urgent: bool = leading.successor.is_some() || leading.pass.as_ref().is_some_and(|own| own.is_urgent());
-        let ended: Option<Round> = leading.round.take_if(|round| !round.is_awaiting());
-        // Followers would otherwise learn of the commit only with the next append or heartbeat.
-        let announces: bool = ended.is_none() && is_urgent && std::mem::replace(&mut leading.announced, at) != at;
-        if announces {
-            self.node.ping();
-        }
-        let has_sequel: bool = leading.successor.is_some() || leading.pass.is_some();
-        let has_changed: bool = announces
-            || (has_sequel && (ended.is_some() || !verdicts.is_empty()))
-            || verdicts.iter().any(|(_, is_equal)| !is_equal);
-        for (replica, is_equal) in verdicts {
-            if is_equal {
-                self.hand_over_if_awaited(context, replica);
-            } else {
-                self.found_different(context, replica);
-            }
-        }
-        if let Some(round) = &ended {
-            self.end_round(context, round);
-        }
-        has_changed
-    }
-
-    fn end_round(&mut self, context: &mut DiskContext, round: &Round) {
-        let is_judged = |replica: ReplicaId| matches!(round.answers.get(&replica), Some(Answer::Judged { .. }));
-        if self.data_followers().all(is_judged)
-            && let Some(leading) = &mut self.comparing.leading
-        {
-            leading.compared = round.at.get();
-        }
-        self.end_step(context, round);
-    }
-
-    /// Repeats or ends a round that is late, and begins one that is due.
-    pub(super) fn tick_round(&mut self, context: &mut DiskContext) {
-        let now: Timestamp = context.now;
-        let Some(leading) = &self.comparing.leading else { return };
-        let Some(round) = &leading.round else {
-            let is_due: bool = (now >= leading.next_round && leading.compared != self.applied.index())
-                || leading.successor.is_some()
-                || leading.pass.as_ref().is_some_and(|pass| pass.due_leaf(now).is_some());
-            if is_due {
-                self.begin_round(context);
-            }
-            return;
-        };
-        let timeout: Duration = context.config.timing.election_timeout();
-        let (is_over, is_late): (bool, bool) = (round.is_over(context), now.since(round.asked_at) >= timeout);
-        for replica in round.awaited() {
-            if is_over || !self.is_live(context, replica) {
-                self.leave_round(replica);
-            }
-        }
-        if is_late {
-            self.ask_awaited(context);
         }
     }
 }

@@ -172,7 +172,7 @@ impl Members {
     }
 
     /// Where messages to a replica go.
-    fn address(&self, replica: ReplicaId) -> Option<DiskId> {
+    pub(super) fn address(&self, replica: ReplicaId) -> Option<DiskId> {
         self.applied
             .member(replica)
             .map(|member| member.disk)
@@ -182,6 +182,12 @@ impl Members {
     pub(super) fn voters_except(&self, own: ReplicaId) -> impl Iterator<Item = ReplicaId> {
         let voters = self.applied.voters.iter().map(|member| member.replica);
         voters.filter(move |replica| *replica != own)
+    }
+
+    pub(super) fn data_followers(&self, leader: ReplicaId) -> impl Iterator<Item = ReplicaId> {
+        let members = self.applied.all();
+        let others = members.filter(move |member| !member.is_witness() && member.replica != leader);
+        others.map(|member| member.replica)
     }
 }
 

@@ -20,6 +20,7 @@ use raft::ReadState;
 use self::follower_read::Completeness;
 use super::Group;
 use super::flatten::FillPlan;
+use super::lost::copies_placeholders;
 use super::revert::WriteBack;
 use crate::disk::base::{self, MapRead, Query, Shown, ShownContent};
 use crate::disk::joint_read::{JointRead, PiecePlace, join_reads, slice_of};
@@ -181,7 +182,7 @@ impl Group {
     /// Everything up to `index` must be visible to the answer.
     fn answer(&mut self, context: &mut DiskContext, origin: Origin, query: Query, index: u64) {
         match query {
-            Query::Barrier => self.external_barrier(context, index, origin),
+            Query::Barrier => self.external.add_barrier(context, index, origin),
             Query::Reservations => {
                 let table: Vec<u8> = self.attachment.reservations().to_vec();
                 context.reply(self.spec.group, origin, GatewayResult::Reservations(table));
@@ -547,7 +548,7 @@ impl Group {
         let result = match outcome {
             RepairOutcome::Found(blocks) => Ok(ReadPiece::Repaired(blocks)),
             RepairOutcome::Unanswered => Err(GatewayResult::Retry),
-            RepairOutcome::Lost { blocks, .. } if is_copy && self.copies_placeholders(context) => {
+            RepairOutcome::Lost { blocks, .. } if is_copy && copies_placeholders(context, &self.spec) => {
                 Ok(ReadPiece::Repaired(blocks))
             }
             RepairOutcome::Lost { at, .. } => {

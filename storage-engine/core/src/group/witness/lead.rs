@@ -21,14 +21,17 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::member::{Member, has_witness};
 use cairn_format::peer::{RaftKind, RaftMessage};
-use raft::ProgressState;
+use raft::{RaftLog, RawNode, StateRole};
 
-use super::WITNESS_LAG_MAX;
+use super::Witnessing;
 use super::watch::Watch;
 use crate::disk::space::ledger::INDEX_CHARGE;
 use crate::disk::{DiskContext, Room};
-use crate::group::{BASE, BASE_ENTRY, Group};
-use crate::map::{IndexSize, LEAF_SLOTS};
+use crate::group::follower_space::FollowerSpace;
+use crate::group::lease::Lease;
+use crate::group::members::{Members, matched};
+use crate::group::{BASE, BASE_ENTRY, GroupLog};
+use crate::map::{BlockMap, IndexSize, LEAF_SLOTS};
 use crate::membership::Membership;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
@@ -65,7 +68,41 @@ pub(super) struct Mirroring {
     room_blocks_max: u64,
 }
 
-impl super::Witnessing {
+impl Mirroring {
+    /// The highest index that is known to be mirrored under the present members.
+    fn mirrored_now(
+        &self,
+        context: &DiskContext,
+        node: &RawNode<GroupLog>,
+        members: &Membership,
+        map: &BlockMap,
+        applied: u64,
+    ) -> u64 {
+        let committed: u64 = node.raft.raft_log.committed;
+        if let Some(own) = map.mirrored() {
+            return own.index.get();
+        }
+        if !members.has_voting_witness() {
+            return committed;
+        }
+        let counts =
+            |voter: &&Member| voter.replica.get() != node.raft.id || !mutated!(context.seeded, MirroredOmitsLeader);
+        let matched = members
+            .data_voters()
+            .filter(counts)
+            .map(|voter| matched(node, voter.replica));
+        let acknowledged: u64 = match members.data_voters().count() {
+            1 => 0,
+            _ => matched.fold(committed, u64::min),
+        };
+        let mut witnesses = members.voters.iter().filter(|voter| voter.is_witness());
+        let is_proven: bool =
+            applied >= self.inherited && witnesses.all(|witness| self.lacking.contains(&witness.replica));
+        acknowledged.max(self.inherited * u64::from(is_proven))
+    }
+}
+
+impl Witnessing {
     /// If the member is a witness: the first entry that it is not sent now.
     #[inline]
     pub(in crate::group) fn first_withheld(&self, members: &Membership, to: ReplicaId) -> Option<u64> {
@@ -78,12 +115,15 @@ impl super::Witnessing {
                 false => mirroring.released + 1,
             })
     }
-}
 
-impl Group {
     /// The replica has been elected, or a witness was added.
-    pub(in crate::group) fn begin_mirroring(&mut self, context: &DiskContext) {
-        self.witnessing.mirroring = has_witness(self.members.applied().all()).then(|| {
+    pub(in crate::group) fn begin_mirroring(
+        &mut self,
+        context: &DiskContext,
+        members: &Members,
+        log: &RaftLog<GroupLog>,
+    ) {
+        self.mirroring = has_witness(members.applied().all()).then(|| {
             Box::new(Mirroring {
                 mirrored: BASE_ENTRY,
                 mirrored_at: context.now,
@@ -91,10 +131,10 @@ impl Group {
                 ticks: 0,
                 sends_payload: false,
                 watches: Vec::new(),
-                inherited: self.node.raft.raft_log.committed,
-                inherited_term: self.node.raft.raft_log.commit_info().1,
+                inherited: log.committed,
+                inherited_term: log.commit_info().1,
                 lacking: Vec::new(),
-                settled: self.node.raft.raft_log.last_index(),
+                settled: log.last_index(),
                 full_until: Timestamp::default(),
                 asking: None,
                 room_blocks_max: 0,
@@ -102,38 +142,25 @@ impl Group {
         });
     }
 
-    /// The highest index that is known to be mirrored under the present members.
-    fn mirrored_now(&self, context: &DiskContext, mirroring: &Mirroring) -> u64 {
-        let (members, committed): (&Membership, u64) = (self.members.applied(), self.node.raft.raft_log.committed);
-        if let Some(own) = self.map.mirrored() {
-            return own.index.get();
-        }
-        if !members.has_voting_witness() {
-            return committed;
-        }
-        let counts = |voter: &&Member| voter.replica != self.replica || !mutated!(context.seeded, MirroredOmitsLeader);
-        let matched = members
-            .data_voters()
-            .filter(counts)
-            .map(|voter| self.matched(voter.replica));
-        let acknowledged: u64 = match members.data_voters().count() {
-            1 => 0,
-            _ => matched.fold(committed, u64::min),
-        };
-        let mut witnesses = members.voters.iter().filter(|voter| voter.is_witness());
-        let is_proven: bool = self.applied.index() >= mirroring.inherited
-            && witnesses.all(|witness| mirroring.lacking.contains(&witness.replica));
-        acknowledged.max(mirroring.inherited * u64::from(is_proven))
-    }
-
-    pub(in crate::group) fn advance_mirrored(&mut self, context: &DiskContext) {
-        let Some(mirroring) = self.witnessing.mirroring.as_deref().filter(|_| self.is_leader()) else {
+    pub(super) fn advance_mirrored(
+        &mut self,
+        context: &DiskContext,
+        node: &RawNode<GroupLog>,
+        members: &Membership,
+        map: &BlockMap,
+        applied: u64,
+    ) {
+        let Some(mirroring) = self
+            .mirroring
+            .as_deref()
+            .filter(|_| node.raft.state == StateRole::Leader)
+        else {
             return;
         };
-        let index: u64 = self.mirrored_now(context, mirroring);
+        let index: u64 = mirroring.mirrored_now(context, node, members, map, applied);
         if index > mirroring.mirrored.index.get()
-            && let Some(term) = self.node.raft.raft_log.term(index).ok().filter(|term| *term > 0)
-            && let Some(mirroring) = &mut self.witnessing.mirroring
+            && let Some(term) = node.raft.raft_log.term(index).ok().filter(|term| *term > 0)
+            && let Some(mirroring) = &mut self.mirroring
         {
             let (index, term): (LogIndex, Term) = (LogIndex(index), Term(term));
             (mirroring.mirrored, mirroring.mirrored_at) = (EntryId { index, term }, context.now);
@@ -144,21 +171,20 @@ impl Group {
     }
 
     pub(in crate::group) fn is_mirrored(&self, index: u64) -> bool {
-        let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
+        let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
         mirroring.is_some_and(|mirroring| index <= mirroring.mirrored.index.get())
     }
 
     /// Whether a witness has answered a message that named the present mirrored entry.
-    pub(in crate::group) fn knows_mirrored(&self, witness: ReplicaId) -> bool {
-        let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
-        mirroring.is_some_and(|mirroring| self.lease.last_answer(self.term(), witness) > Some(mirroring.mirrored_at))
+    pub(in crate::group) fn knows_mirrored(&self, lease: &Lease, term: u64, witness: ReplicaId) -> bool {
+        let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
+        mirroring.is_some_and(|mirroring| lease.last_answer(term, witness) > Some(mirroring.mirrored_at))
     }
 
     /// Time passes.
-    #[cold]
-    pub(in crate::group) fn tick_mirroring(&mut self, context: &mut DiskContext) {
-        let room: Option<Room> = self.witness_room(context);
-        let Some(mirroring) = &mut self.witnessing.mirroring else {
+    pub(super) fn tick(&mut self, context: &DiskContext, members: &Members, space: &FollowerSpace) {
+        let room: Option<Room> = self.witness_room(context, members, space);
+        let Some(mirroring) = &mut self.mirroring else {
             return;
         };
         if let Some(room) = room {
@@ -170,55 +196,21 @@ impl Group {
         if mirroring.ticks >= BATCH_TICKS && mirroring.released < mirroring.mirrored.index.get() {
             (mirroring.released, mirroring.ticks) = (mirroring.mirrored.index.get(), 0);
         }
-        self.adjust_voters(context);
-    }
-
-    /// Makes an append fit for its recipient. Returns `false` if it is not to be sent.
-    pub(in crate::group) fn adapt_append(
-        &mut self,
-        context: &mut DiskContext,
-        wire: &mut RaftMessage,
-        state: ProgressState,
-    ) -> bool {
-        let Some(withheld) = self.witnessing.first_withheld(self.members.applied(), wire.to) else {
-            return true;
-        };
-        // Only a state tells a new replica that it is a witness.
-        let is_new: bool = wire.index.get() == BASE && self.spec.replica_last() < wire.to;
-        let is_far: bool = wire.index.get() + WITNESS_LAG_MAX < self.applied.index();
-        let is_offered: bool = (is_new || is_far) && self.offer_to_witness(context, wire.to);
-        if is_offered || is_new {
-            return false;
-        }
-        if state == ProgressState::Probe {
-            // A new learner does not know that it is a witness, and would ignore elided entries instead of rejecting them.
-            let knows: bool = self.members.applied().is_voter(wire.to) || self.matched(wire.to) > 0;
-            wire.entries.retain(|entry| knows && entry.index.get() < withheld);
-        }
-        let is_elided =
-            |index: LogIndex| self.is_mirrored(index.get()) || mutated!(context.seeded, WitnessNeverGetsPayload);
-        for entry in wire.entries.iter_mut().take_while(|entry| is_elided(entry.index)) {
-            if let Some(header) = EntryHeader::elide(&entry.header) {
-                entry.header = header;
-            }
-        }
-        true
     }
 
     /// Puts the mirrored entry into an append or a heartbeat.
     #[inline]
     pub(in crate::group) fn tell_mirrored(&self, wire: &mut RaftMessage) {
-        if let Some(mirroring) = &self.witnessing.mirroring {
+        if let Some(mirroring) = &self.mirroring {
             (wire.reject_hint, wire.commit_term) = (mirroring.mirrored.index, mirroring.mirrored.term);
         }
     }
 
-    /// A follower has answered.
+    /// A follower has answered. Returns whether that shows for the first time that it lacks inherited entries.
     #[cold]
-    pub(in crate::group) fn note_answer_for_mirroring(&mut self, context: &DiskContext, wire: &RaftMessage) {
-        let is_current: bool = wire.term.get() == self.term();
-        let Some(mirroring) = self.witnessing.mirroring.as_mut().filter(|_| is_current) else {
-            return;
+    pub(in crate::group) fn note_answer(&mut self, term: u64, wire: &RaftMessage) -> bool {
+        let Some(mirroring) = self.mirroring.as_mut().filter(|_| wire.term.get() == term) else {
+            return false;
         };
         if wire.kind == RaftKind::HeartbeatResponse && wire.commit_term.get() != 0 {
             mirroring.asking = Some(wire.from);
@@ -230,51 +222,74 @@ impl Group {
                 || (1..mirroring.inherited_term).contains(&wire.log_term.get()));
         if lacks && !mirroring.lacking.contains(&wire.from) {
             mirroring.lacking.push(wire.from);
-            self.advance_mirrored(context);
+            return true;
         }
+        false
     }
 
     /// The least room of a voting witness, beyond what it would have to store of the writes in flight.
-    pub(super) fn witness_room(&self, context: &DiskContext) -> Option<Room> {
-        let mirrored: u64 = self.witnessing.mirroring.as_ref()?.mirrored.index.get();
+    pub(super) fn witness_room(&self, context: &DiskContext, members: &Members, space: &FollowerSpace) -> Option<Room> {
+        let mirrored: u64 = self.mirroring.as_ref()?.mirrored.index.get();
         let since: Timestamp = context.now.before(context.config.timing.election_timeout());
-        let witnesses = self.members.applied().voters.iter().filter(|voter| voter.is_witness());
+        let witnesses = members.applied().voters.iter().filter(|voter| voter.is_witness());
         witnesses
-            .filter_map(|witness| self.follower_space.of_witness(witness.replica, mirrored, since))
+            .filter_map(|witness| space.of_witness(witness.replica, mirrored, since))
             .min_by_key(|room| room.room_blocks)
     }
 
     /// The same, if the witness is sent payload. Otherwise its space holds nothing up.
     #[inline]
-    pub(in crate::group) fn needed_witness_room(&self, context: &DiskContext) -> Option<Room> {
-        self.witnessing.mirroring.as_ref().filter(|own| own.sends_payload)?;
-        self.witness_room(context)
+    pub(in crate::group) fn needed_witness_room(
+        &self,
+        context: &DiskContext,
+        members: &Members,
+        space: &FollowerSpace,
+    ) -> Option<Room> {
+        self.mirroring.as_ref().filter(|own| own.sends_payload)?;
+        self.witness_room(context, members, space)
     }
 
     /// Whether flattening and restores must wait. They may use a quarter of the witness's room, or half for what a reader awaits. The
     /// rest is for writers, also for those of other volumes.
-    pub(in crate::group) fn spares_witness(&self, context: &DiskContext, is_awaited: bool) -> bool {
+    pub(in crate::group) fn spares_witness(
+        &self,
+        context: &DiskContext,
+        members: &Members,
+        space: &FollowerSpace,
+        is_awaited: bool,
+    ) -> bool {
         let divisor: u64 = if is_awaited { 2 } else { 4 };
-        let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
+        let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
         mirroring.filter(|own| own.sends_payload).is_some_and(|own| {
-            let room: Option<Room> = self.witness_room(context);
+            let room: Option<Room> = self.witness_room(context, members, space);
             room.is_some_and(|room| room.room_blocks < own.room_blocks_max - own.room_blocks_max / divisor)
         })
     }
 
     /// If the witness is about to fill: the index after which snapshots hold blocks there. A new leader may not know the mirrored
     /// index, and then names only those of its own time.
-    pub(in crate::group) fn crowds_witness_after(&self, context: &DiskContext) -> Option<LogIndex> {
-        self.needed_witness_room(context)
+    pub(in crate::group) fn crowds_witness_after(
+        &self,
+        context: &DiskContext,
+        members: &Members,
+        space: &FollowerSpace,
+    ) -> Option<LogIndex> {
+        self.needed_witness_room(context, members, space)
             .filter(|room| room.room_blocks < CROWDED_BLOCKS)?;
-        let mirroring: &Mirroring = self.witnessing.mirroring.as_deref()?;
+        let mirroring: &Mirroring = self.mirroring.as_deref()?;
         Some(mirroring.mirrored.index.max(LogIndex(mirroring.inherited)))
     }
 
     /// Whether a client's write has to wait for space on the witness. It never fails for that: the data replica may return.
     #[inline]
-    pub(in crate::group) fn waits_for_witness(&mut self, context: &DiskContext, header: &EntryHeader) -> bool {
-        let Some(room) = self.needed_witness_room(context) else {
+    pub(in crate::group) fn waits_for_witness(
+        &mut self,
+        context: &DiskContext,
+        members: &Members,
+        space: &FollowerSpace,
+        header: &EntryHeader,
+    ) -> bool {
+        let Some(room) = self.needed_witness_room(context, members, space) else {
             return false;
         };
         let blocks: u64 = match header {
@@ -284,7 +299,7 @@ impl Group {
             _ => header.payload_blocks().into(),
         };
         let waits: bool = room.room_blocks < blocks;
-        if let Some(mirroring) = self.witnessing.mirroring.as_mut().filter(|_| waits) {
+        if let Some(mirroring) = self.mirroring.as_mut().filter(|_| waits) {
             mirroring.full_until = context.now.after(FULL_FOR);
         }
         waits
@@ -292,7 +307,18 @@ impl Group {
 
     /// Whether writes have lately waited for that.
     pub(in crate::group) fn is_witness_full(&self, now: Timestamp) -> bool {
-        let mirroring: Option<&Mirroring> = self.witnessing.mirroring.as_deref();
+        let mirroring: Option<&Mirroring> = self.mirroring.as_deref();
         mirroring.is_some_and(|mirroring| mirroring.sends_payload && now < mirroring.full_until)
+    }
+
+    /// Leaves out the payload of the mirrored entries of an append to a witness.
+    pub(super) fn elide(&self, context: &DiskContext, wire: &mut RaftMessage) {
+        let is_elided =
+            |index: LogIndex| self.is_mirrored(index.get()) || mutated!(context.seeded, WitnessNeverGetsPayload);
+        for entry in wire.entries.iter_mut().take_while(|entry| is_elided(entry.index)) {
+            if let Some(header) = EntryHeader::elide(&entry.header) {
+                entry.header = header;
+            }
+        }
     }
 }

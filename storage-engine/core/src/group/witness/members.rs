@@ -74,7 +74,9 @@ impl Group {
             Some(mirroring) if has_witness(self.members.applied().all()) => {
                 mirroring.settled = mirroring.settled.max(self.node.raft.raft_log.committed);
             }
-            _ => self.begin_mirroring(context),
+            _ => self
+                .witnessing
+                .begin_mirroring(context, &self.members, &self.node.raft.raft_log),
         }
         if matches!(change, MemberChange::Demote(_)) {
             // The next offer has to show the replica as a learner.
@@ -119,7 +121,8 @@ impl Group {
 
     fn due_demotion(&self, context: &DiskContext, asking: Option<ReplicaId>) -> Option<MemberChange> {
         let members: &Membership = self.members.applied();
-        let goes_alone: bool = self.is_witness_full(context.now) && context.directives.may_go_alone(self.spec.group);
+        let goes_alone: bool =
+            self.witnessing.is_witness_full(context.now) && context.directives.may_go_alone(self.spec.group);
         if !goes_alone && asking.is_none() {
             return None;
         }

@@ -21,10 +21,12 @@ mod watch;
 use std::time::Duration;
 
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
-use cairn_format::entry::{EntryHeader, EntryId};
+use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader, EntryId};
 use cairn_format::peer::{RaftKind, RaftMessage};
+use raft::ProgressState;
 
-use super::Group;
+use self::watch::{Observer, Watch};
+use super::{BASE, Group};
 use crate::disk::DiskContext;
 use crate::map::Missing;
 use crate::mutation::mutated;
@@ -163,5 +165,99 @@ impl Group {
         if let Some(successor) = successor.filter(|_| !self.is_transferring()) {
             self.transfer(context, successor);
         }
+    }
+
+    /// Advances the mirrored index, and decides whether witnesses get payload.
+    #[cold]
+    pub(super) fn watch_data_voters(&mut self, context: &mut DiskContext) {
+        if self.witnessing.is_leading() && self.is_leader() {
+            self.advance_mirrored(context);
+            self.decide_on_payload(context);
+        }
+    }
+
+    fn decide_on_payload(&mut self, context: &mut DiskContext) {
+        let Some(mirroring) = &mut self.witnessing.mirroring else {
+            return;
+        };
+        let mut watches: Vec<Watch> = std::mem::take(&mut mirroring.watches);
+        let observer = Observer {
+            node: &self.node,
+            members: &self.members,
+            succession: &self.succession,
+        };
+        let (is_any_late, is_any_away): (bool, bool) = observer.observe(context, &mut watches);
+        // A slow voter is better than a full witness.
+        let is_of_use = || {
+            let is_full: bool = self
+                .witnessing
+                .witness_room(context, &self.members, &self.follower_space)
+                .is_some_and(|room| room.room_blocks < ENTRY_BLOCKS_MAX.into());
+            let mut voters = self.members.applied().data_voters();
+            !is_full || !voters.all(|voter| self.is_live(context, voter.replica))
+        };
+        let sends_payload: bool = is_any_away
+            || (is_any_late && is_of_use())
+            || self.members.applied().data_voters().count() * 2 <= self.members.applied().voters.len()
+            || self.map.is_witness()
+            || mutated!(context.seeded, WitnessNeverGetsPayload);
+        let Some(mirroring) = &mut self.witnessing.mirroring else {
+            return;
+        };
+        mirroring.watches = watches;
+        if !std::mem::replace(&mut mirroring.sends_payload, sends_payload) && sends_payload {
+            let witnesses = self.members.applied().voters.iter().filter(|voter| voter.is_witness());
+            for witness in Vec::from_iter(witnesses.map(|witness| witness.replica)) {
+                self.repeat_probe(context, witness);
+            }
+        }
+    }
+
+    pub(super) fn advance_mirrored(&mut self, context: &DiskContext) {
+        self.witnessing.advance_mirrored(
+            context,
+            &self.node,
+            self.members.applied(),
+            &self.map,
+            self.applied.index(),
+        );
+    }
+
+    /// Time passes for the leader of a group with a witness.
+    #[cold]
+    pub(super) fn tick_mirroring(&mut self, context: &mut DiskContext) {
+        self.witnessing.tick(context, &self.members, &self.follower_space);
+        self.adjust_voters(context);
+    }
+
+    /// Makes an append fit for its recipient. Returns `false` if it is not to be sent.
+    pub(super) fn adapt_append(
+        &mut self,
+        context: &mut DiskContext,
+        wire: &mut RaftMessage,
+        state: ProgressState,
+    ) -> bool {
+        let Some(withheld) = self.witnessing.first_withheld(self.members.applied(), wire.to) else {
+            return true;
+        };
+        // Only a state tells a new replica that it is a witness.
+        let is_new: bool = wire.index.get() == BASE && self.spec.replica_last() < wire.to;
+        let is_far: bool = wire.index.get() + WITNESS_LAG_MAX < self.applied.index();
+        let is_offered: bool = (is_new || is_far) && self.offer_to_witness(context, wire.to);
+        if is_offered || is_new {
+            return false;
+        }
+        if state == ProgressState::Probe {
+            // A new learner does not know that it is a witness, and would ignore elided entries instead of rejecting them.
+            let knows: bool = self.members.applied().is_voter(wire.to) || self.matched(wire.to) > 0;
+            wire.entries.retain(|entry| knows && entry.index.get() < withheld);
+        }
+        self.witnessing.elide(context, wire);
+        true
+    }
+
+    pub(super) fn crowds_witness_after(&self, context: &DiskContext) -> Option<LogIndex> {
+        self.witnessing
+            .crowds_witness_after(context, &self.members, &self.follower_space)
     }
 }

@@ -11,14 +11,15 @@
 use std::time::Duration;
 
 use cairn_api::ids::ReplicaId;
-use cairn_format::entry::ENTRY_BLOCKS_MAX;
+
 use cairn_format::member::Member;
-use raft::Progress;
+use raft::{Progress, RawNode};
 
 use crate::disk::DiskContext;
-use crate::group::leader_transfer::{CLOSE_BYTES_MAX, SERVICE_TIME_MIN, SERVICE_TIME_RATIO};
-use crate::group::{Group, GroupLog, MESSAGES_IN_FLIGHT_MAX};
-use crate::mutation::mutated;
+use crate::group::leader_transfer::{CLOSE_BYTES_MAX, SERVICE_TIME_MIN, SERVICE_TIME_RATIO, Succession};
+use crate::group::members::{Members, matched};
+use crate::group::{GroupLog, MESSAGES_IN_FLIGHT_MAX};
+
 use crate::time::Timestamp;
 
 /// With a tick of 50 ms, the shorter one stalls a write for at most 80 ms.
@@ -75,21 +76,16 @@ impl Watch {
     }
 }
 
-impl Group {
-    /// Advances the mirrored index, and decides whether witnesses get payload.
-    #[cold]
-    pub(in crate::group) fn watch_data_voters(&mut self, context: &mut DiskContext) {
-        if self.witnessing.is_leading() && self.is_leader() {
-            self.advance_mirrored(context);
-            self.decide_on_payload(context);
-        }
-    }
+/// What a leader judges its data voters by.
+pub(super) struct Observer<'a> {
+    pub(super) node: &'a RawNode<GroupLog>,
+    pub(super) members: &'a Members,
+    pub(super) succession: &'a Succession,
+}
 
-    fn decide_on_payload(&mut self, context: &mut DiskContext) {
-        let Some(mirroring) = &mut self.witnessing.mirroring else {
-            return;
-        };
-        let mut watches: Vec<Watch> = std::mem::take(&mut mirroring.watches);
+impl Observer<'_> {
+    /// Brings the watches up to date. Returns whether some data voter is late, and whether one is away.
+    pub(super) fn observe(&self, context: &DiskContext, watches: &mut Vec<Watch>) -> (bool, bool) {
         let (mut is_any_late, mut is_any_away): (bool, bool) = (false, false);
         for voter in self.members.applied().data_voters() {
             let place: usize = watches
@@ -102,29 +98,7 @@ impl Group {
             is_any_late |= self.is_late(context, voter, &mut watches[place]);
             is_any_away |= self.is_away(context, voter, &mut watches[place]);
         }
-        // A slow voter is better than a full witness.
-        let is_of_use = || {
-            let is_full: bool = self
-                .witness_room(context)
-                .is_some_and(|room| room.room_blocks < ENTRY_BLOCKS_MAX.into());
-            let mut voters = self.members.applied().data_voters();
-            !is_full || !voters.all(|voter| self.is_live(context, voter.replica))
-        };
-        let sends_payload: bool = is_any_away
-            || (is_any_late && is_of_use())
-            || self.members.applied().data_voters().count() * 2 <= self.members.applied().voters.len()
-            || self.map.is_witness()
-            || mutated!(context.seeded, WitnessNeverGetsPayload);
-        let Some(mirroring) = &mut self.witnessing.mirroring else {
-            return;
-        };
-        mirroring.watches = watches;
-        if !std::mem::replace(&mut mirroring.sends_payload, sends_payload) && sends_payload {
-            let witnesses = self.members.applied().voters.iter().filter(|voter| voter.is_witness());
-            for witness in Vec::from_iter(witnesses.map(|witness| witness.replica)) {
-                self.repeat_probe(context, witness);
-            }
-        }
+        (is_any_late, is_any_away)
     }
 
     fn is_late(&self, context: &DiskContext, voter: &Member, watch: &mut Watch) -> bool {
@@ -133,7 +107,7 @@ impl Group {
         let is_link_idle: bool = context.links.appended_bytes(voter.disk) < BUSY_BYTES_MIN;
         // On an idle link, only what slows the leader's own disk too may slow a healthy follower.
         let explained: Duration = if is_link_idle { own_wait * 2 } else { PATIENCE_MAX };
-        let matched: u64 = self.matched(voter.replica);
+        let matched: u64 = matched(self.node, voter.replica);
         let waited: Duration = watch.observe(matched, last, context.now, explained);
         // A disk that flushes slowly takes large batches, which its service time does not show.
         let flushes_slowly =
@@ -149,7 +123,7 @@ impl Group {
     }
 
     fn has_slow_disk(&self, context: &DiskContext, voter: &Member) -> bool {
-        let service_time = |replica: ReplicaId| match replica == self.replica {
+        let service_time = |replica: ReplicaId| match replica.get() == self.node.raft.id {
             true => context.latency.worst_service_time(),
             false => self.succession.service_time(replica),
         };
@@ -164,11 +138,11 @@ impl Group {
 
     /// Whether writes would have to wait for the voter to return, or to catch up. A new leader knows that only once its probes fail.
     fn is_away(&self, context: &DiskContext, voter: &Member, watch: &mut Watch) -> bool {
-        if voter.replica != self.replica && !context.links.is_up(voter.disk) {
+        if voter.replica.get() != self.node.raft.id && !context.links.is_up(voter.disk) {
             watch.is_returning = true;
             return true;
         }
-        let (matched, committed): (u64, u64) = (self.matched(voter.replica), self.node.raft.raft_log.committed);
+        let (matched, committed): (u64, u64) = (matched(self.node, voter.replica), self.node.raft.raft_log.committed);
         let log: &GroupLog = self.node.store();
         if matched == 0 {
             let progress: Option<&Progress> = self.node.raft.prs().get(voter.replica.get());
