@@ -559,7 +559,7 @@ impl Running {
             }
             PeerMessage::CatchUpReply(reply) => {
                 self.for_peer(reply.group, |group, context| {
-                    group.transfers().take_reply(context, from, reply)
+                    group.transfers().take_reply(context, from, reply);
                 });
             }
             PeerMessage::Comparison(own) => {

@@ -22,8 +22,8 @@ const LEAVES_MAX: usize = 128;
 const ROWS_MAX: usize = 4096;
 
 impl StoredBlocks<'_> {
-    /// The first part, from a block on, of what changed from one snapshot to a later one. `may_see_base` is asked only if a clone's base has
-    /// to be looked at.
+    /// The first part, from a block on, of what changed from one snapshot to a later one. `may_see_base` is asked only if a clone's
+    /// base has to be looked at.
     pub(super) fn changes(
         &self,
         groups: &dyn Maps,

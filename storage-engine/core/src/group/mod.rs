@@ -80,7 +80,7 @@ pub use view::ReplicaView;
 const MESSAGE_HEADER_BYTES_MAX: u64 = 3 << 10;
 /// Appends in flight to one follower, beyond which raft-rs batches entries until it answers.
 const MESSAGES_IN_FLIGHT_MAX: usize = 256;
-/// One replica. Each part owns its state, and its module has the methods of `Group` that change it.
+/// One replica. Each part owns its state. The methods of `Group` coordinate the parts.
 pub(crate) struct Group {
     /// As it was created.
     pub(crate) spec: GroupSpec,
@@ -120,7 +120,7 @@ pub(crate) struct Group {
     admission: admission::Admission,
     reads: read::Reads,
     /// Writes are held back for a snapshot of several volumes.
-    write_barrier: Option<write_barrier::WriteBarrier>,
+    write_barrier: write_barrier::WriteBarrier,
     flattening: flatten::Flattening,
     history: revert::History,
     demand: restore::Demand,
@@ -273,7 +273,7 @@ impl Group {
             ),
             admission: admission::Admission::default(),
             reads: read::Reads::default(),
-            write_barrier: None,
+            write_barrier: write_barrier::WriteBarrier::default(),
             flattening: flatten::Flattening::default(),
             history: revert::History::default(),
             demand: restore::Demand::default(),

@@ -11,19 +11,17 @@ use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_format::entry::{BlockCrcs, EntryHeader};
 use cairn_format::peer::{PeerEntry, RaftMessage, RepairSource};
 
-use super::Group;
-use super::lost::{copies_placeholders, note_placeholders};
 use super::storage::payload_blocks;
 use super::storage::{GroupLog, LogEntry};
-use crate::disk::joint_read::{JointPlaces, PiecePlace};
+use crate::disk::joint_read::PiecePlace;
 use crate::disk::repair::loss::Loss;
-use crate::disk::repair::{Consumer, RepairOutcome};
+
 use crate::disk::{DiskContext, HeldEntry, ReadPurpose};
-use crate::event::DiskFault;
+
 use crate::map::DiskRun;
 
 /// An append that waits for its payload, or behind one that does.
-pub(super) struct Held {
+struct Held {
     serial: u64,
     message: RaftMessage,
     /// Payloads that are being read or repaired.
@@ -31,7 +29,7 @@ pub(super) struct Held {
 }
 
 /// Fills in the payloads that are in memory, and returns where the others are. `None` if the log no longer has an entry.
-fn locate_payloads(store: &GroupLog, entries: &mut [PeerEntry]) -> Option<Vec<PiecePlace>> {
+pub(super) fn locate_payloads(store: &GroupLog, entries: &mut [PeerEntry]) -> Option<Vec<PiecePlace>> {
     let mut places: Vec<PiecePlace> = Vec::new();
     for (piece, entry) in entries.iter_mut().enumerate() {
         let (index, term): (u64, u64) = (entry.index.get(), entry.term.get());
@@ -57,109 +55,104 @@ fn locate_payloads(store: &GroupLog, entries: &mut [PeerEntry]) -> Option<Vec<Pi
     Some(places)
 }
 
-impl Group {
-    /// Sends an append, now if all its payload is in memory. Returns the number of reads, or `None` if the follower was reset instead.
-    pub(super) fn post(&mut self, context: &mut DiskContext, mut message: RaftMessage) -> Option<u64> {
-        let (group, to): (GroupId, ReplicaId) = (self.spec.group, message.to);
-        let Some(places) = locate_payloads(self.node.store(), &mut message.entries) else {
-            self.unreachable(context, to);
-            return None;
-        };
-        let held: &mut VecDeque<Held> = &mut self.followers.get_mut(to)?.held;
-        if places.is_empty() && held.is_empty() {
-            return self.send_wire(context, message).then_some(0);
-        }
-        let serial: u64 = self.fetches.next_number();
-        held.push_back(Held {
+/// The appends to one follower that have not left yet, in order.
+#[derive(Default)]
+pub(super) struct Outbox {
+    held: VecDeque<Held>,
+}
+
+/// What came of reading a payload back.
+pub(super) enum ReadBack {
+    Intact(Bytes),
+    Damaged(Loss),
+    /// The entry's header cannot be decoded.
+    Unverifiable,
+}
+
+impl Outbox {
+    pub(super) fn len(&self) -> usize {
+        self.held.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.held.clear();
+    }
+
+    /// Holds an append, and reads its payloads from these places. Returns the number of reads.
+    pub(super) fn hold(
+        &mut self,
+        context: &mut DiskContext,
+        group: GroupId,
+        serial: u64,
+        message: RaftMessage,
+        places: Vec<PiecePlace>,
+    ) -> u64 {
+        let (to, missing): (ReplicaId, usize) = (message.to, places.len());
+        self.held.push_back(Held {
             serial,
             message,
-            missing: places.len(),
+            missing,
         });
-        Some(context.read_jointly(places, |entries| ReadPurpose::Outbox {
+        context.read_jointly(places, |entries| ReadPurpose::Outbox {
             group,
             to,
             serial,
             entries,
-        }))
+        })
     }
 
-    /// Payloads were read back for a follower.
-    pub(crate) fn outbox_read(
-        &mut self,
-        context: &mut DiskContext,
-        to: ReplicaId,
-        serial: u64,
-        entries: &JointPlaces,
-        result: &Result<Bytes, DiskFault>,
-    ) {
-        for (place, data) in entries.split(result) {
-            let entry: HeldEntry = HeldEntry {
-                to,
-                serial,
-                entry: place.piece,
-            };
-            let Some(held) = self.held(entry) else { return };
-            let PeerEntry {
-                index, term, header, ..
-            }: PeerEntry = held.message.entries[place.piece].clone();
-            let Ok(crcs) = BlockCrcs::of_header(&header) else {
-                return self.unreachable(context, to);
-            };
-            match data {
-                Some(payload) if crcs.verify(&payload).is_ok() => self.complete_entry(context, entry, payload),
-                data => {
-                    let loss: Loss = Loss {
-                        group: self.spec.group,
-                        source: RepairSource::Entry { index, term },
-                        at: 0,
-                        block: place.run.block,
-                        crcs: crcs.iter().collect(),
-                        data,
-                    };
-                    self.find_lost(context, &loss, Consumer::Outbox(entry));
-                }
-            }
-        }
+    /// An entry of an append, if that is still held.
+    pub(super) fn entry(&self, entry: HeldEntry) -> Option<&PeerEntry> {
+        Some(
+            &self
+                .held
+                .iter()
+                .find(|held| held.serial == entry.serial)?
+                .message
+                .entries[entry.entry],
+        )
     }
 
-    /// The repair of a payload has ended. Lost blocks are sent as placeholders. Without a verdict, the follower is probed again.
-    pub(super) fn outbox_repaired(&mut self, context: &mut DiskContext, entry: HeldEntry, outcome: RepairOutcome) {
-        let Some(held) = self.held(entry) else { return };
-        let PeerEntry { index, header, .. }: PeerEntry = held.message.entries[entry.entry].clone();
-        match outcome {
-            RepairOutcome::Found(blocks) => self.complete_entry(context, entry, blocks.concat().into()),
-            _ if self.leaves_entry_to_others(context, index) => {}
-            RepairOutcome::Lost { blocks, .. } => {
-                let payload: Bytes = blocks.concat().into();
-                self.withhold_acknowledgement(context, index);
-                note_placeholders(context, self.spec.group, index, &header, &payload);
-                match copies_placeholders(context, &self.spec) {
-                    true => self.complete_entry(context, entry, payload),
-                    false => self.unreachable(context, entry.to),
-                }
-            }
-            RepairOutcome::Unanswered => self.unreachable(context, entry.to),
-        }
+    /// Checks a payload that was read from `block`. `None` if its append is no longer held.
+    pub(super) fn verify(&self, group: GroupId, entry: HeldEntry, block: u64, data: Option<Bytes>) -> Option<ReadBack> {
+        let &PeerEntry {
+            index,
+            term,
+            ref header,
+            ..
+        } = self.entry(entry)?;
+        let Ok(crcs) = BlockCrcs::of_header(header) else {
+            return Some(ReadBack::Unverifiable);
+        };
+        Some(match data {
+            Some(payload) if crcs.verify(&payload).is_ok() => ReadBack::Intact(payload),
+            data => ReadBack::Damaged(Loss {
+                group,
+                source: RepairSource::Entry { index, term },
+                at: 0,
+                block,
+                crcs: crcs.iter().collect(),
+                data,
+            }),
+        })
     }
 
-    /// Adds a payload, and sends the messages that are complete at the front.
-    fn complete_entry(&mut self, context: &mut DiskContext, entry: HeldEntry, payload: Bytes) {
-        let Some(held) = self.held(entry) else { return };
+    /// Adds a payload. `None` if its append is no longer held.
+    pub(super) fn complete(&mut self, entry: HeldEntry, payload: Bytes) -> Option<()> {
+        let held: &mut Held = self.held.iter_mut().find(|held| held.serial == entry.serial)?;
         held.message.entries[entry.entry].payload = payload;
         held.missing -= 1;
-        while let Some(follower) = self.followers.get_mut(entry.to)
-            && follower.held.front().is_some_and(|front| front.missing == 0)
-            && let Some(front) = follower.held.pop_front()
-        {
-            self.send_wire(context, front.message);
-        }
+        Some(())
     }
 
-    fn held(&mut self, entry: HeldEntry) -> Option<&mut Held> {
-        self.followers
-            .get_mut(entry.to)?
-            .held
-            .iter_mut()
-            .find(|held| held.serial == entry.serial)
+    /// Takes the first append, if it has all its payload.
+    pub(super) fn pop_complete(&mut self) -> Option<RaftMessage> {
+        self.held
+            .pop_front_if(|front| front.missing == 0)
+            .map(|front| front.message)
     }
 }

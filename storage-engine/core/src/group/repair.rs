@@ -36,11 +36,11 @@ impl Group {
             Consumer::CatchUp(row) => self.catch_up_repaired(context, row, outcome),
             Consumer::External { index } => {
                 self.external
-                    .repaired(context, self.spec.group, self.node.store(), index, outcome)
+                    .repaired(context, self.spec.group, self.node.store(), index, outcome);
             }
             Consumer::Uncommitted { serial, index } => {
                 self.uncommitted
-                    .repaired(context, &self.spec, &self.node.raft.raft_log, serial, index, outcome)
+                    .repaired(context, &self.spec, &self.node.raft.raft_log, serial, index, outcome);
             }
             Consumer::Twin { lba, .. } => self.stored_blocks().twin_read(context, lba, &outcome),
             Consumer::Scrub { .. } | Consumer::Listed | Consumer::Later => {}
@@ -138,7 +138,7 @@ impl Group {
     pub(crate) fn read_twins(&self, context: &mut DiskContext, lost: &Loss) {
         self.stored_blocks()
             .read_twins(context, lost, |context, loss, consumer| {
-                self.find_lost(context, loss, consumer)
+                self.find_lost(context, loss, consumer);
             });
     }
 

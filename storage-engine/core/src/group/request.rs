@@ -226,7 +226,7 @@ impl Group {
             };
             return context.reply(self.spec.group, origin, GatewayResult::Failed(error));
         }
-        if self.is_held(context) && !mutated!(context.seeded, HoldForgotten) {
+        if self.write_barrier.token(self.term(), context.now).is_some() && !mutated!(context.seeded, HoldForgotten) {
             return context.reply(self.spec.group, origin, GatewayResult::Retry);
         }
         if self

@@ -1,4 +1,4 @@
-//! Creates and deletes snapshots through the group's Raft log.
+//! Creates and deletes snapshots through the group's Raft log, and serves the other commands about them.
 //!
 //! A snapshot is a log index ([`crate::map`]), so every replica gets it by applying the log, even after being offline, restarting or
 //! joining. Every index is a state that the volume was in, so a snapshot is crash-consistent: if it contains a write, it contains every
@@ -27,8 +27,9 @@ use cairn_format::peer::GatewayResult;
 use super::Group;
 use crate::disk::pager::Unseen;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{ChangesRequest, CommandError, CommandId, CommandReply, Member};
+use crate::event::{BarrierRequest, BarrierStep, ChangesRequest, CommandError, CommandId, CommandReply, Member};
 use crate::map::Maps;
+use crate::time::Timestamp;
 
 /// Snapshots of one volume. Each costs a look while what it keeps is read, and some memory; and all of them must fit the
 /// state that is given to a replica which is behind the log, those included that were asked for at the same time. Should there
@@ -60,7 +61,7 @@ impl Group {
         self.propose_after_revert(context, id, &header);
     }
 
-    pub(super) fn refuse_snapshot(&self, snapshot: SnapshotId) -> Option<String> {
+    fn refuse_snapshot(&self, snapshot: SnapshotId) -> Option<String> {
         let group = self.spec.group;
         if self.is_external() || snapshot.get() == 0 {
             return Some(format!("group {group} cannot have a snapshot {snapshot}"));
@@ -152,6 +153,39 @@ impl Group {
         }
         let leader: Option<Member> = self.leader_member().filter(|_| !self.is_leader()).copied();
         Err(Unseen::Refused(CommandError::NotLeader { leader }))
+    }
+
+    /// Serves the coordinator of a snapshot of several volumes ([`super::write_barrier`]).
+    pub(crate) fn step_barrier(&mut self, context: &mut DiskContext, id: CommandId, request: BarrierRequest) {
+        let BarrierRequest { token, step, .. } = request;
+        let (term, now): (u64, Timestamp) = (self.term(), context.now);
+        if step == BarrierStep::End {
+            self.write_barrier.release(token, term, now);
+            return context.end_command(id, Ok(CommandReply::Done));
+        }
+        let origin = Origin::Command(id);
+        if !self.may_propose(context, origin) {
+            return;
+        }
+        let reply = match step {
+            BarrierStep::Take(snapshot) if self.write_barrier.release(token, term, now) => {
+                match self.refuse_snapshot(snapshot) {
+                    Some(problem) => Err(problem),
+                    None if self.map.snapshot(snapshot).is_some() => {
+                        Err(format!("snapshot {snapshot} was made before, by another attempt"))
+                    }
+                    None => {
+                        let header = EntryHeader::SnapshotCreate { snapshot };
+                        return self.propose(context, origin, &header, bytes::Bytes::new());
+                    }
+                }
+            }
+            BarrierStep::Take(_) => Err("the writes are not held any more: begin again".to_owned()),
+            _ if self.is_external() => Err("the meta group holds no writes back".to_owned()),
+            _ if self.write_barrier.hold(token, term, now) => Ok(CommandReply::Done),
+            _ => Err("the writes are held for another snapshot: ask again".to_owned()),
+        };
+        context.end_command(id, reply.map_err(CommandError::Refused));
     }
 }
 

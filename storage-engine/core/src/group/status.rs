@@ -49,13 +49,13 @@ impl Group {
             has_read_errors: context.repairs.has_read_errors(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),
             mark: self.catch_up.mark_state().map(|state| state.index),
-            catch_up: self.transfer_status(),
+            catch_up: self.catch_up.transfer_status(&self.map),
             lacking_blocks: self.admission.lacking_blocks(),
             is_disk_busy: context.throttle.are_volumes_used(context.now),
             behind: self
                 .follower_space
                 .staying_behind(&self.node.raft, &self.members, context.now),
-            backlogs: self.backlogs(context),
+            backlogs: self.catch_up.backlogs(context, &self.node),
             is_slowing_writes: self.catch_up.is_slowing(context.now),
             silent: self.silent(context),
             mirrored: self.map.mirrored().map(|entry| entry.index),

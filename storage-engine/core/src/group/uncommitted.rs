@@ -213,7 +213,7 @@ impl Uncommitted {
         let group: GroupId = spec.group;
         match outcome {
             RepairOutcome::Found(blocks) => {
-                self.complete_copy(context, group, log, serial, index, blocks.concat().into())
+                self.complete_copy(context, group, log, serial, index, blocks.concat().into());
             }
             RepairOutcome::Lost { blocks, .. } if !spec.is_external() => {
                 let payload: Bytes = blocks.concat().into();

@@ -31,76 +31,46 @@
 //! The hold ends as soon as the entry is proposed: later writes get later indices, which is all that step 1 needs. Held writes get the
 //! reply of a busy leader, and their gateway resends them. Reads and attachments are not held.
 
-use cairn_format::entry::EntryHeader;
-
-use super::Group;
-use crate::disk::{DiskContext, Origin};
-use crate::event::{BARRIER_TIME_MAX, BarrierRequest, BarrierStep, CommandError, CommandId, CommandReply};
+use crate::event::BARRIER_TIME_MAX;
 use crate::time::Timestamp;
 
-/// Writes are held back.
-pub(super) struct WriteBarrier {
+/// One attempt of a coordinator, in one term of the leader.
+struct Hold {
     token: u64,
     term: u64,
     until: Timestamp,
 }
 
-impl Group {
-    /// Whether writes are held back now.
-    pub(super) fn is_held(&self, context: &DiskContext) -> bool {
-        let is_in_force = |barrier: &WriteBarrier| barrier.term == self.term() && context.now < barrier.until;
-        self.write_barrier.as_ref().is_some_and(is_in_force)
+/// Whether writes are held back, and for whom.
+#[derive(Default)]
+pub(super) struct WriteBarrier {
+    hold: Option<Hold>,
+}
+
+impl WriteBarrier {
+    /// The token under which writes are held back now.
+    pub(super) fn token(&self, term: u64, now: Timestamp) -> Option<u64> {
+        self.hold
+            .as_ref()
+            .filter(|hold| hold.term == term && now < hold.until)
+            .map(|hold| hold.token)
     }
 
-    fn is_held_by(&self, context: &DiskContext, token: u64) -> bool {
-        self.is_held(context)
-            && self
-                .write_barrier
-                .as_ref()
-                .is_some_and(|barrier| barrier.token == token)
+    /// Begins or renews a hold. Returns `false` if writes are held under another token.
+    pub(super) fn hold(&mut self, token: u64, term: u64, now: Timestamp) -> bool {
+        let is_free: bool = self.token(term, now).is_none_or(|own| own == token);
+        if is_free {
+            self.hold = Some(Hold {
+                token,
+                term,
+                until: now.after(BARRIER_TIME_MAX),
+            });
+        }
+        is_free
     }
 
-    /// Serves a coordinator's request.
-    pub(crate) fn step_barrier(&mut self, context: &mut DiskContext, id: CommandId, request: BarrierRequest) {
-        let BarrierRequest { token, step, .. } = request;
-        if step == BarrierStep::End {
-            if self.is_held_by(context, token) {
-                self.write_barrier = None;
-            }
-            return context.end_command(id, Ok(CommandReply::Done));
-        }
-        let origin = Origin::Command(id);
-        if !self.may_propose(context, origin) {
-            return;
-        }
-        let reply = match step {
-            BarrierStep::Take(snapshot) if self.is_held_by(context, token) => {
-                self.write_barrier = None;
-                match self.refuse_snapshot(snapshot) {
-                    Some(problem) => Err(problem),
-                    None if self.map.snapshot(snapshot).is_some() => {
-                        Err(format!("snapshot {snapshot} was made before, by another attempt"))
-                    }
-                    None => {
-                        let header = EntryHeader::SnapshotCreate { snapshot };
-                        return self.propose(context, origin, &header, bytes::Bytes::new());
-                    }
-                }
-            }
-            BarrierStep::Take(_) => Err("the writes are not held any more: begin again".to_owned()),
-            _ if self.is_external() => Err("the meta group holds no writes back".to_owned()),
-            _ if self.is_held(context) && !self.is_held_by(context, token) => {
-                Err("the writes are held for another snapshot: ask again".to_owned())
-            }
-            _ => {
-                self.write_barrier = Some(WriteBarrier {
-                    token,
-                    term: self.term(),
-                    until: context.now.after(BARRIER_TIME_MAX),
-                });
-                Ok(CommandReply::Done)
-            }
-        };
-        context.end_command(id, reply.map_err(CommandError::Refused));
+    /// Ends the hold under this token. Returns whether it was still in force.
+    pub(super) fn release(&mut self, token: u64, term: u64, now: Timestamp) -> bool {
+        self.token(term, now) == Some(token) && self.hold.take().is_some()
     }
 }

@@ -16,15 +16,20 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::ids::{DiskId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::entry::EntryHeader;
-use raft::Progress;
+use raft::{Progress, RawNode};
 
-use super::super::Group;
+use super::super::GroupLog;
+use super::super::follower_space::FollowerSpace;
+use super::super::leader_transfer::Succession;
+use super::super::members::Members;
 use super::super::window::TURN_BYTES;
+use super::serve::Serving;
 use crate::disk::{DiskContext, Origin};
 use crate::event::Backlog;
+use crate::map::BlockMap;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
@@ -49,6 +54,8 @@ const SLOWNESS_TOLERATED: Duration = Duration::from_secs(60);
 const RATE_TICKS: u64 = 16;
 /// For so long after a delay, writes count as being slowed.
 const SLOWED_FOR: Duration = Duration::from_secs(2);
+
+type DelayedWrite = (Origin, EntryHeader, Bytes);
 
 /// A sum of bytes that decays with each tick.
 #[derive(Clone, Copy, Default)]
@@ -91,7 +98,7 @@ impl Intake {
 }
 
 /// A member that catches up.
-struct Laggard {
+pub(super) struct Laggard {
     replica: ReplicaId,
     allowance_bytes: u64,
     /// The allowance less the credit.
@@ -107,7 +114,7 @@ struct Laggard {
     /// Until then it slows nobody.
     spares_until: Timestamp,
     /// For [`super::truncate::Retention::overwritten`].
-    considered_bytes: u64,
+    pub(super) considered_bytes: u64,
 }
 
 /// What a leader keeps to make its members' catch-up end.
@@ -122,7 +129,7 @@ pub(crate) struct Convergence {
     /// When the floor admits the next write.
     floor_ready: Timestamp,
     /// Bounded by the gateway's window.
-    delayed: VecDeque<(Origin, EntryHeader, Bytes)>,
+    delayed: VecDeque<DelayedWrite>,
     delayed_bytes: u64,
     is_client_remote: bool,
 }
@@ -182,95 +189,94 @@ impl Convergence {
     }
 }
 
-impl Group {
-    /// Proposes a client's write, now or when the members that catch up allow it.
-    pub(in crate::group) fn write_or_delay(
-        &mut self,
-        context: &mut DiskContext,
-        origin: Origin,
-        header: EntryHeader,
-        payload: Bytes,
-    ) {
-        self.catch_up.convergence.is_client_remote = matches!(origin, Origin::Peer(..));
-        if self.catch_up.convergence.delayed.is_empty() && self.catch_up.convergence.admits_write(context.now) {
-            return self.write(context, origin, &header, payload);
-        }
-        if !self.catch_up.convergence.is_slowing(context.now) {
-            tracing::info!(group = %self.spec.group, "slowing writes so that a replica can catch up");
-        }
-        self.catch_up.convergence.slowed_until = context.now.after(SLOWED_FOR);
-        self.catch_up.convergence.delayed_bytes += payload.len() as u64;
-        self.catch_up.convergence.delayed.push_back((origin, header, payload));
+/// What a leader knows of a member's catch-up, apart from its rates.
+pub(super) struct Circumstances<'a> {
+    pub(super) members: &'a Members,
+    pub(super) follower_space: &'a FollowerSpace,
+    pub(super) succession: &'a Succession,
+    pub(super) serving: &'a Serving,
+    pub(super) map: &'a BlockMap,
+}
+
+impl Convergence {
+    /// Whether a client's write may be proposed at once. If not, the caller is to [`Self::delay`] it.
+    pub(super) fn admits_at_once(&mut self, now: Timestamp, origin: Origin) -> bool {
+        self.is_client_remote = matches!(origin, Origin::Peer(..));
+        self.delayed.is_empty() && self.admits_write(now)
     }
 
-    pub(in crate::group) fn admit_delayed_writes(&mut self, context: &mut DiskContext) {
-        while !self.catch_up.convergence.delayed.is_empty()
-            && self.catch_up.convergence.admits_write(context.now)
-            && let Some((origin, header, payload)) = self.catch_up.convergence.delayed.pop_front()
+    pub(super) fn delay(&mut self, now: Timestamp, group: GroupId, write: DelayedWrite) {
+        if !self.is_slowing(now) {
+            tracing::info!(%group, "slowing writes so that a replica can catch up");
+        }
+        self.slowed_until = now.after(SLOWED_FOR);
+        self.delayed_bytes += write.2.len() as u64;
+        self.delayed.push_back(write);
+    }
+
+    /// The oldest delayed write, if it may be proposed now.
+    pub(super) fn next_admitted(&mut self, now: Timestamp) -> Option<DelayedWrite> {
+        if self.delayed.is_empty() || !self.admits_write(now) {
+            return None;
+        }
+        self.delayed
+            .pop_front()
+            .inspect(|(_, _, payload)| self.delayed_bytes -= payload.len() as u64)
+    }
+
+    /// Forgets everything, and returns who waits for a delayed write.
+    pub(super) fn stop_leading(&mut self) -> impl Iterator<Item = Origin> + use<> {
+        std::mem::take(self).delayed.into_iter().map(|(origin, ..)| origin)
+    }
+
+    /// Begins a tick. Returns the laggards so far, which count again only when they are kept ([`Self::keep`]).
+    pub(super) fn tick(&mut self, now: Timestamp) -> Vec<Laggard> {
+        if !self.is_slowing(now) {
+            self.free_rate.tick();
+        }
+        std::mem::take(&mut self.laggards)
+    }
+
+    /// Takes a member's record out of `before`, or begins one, and sets its floor.
+    pub(super) fn review(
+        &self,
+        context: &DiskContext,
+        known: &Circumstances<'_>,
+        before: &mut Vec<Laggard>,
+        replica: ReplicaId,
+    ) -> Laggard {
+        let mut laggard: Laggard = before
+            .extract_if(.., |laggard| laggard.replica == replica)
+            .next()
+            .unwrap_or_else(|| self.new_laggard(context, known, replica));
+        if known.serving.is_rate_limited(replica)
+            || (!known.members.applied().is_voter(replica) && context.catch_up.is_binding(context.now))
         {
-            self.catch_up.convergence.delayed_bytes -= payload.len() as u64;
-            self.write(context, origin, &header, payload);
+            laggard.spares_until = laggard.spares_until.max(context.now.after(SLOWED_FOR));
         }
+        laggard.reading_ticks = laggard.reading_ticks << 1 | u16::from(known.serving.is_reading_for(replica));
+        laggard.floor = self.floor_for(context, known, &mut laggard);
+        laggard.rate.tick();
+        laggard
     }
 
-    /// Leadership has ended.
-    pub(in crate::group) fn refuse_delayed_writes(&mut self, context: &mut DiskContext) {
-        for (origin, ..) in std::mem::take(&mut self.catch_up.convergence).delayed {
-            self.refuse_not_leading(context, origin);
+    /// Keeps a laggard that answers from this disk.
+    pub(super) fn keep(&mut self, context: &DiskContext, mut laggard: Laggard, disk: DiskId) {
+        laggard.intake.tick(context, disk);
+        if context.now >= laggard.spares_until {
+            self.relapse_until = context.now.after(SLOWNESS_TOLERATED);
         }
+        self.laggards.push(laggard);
     }
 
-    /// Time passes for a leader.
-    pub(super) fn tick_convergence(&mut self, context: &DiskContext) {
-        if !self.catch_up.convergence.is_slowing(context.now) {
-            self.catch_up.convergence.free_rate.tick();
-        }
-        if !self.follower_space.is_any_catching_up() {
-            return self.catch_up.convergence.laggards.clear();
-        }
-        let mut before: Vec<Laggard> = std::mem::take(&mut self.catch_up.convergence.laggards);
-        let lagging = self.follower_space.catching_up(self.node.raft.raft_log.committed);
-        // A witness is sent almost nothing of what is written.
-        for replica in Vec::from_iter(lagging.filter(|replica| !self.members.applied().is_witness(*replica))) {
-            let mut laggard: Laggard = before
-                .extract_if(.., |laggard| laggard.replica == replica)
-                .next()
-                .unwrap_or_else(|| self.new_laggard(context, replica));
-            if self.catch_up.serving.is_rate_limited(replica)
-                || (!self.members.applied().is_voter(replica) && context.catch_up.is_binding(context.now))
-            {
-                laggard.spares_until = laggard.spares_until.max(context.now.after(SLOWED_FOR));
-            }
-            laggard.reading_ticks =
-                laggard.reading_ticks << 1 | u16::from(self.catch_up.serving.is_reading_for(replica));
-            laggard.floor = self.floor_for(context, &mut laggard);
-            laggard.rate.tick();
-            if self.is_live(context, replica)
-                && let Some(disk) = self.address(replica).filter(|disk| context.links.is_up(*disk))
-            {
-                laggard.intake.tick(context, disk);
-                if context.now >= laggard.spares_until {
-                    self.catch_up.convergence.relapse_until = context.now.after(SLOWNESS_TOLERATED);
-                }
-                if let Some(upto) =
-                    self.retention()
-                        .overwritten(context, &self.follower_space, replica, &mut laggard.considered_bytes)
-                {
-                    self.cut_log(upto);
-                }
-                self.catch_up.convergence.laggards.push(laggard);
-            }
-        }
-    }
-
-    fn new_laggard(&self, context: &DiskContext, replica: ReplicaId) -> Laggard {
-        let is_only_slow: bool = self.follower_space.is_only_slow(replica);
-        let is_relapse: bool = is_only_slow
-            && (context.now < self.catch_up.convergence.relapse_until || !self.members.applied().is_voter(replica));
+    fn new_laggard(&self, context: &DiskContext, known: &Circumstances<'_>, replica: ReplicaId) -> Laggard {
+        let is_only_slow: bool = known.follower_space.is_only_slow(replica);
+        let is_relapse: bool =
+            is_only_slow && (context.now < self.relapse_until || !known.members.applied().is_voter(replica));
         let data_bytes: u64 = if is_relapse {
             0
         } else {
-            self.map.blocks_in_all() * BLOCK_BYTES
+            known.map.blocks_in_all() * BLOCK_BYTES
         };
         Laggard {
             replica,
@@ -288,34 +294,34 @@ impl Group {
         }
     }
 
-    fn floor_for(&self, context: &DiskContext, laggard: &mut Laggard) -> Option<u64> {
-        let may_be_sick: bool = self.members.applied().is_voter(laggard.replica)
+    fn floor_for(&self, context: &DiskContext, known: &Circumstances<'_>, laggard: &mut Laggard) -> Option<u64> {
+        let may_be_sick: bool = known.members.applied().is_voter(laggard.replica)
             && laggard.reading_ticks.count_ones() < u16::BITS / 2
             && !laggard.intake.is_ample(context, laggard.rate);
         let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
         let share: u64 = DISK_FLOOR_MIN.div_ceil(context.ledger.writers().shares());
-        let floor: u64 = share.max(self.catch_up.convergence.free_rate.bytes_per_s(context) / part);
+        let floor: u64 = share.max(self.free_rate.bytes_per_s(context) / part);
         if laggard.rate.bytes_per_s(context) > floor {
             laggard.above_floor_until = context
                 .now
                 .after(Duration::from_nanos(TURN_BYTES as u64 * 1_000_000_000 / floor));
         }
         let may_slow: bool = (laggard.spares_until..laggard.above_floor_until).contains(&context.now)
-            && !self.succession.is_stalled(laggard.replica)
+            && !known.succession.is_stalled(laggard.replica)
             && !mutated!(context.seeded, WritersNeverSlowed);
         may_slow.then_some(floor)
     }
 
-    pub(in crate::group) fn backlogs(&self, context: &DiskContext) -> Vec<Backlog> {
+    pub(super) fn backlogs(&self, context: &DiskContext, node: &RawNode<GroupLog>) -> Vec<Backlog> {
         let backlog = |laggard: &Laggard| {
-            let progress: Option<&Progress> = self.node.raft.prs().get(laggard.replica.get());
+            let progress: Option<&Progress> = node.raft.prs().get(laggard.replica.get());
             let reached: u64 = progress.map_or(0, |progress| progress.matched.max(progress.pending_snapshot));
             Backlog {
                 replica: laggard.replica,
                 bytes_per_s: laggard.rate.bytes_per_s(context),
-                log_bytes: self.node.store().bytes_after(reached),
+                log_bytes: node.store().bytes_after(reached),
             }
         };
-        self.catch_up.convergence.laggards.iter().map(backlog).collect()
+        self.laggards.iter().map(backlog).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's side of state transfer: creates and drops the mark, sends offers, and times out unreachable receivers.
+//! The leader's side of state transfer: creates and drops the mark, sends offers and answers, and times out unreachable receivers.
 //!
 //! A follower whose disk has no capacity for the next entry is offered a state too, because the volume may have shrunk since. For the
 //! same reason, offers to such a follower do not keep the mark: unless it pulls, the mark lapses, and the next one has the volume's new
@@ -12,15 +12,22 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::ids::{LogIndex, ReplicaId, Term};
-use cairn_format::peer::{CatchUpOffer, PeerMessage};
+use bytes::Bytes;
+use cairn_api::ids::{DiskId, LogIndex, ReplicaId, Term};
+use cairn_format::peer::{CatchUpOffer, CatchUpRequest, PeerMessage, Urgency};
 use cairn_format::volume_state::{STATE_SNAPSHOTS_MAX, VolumeState};
 use raft::eraftpb::{ConfState, Message};
 use raft::{Progress, ProgressState, SnapshotStatus};
 
 use super::super::Group;
+use super::super::lost::copies_placeholders;
 use super::super::storage::conf_state;
-use crate::disk::DiskContext;
+use super::converge::{Circumstances, Laggard};
+use super::serve::{ANSWERS_AT_ONCE, gone};
+use crate::disk::joint_read::{JointPlaces, PiecePlace};
+use crate::disk::repair::{Consumer, RepairOutcome};
+use crate::disk::{DiskContext, StateRow};
+use crate::event::DiskFault;
 use crate::time::Timestamp;
 
 /// Election time-outs after which a mark that nobody needs is dropped: long enough for a replica that was restarted to come back.
@@ -271,5 +278,166 @@ impl Group {
             learners: membership.learners.clone(),
             snapshots: self.map.state_snapshots().collect(),
         })
+    }
+
+    /// Reviews each member that catches up. A witness is sent almost nothing of what is written, and does not count.
+    fn tick_convergence(&mut self, context: &DiskContext) {
+        let mut before: Vec<Laggard> = self.catch_up.convergence.tick(context.now);
+        if !self.follower_space.is_any_catching_up() {
+            return;
+        }
+        let lagging = self.follower_space.catching_up(self.node.raft.raft_log.committed);
+        for replica in Vec::from_iter(lagging.filter(|replica| !self.members.applied().is_witness(*replica))) {
+            let known = Circumstances {
+                members: &self.members,
+                follower_space: &self.follower_space,
+                succession: &self.succession,
+                serving: &self.catch_up.serving,
+                map: &self.map,
+            };
+            let mut laggard: Laggard = self.catch_up.convergence.review(context, &known, &mut before, replica);
+            if self.is_live(context, replica)
+                && let Some(disk) = self.address(replica).filter(|disk| context.links.is_up(*disk))
+            {
+                let considered_bytes: &mut u64 = &mut laggard.considered_bytes;
+                let cut: Option<u64> =
+                    self.retention()
+                        .overwritten(context, &self.follower_space, replica, considered_bytes);
+                self.catch_up.convergence.keep(context, laggard, disk);
+                cut.into_iter().for_each(|upto| self.cut_log(upto));
+            }
+        }
+    }
+
+    /// A member asks for portions of the state at the mark.
+    pub(crate) fn catch_up_request(&mut self, context: &mut DiskContext, from: DiskId, request: CatchUpRequest) {
+        let Some(replica) = self.replica_on(from) else {
+            tracing::debug!(group = %self.spec.group, %from, "a stranger asks for the state");
+            return;
+        };
+        if !self.has_state_for(&request) {
+            self.catch_up.end_streams(context, Some(replica));
+            context.send(from, gone(&request));
+            return;
+        }
+        if !context.links.is_up(from) {
+            return;
+        }
+        self.catch_up.leading.heard(replica, context.now);
+        if request.stream.is_none() {
+            context.send_grant(from);
+        }
+        self.catch_up.serving.take_request(context, from, replica, request);
+        self.serve_streams(context);
+    }
+
+    /// The leaves that a stream waits for may have been loaded.
+    pub(crate) fn resume_stream(&mut self, context: &mut DiskContext, to: ReplicaId) {
+        self.catch_up.serving.resume(to);
+        self.serve_streams(context);
+    }
+
+    fn has_state_for(&mut self, request: &CatchUpRequest) -> bool {
+        self.transfers().marked_state().map(|state| (state.index, state.term))
+            == Some((request.mark, request.mark_term))
+            && self
+                .map
+                .mirrored()
+                .is_none_or(|mirrored| mirrored.index <= request.have)
+    }
+
+    /// Begins the answers that grants, links and the throttle allow.
+    pub(in crate::group) fn serve_streams(&mut self, context: &mut DiskContext) {
+        if self.catch_up.serving.count() > 0 {
+            self.begin_answers(context);
+        }
+    }
+
+    #[inline(never)]
+    fn begin_answers(&mut self, context: &mut DiskContext) {
+        if self.catch_up.mark.is_none() {
+            return self.catch_up.end_streams(context, None);
+        }
+        for _ in 0..ANSWERS_AT_ONCE {
+            let Some(place) = (0..self.catch_up.serving.count()).find(|place| self.begin_answer(context, *place))
+            else {
+                return;
+            };
+            self.catch_up.serving.end_turn(place);
+        }
+    }
+
+    fn begin_answer(&mut self, context: &mut DiskContext, place: usize) -> bool {
+        let Some(due) = self.catch_up.serving.due(place) else {
+            return false;
+        };
+        let replica: ReplicaId = due.replica;
+        if !self.has_state_for(&due.request) || context.is_link_full(due.to) || !self.feed().may_feed(context, replica)
+        {
+            return false;
+        }
+        let Some((bytes, reads)) = self
+            .catch_up
+            .serving
+            .begin_answer(context, self.spec.group, &self.map, due)
+        else {
+            return false;
+        };
+        self.feed().fed(context, replica, bytes, reads);
+        // Before the read ends, or a lifted throttle would put a whole window of reads in front of the clients.
+        self.catch_up.convergence.delivered(replica, bytes);
+        self.send_answers(context, place);
+        true
+    }
+
+    /// Data for an answer was read.
+    pub(crate) fn catch_up_read(
+        &mut self,
+        context: &mut DiskContext,
+        serial: u64,
+        rows: &JointPlaces,
+        result: &Result<Bytes, DiskFault>,
+    ) {
+        for (PiecePlace { piece: place, .. }, data) in rows.split(result) {
+            let row: StateRow = StateRow { serial, place };
+            match self.catch_up.serving.verify(self.spec.group, row, data) {
+                Some(Ok(data)) => self.complete_row(context, row, data),
+                Some(Err(loss)) => self.find_lost(context, &loss, Consumer::CatchUp(row)),
+                None => return,
+            }
+        }
+    }
+
+    /// The repair of a row has ended. Lost blocks are sent as placeholders. Without a verdict the stream ends, and the peer asks again.
+    pub(in crate::group) fn catch_up_repaired(
+        &mut self,
+        context: &mut DiskContext,
+        row: StateRow,
+        outcome: RepairOutcome,
+    ) {
+        let Some(to) = self.catch_up.serving.recipient(row) else {
+            return;
+        };
+        match outcome {
+            RepairOutcome::Found(blocks) => self.complete_row(context, row, blocks.concat().into()),
+            RepairOutcome::Lost { blocks, .. } if copies_placeholders(context, &self.spec) => {
+                self.complete_row(context, row, blocks.concat().into());
+            }
+            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.catch_up.end_streams(context, Some(to)),
+        }
+    }
+
+    fn complete_row(&mut self, context: &mut DiskContext, row: StateRow, data: Bytes) {
+        if let Some(place) = self.catch_up.serving.complete_row(row, data) {
+            self.send_answers(context, place);
+        }
+    }
+
+    /// Sends the answers that are complete at the front of a stream.
+    fn send_answers(&mut self, context: &mut DiskContext, place: usize) {
+        while let Some(replica) = self.catch_up.serving.ready_for(place) {
+            let urgency: Urgency = self.feed().urgency(context, replica);
+            self.catch_up.serving.send_first(context, place, urgency);
+        }
     }
 }

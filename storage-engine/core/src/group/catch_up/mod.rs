@@ -111,17 +111,21 @@ mod space;
 mod stage;
 mod truncate;
 
-use cairn_api::ids::ReplicaId;
-use cairn_format::entry::EntryId;
+use bytes::Bytes;
+use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
+use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::peer::CatchUpOffer;
 use cairn_format::volume_state::VolumeState;
+use raft::RawNode;
 
 use self::feed::Feed;
+use self::install::snapshot_message;
+use self::renew::may_renew;
 use self::truncate::Retention;
 use super::admission::Admission;
 use super::{BASE, Group, GroupLog, Recovered};
-use crate::disk::DiskContext;
-use crate::event::GroupSpec;
+use crate::disk::{DiskContext, Origin};
+use crate::event::{Backlog, GroupSpec};
 use crate::log::Ticket;
 use crate::map::BlockMap;
 use crate::time::Timestamp;
@@ -192,6 +196,15 @@ impl CatchUp {
     /// Whether writes are slowed down so that a replica can catch up.
     pub(super) fn is_slowing(&self, now: Timestamp) -> bool {
         self.convergence.is_slowing(now)
+    }
+
+    pub(super) fn backlogs(&self, context: &DiskContext, node: &RawNode<GroupLog>) -> Vec<Backlog> {
+        self.convergence.backlogs(context, node)
+    }
+
+    /// Forgets the stream of one member, or of all.
+    pub(super) fn end_streams(&mut self, context: &mut DiskContext, only: Option<ReplicaId>) {
+        self.serving.end(context, only);
     }
 }
 
@@ -285,5 +298,113 @@ impl Group {
         {
             self.node.mut_store().truncate_front(upto);
         }
+    }
+
+    /// Proposes a client's write, now or when the members that catch up allow it.
+    pub(super) fn write_or_delay(
+        &mut self,
+        context: &mut DiskContext,
+        origin: Origin,
+        header: EntryHeader,
+        payload: Bytes,
+    ) {
+        if self.catch_up.convergence.admits_at_once(context.now, origin) {
+            return self.write(context, origin, &header, payload);
+        }
+        self.catch_up
+            .convergence
+            .delay(context.now, self.spec.group, (origin, header, payload));
+    }
+
+    pub(super) fn admit_delayed_writes(&mut self, context: &mut DiskContext) {
+        while let Some((origin, header, payload)) = self.catch_up.convergence.next_admitted(context.now) {
+            self.write(context, origin, &header, payload);
+        }
+    }
+
+    /// Leadership has ended.
+    pub(super) fn refuse_delayed_writes(&mut self, context: &mut DiskContext) {
+        for origin in self.catch_up.convergence.stop_leading() {
+            self.refuse_not_leading(context, origin);
+        }
+    }
+
+    /// A leader offers a state to this replica.
+    pub(crate) fn offered(&mut self, context: &mut DiskContext, disk: DiskId, mut offer: CatchUpOffer) {
+        let is_cut: bool = offer.state.size_blocks == 0;
+        let is_own = offer.to == self.replica && is_cut == self.is_external() && self.hears(offer.from, disk);
+        if !is_own || offer.term.get() < self.term() || self.is_leader() || self.is_installing() {
+            return;
+        }
+        let state = &offer.state;
+        let joins_behind_cut: bool = is_cut && self.replica > state.replica_last;
+        if !state.has_member(self.replica) && !joins_behind_cut {
+            tracing::debug!(group = %self.spec.group, mark = %state.index, "a state of before this replica was a member");
+            return;
+        }
+        if self.needs_no(state.last()) {
+            // raft-rs tells the leader how far the log goes: it restores nothing.
+            return self.step_raft(snapshot_message(&offer));
+        }
+        if !self.prepare_for_changes(context, &mut offer) {
+            return;
+        }
+        if !self.is_staging()
+            && self.transfers().is_to_renew(context, &offer)
+            && may_renew(&mut self.witnessing, context, &offer)
+        {
+            self.catch_up.renewal = Some(offer);
+            return;
+        }
+        let have: Option<LogIndex> = self.is_map_at_rest().then_some(LogIndex(self.applied.index()));
+        if !self.transfers().take_offer(context, disk, offer, have) {
+            return;
+        }
+        self.catch_up.renewal = self
+            .transfers()
+            .renewal_in_place(context)
+            .filter(|offer| may_renew(&mut self.witnessing, context, offer));
+        self.transfers().ask_next(context);
+    }
+
+    /// A witness offers only the changes since its mirrored entry, so the replica must have applied that, and nothing of another state.
+    /// Returns whether the offer can be taken, and completes its count of blocks.
+    fn prepare_for_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
+        let Some(mirrored) = offer.mirrored else { return true };
+        if self.applied.index() < mirrored.index.get() && self.needs_no(mirrored) {
+            self.node.raft.raft_log.commit_to(mirrored.index.get());
+            self.drive(context);
+        }
+        if self.applied.index() < mirrored.index.get() {
+            return false;
+        }
+        self.transfers().admit_changes(context, offer)
+    }
+
+    /// Whether the log leads to the state that ends with this entry.
+    fn needs_no(&self, EntryId { index, term }: EntryId) -> bool {
+        let log = &self.node.raft.raft_log;
+        index.get() <= log.committed || log.match_term(index.get(), term.get())
+    }
+
+    /// Whether no committed entry waits to change the map.
+    fn is_map_at_rest(&self) -> bool {
+        self.is_external() || self.node.raft.raft_log.committed == self.applied.index()
+    }
+
+    /// Time passes: what was asked for and did not come is asked for again.
+    pub(super) fn tick_receiver(&mut self, context: &mut DiskContext) {
+        if !self.is_staging() {
+            return;
+        }
+        if self.map.transfer_target().is_some_and(|target| self.needs_no(target)) {
+            self.transfers().abandon_transfer(context);
+        }
+        self.transfers().tick(context);
+    }
+
+    /// Whether it pulls a state from a leader.
+    pub(crate) const fn is_receiving(&self) -> bool {
+        self.catch_up.receiver.is_some()
     }
 }

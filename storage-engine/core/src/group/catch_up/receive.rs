@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
-use cairn_format::entry::EntryId;
+
 use cairn_format::peer::{CatchUpOffer, CatchUpRequest, Urgency};
 use cairn_format::transfer::{CHECKPOINTED, Transfer};
 use cairn_format::volume_state::VolumeState;
 
-use super::super::Group;
 use super::batch::Batches;
 use super::flow::RoundTrip;
-use super::install::snapshot_message;
-use super::renew::may_renew;
+use super::{CatchUp, Transfers};
+use crate::map::BlockMap;
+
 use crate::disk::DiskContext;
 use crate::event::CatchUpStatus;
 use crate::log::Record;
@@ -55,10 +55,10 @@ pub(crate) struct Receiver {
     pub(super) bytes: u64,
 }
 
-impl Group {
+impl CatchUp {
     /// How far the transfer is, for people.
-    pub(in crate::group) fn transfer_status(&self) -> Option<CatchUpStatus> {
-        let (receiver, transfer): (&Receiver, &Transfer) = self.catch_up.receiver.as_ref().zip(self.map.transfer())?;
+    pub(in crate::group) fn transfer_status(&self, map: &BlockMap) -> Option<CatchUpStatus> {
+        let (receiver, transfer): (&Receiver, &Transfer) = self.receiver.as_ref().zip(map.transfer())?;
         let size_blocks: u64 = receiver.offer.state.size_blocks.max(1);
         Some(CatchUpStatus {
             mark: transfer.staged.mark,
@@ -68,35 +68,30 @@ impl Group {
             permille: u16::try_from(transfer.staged.end.min(size_blocks) * 1000 / size_blocks).unwrap_or(1000),
         })
     }
+}
 
-    /// A leader offers a state to this replica.
-    pub(crate) fn offered(&mut self, context: &mut DiskContext, disk: DiskId, mut offer: CatchUpOffer) {
-        let is_cut: bool = offer.state.size_blocks == 0;
-        let is_own = offer.to == self.replica && is_cut == self.is_external() && self.hears(offer.from, disk);
-        if !is_own || offer.term.get() < self.term() || self.is_leader() || self.is_installing() {
-            return;
+impl Transfers<'_> {
+    /// Whether a witness's changes can be staged. If so, adds the blocks that the replica has to the offer's count.
+    pub(super) fn admit_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
+        if !self.map.may_stage_changes(&offer.state) {
+            self.abandon_transfer(context);
+            return false;
         }
-        let state = &offer.state;
-        let joins_behind_cut: bool = is_cut && self.replica > state.replica_last;
-        if !state.has_member(self.replica) && !joins_behind_cut {
-            tracing::debug!(group = %self.spec.group, mark = %state.index, "a state of before this replica was a member");
-            return;
-        }
-        if self.needs_no(state.last()) {
-            // raft-rs tells the leader how far the log goes: it restores nothing.
-            return self.step_raft(snapshot_message(&offer));
-        }
-        if !self.prepare_for_changes(context, &mut offer) {
-            return;
-        }
+        let staged_blocks: u64 = self.map.transfer().map_or(0, |transfer| transfer.staged_blocks);
+        offer.blocks += self.map.lasting_blocks().saturating_sub(staged_blocks);
+        true
+    }
+
+    /// Continues the transfer of the offered state, or begins it. `have` is the applied index, unless entries wait to change the map.
+    /// Returns `false` if the offer is older than the one that is being received.
+    pub(super) fn take_offer(
+        &mut self,
+        context: &mut DiskContext,
+        disk: DiskId,
+        offer: CatchUpOffer,
+        have: Option<LogIndex>,
+    ) -> bool {
         let state: &VolumeState = &offer.state;
-        if !self.is_staging()
-            && self.transfers().is_to_renew(context, &offer)
-            && may_renew(&mut self.witnessing, context, &offer)
-        {
-            self.catch_up.renewal = Some(offer);
-            return;
-        }
         match &mut self.catch_up.receiver {
             Some(receiver) if receiver.offer.state.last() == state.last() => {
                 if offer.term >= receiver.offer.term {
@@ -107,60 +102,41 @@ impl Group {
                     self.admission.lacks_nothing(context, self.spec.group);
                 }
             }
-            Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => return,
-            _ => self.begin_receiving(context, disk, offer),
+            Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => {
+                return false;
+            }
+            _ => self.begin_receiving(context, disk, offer, have),
         }
-        self.catch_up.renewal = self
-            .transfers()
-            .renewal_in_place(context)
-            .filter(|offer| may_renew(&mut self.witnessing, context, offer));
-        self.transfers().ask_next(context);
-    }
-
-    /// A witness offers only the changes since its mirrored entry, so the replica must have applied that, and nothing of another state.
-    /// Returns whether the offer can be taken, and completes its count of blocks.
-    fn prepare_for_changes(&mut self, context: &mut DiskContext, offer: &mut CatchUpOffer) -> bool {
-        let Some(mirrored) = offer.mirrored else { return true };
-        if self.applied.index() < mirrored.index.get() && self.needs_no(mirrored) {
-            self.node.raft.raft_log.commit_to(mirrored.index.get());
-            self.drive(context);
-        }
-        if self.applied.index() < mirrored.index.get() {
-            return false;
-        }
-        if !self.map.may_stage_changes(&offer.state) {
-            self.transfers().abandon_transfer(context);
-            return false;
-        }
-        let staged_blocks: u64 = self.map.transfer().map_or(0, |transfer| transfer.staged_blocks);
-        offer.blocks += self.map.lasting_blocks().saturating_sub(staged_blocks);
         true
     }
 
-    /// Whether the log leads to the state that ends with this entry.
-    fn needs_no(&self, EntryId { index, term }: EntryId) -> bool {
-        let log = &self.node.raft.raft_log;
-        index.get() <= log.committed || log.match_term(index.get(), term.get())
-    }
-
-    /// Whether no committed entry waits to change the map.
-    pub(super) fn is_map_at_rest(&self) -> bool {
-        self.is_external() || self.node.raft.raft_log.committed == self.applied.index()
+    /// Gives a silent leader up, and asks again for what did not come.
+    pub(super) fn tick(&mut self, context: &mut DiskContext) {
+        self.catch_up
+            .receiver
+            .take_if(|receiver| context.is_overdue(receiver.source, receiver.heard, SILENCE_MAX));
+        self.book(context);
+        self.ask_next(context);
     }
 
     /// If it cannot begin now, the leader repeats the offer.
-    fn begin_receiving(&mut self, context: &mut DiskContext, source: DiskId, offer: CatchUpOffer) {
-        let (group, have, state): (GroupId, LogIndex, &VolumeState) =
-            (self.spec.group, LogIndex(self.applied.index()), &offer.state);
-        if self.map.is_rolling_back() || !self.is_map_at_rest() {
+    fn begin_receiving(
+        &mut self,
+        context: &mut DiskContext,
+        source: DiskId,
+        offer: CatchUpOffer,
+        have: Option<LogIndex>,
+    ) {
+        let (group, state): (GroupId, &VolumeState) = (self.spec.group, &offer.state);
+        let Some(have) = have.filter(|_| !self.map.is_rolling_back()) else {
             return;
-        }
-        self.transfers().drop_mark();
+        };
+        self.drop_mark();
         if !self.map.may_stage(have, state) || state.size_blocks < self.map.size_blocks() {
             tracing::warn!(%group, mark = %state.index, "the offered state does not follow from what the block map has");
-            return self.transfers().abandon_transfer(context);
+            return self.abandon_transfer(context);
         }
-        let Some(held_blocks) = self.transfers().admit_transfer(context, &offer) else {
+        let Some(held_blocks) = self.admit_transfer(context, &offer) else {
             return;
         };
         // A returning replica has most of the map already, and must not wait for hours behind a rebuild.
@@ -173,7 +149,7 @@ impl Group {
             return;
         }
         tracing::info!(%group, mark = %state.index, %have, from = %offer.from, "the log is too far behind: receiving the leader's state");
-        let has_blocks: bool = !self.is_external() && !state.is_witness(self.replica);
+        let has_blocks: bool = !self.spec.is_external() && !state.is_witness(offer.to);
         if has_blocks && self.map.transfer_target() != Some(state.last()) {
             self.catch_up.is_crowded_out &= self.map.transfer().is_some();
             self.map.begin_transfer(have, state, held_blocks);
@@ -202,26 +178,6 @@ impl Group {
             is_stored: !has_blocks,
             bytes: 0,
         });
-        self.catch_up.book_transfer(context, self.spec.group, &self.map);
-    }
-
-    /// Time passes: what was asked for and did not come is asked for again.
-    pub(in crate::group) fn tick_receiver(&mut self, context: &mut DiskContext) {
-        if !self.is_staging() {
-            return;
-        }
-        if self.map.transfer_target().is_some_and(|target| self.needs_no(target)) {
-            self.transfers().abandon_transfer(context);
-        }
-        self.catch_up
-            .receiver
-            .take_if(|receiver| context.is_overdue(receiver.source, receiver.heard, SILENCE_MAX));
-        self.catch_up.book_transfer(context, self.spec.group, &self.map);
-        self.transfers().ask_next(context);
-    }
-
-    /// Whether it pulls a state from a leader.
-    pub(crate) const fn is_receiving(&self) -> bool {
-        self.catch_up.receiver.is_some()
+        self.book(context);
     }
 }

@@ -13,23 +13,21 @@ use cairn_format::peer::{
 };
 use cairn_format::portion::RowContent;
 
-use super::super::Group;
 use super::flow::{REPLY_BYTES_MIN, reply_cost};
 use super::plan::{AnswerPlan, Planned, plan, portions_of};
-use crate::disk::joint_read::{JointPlaces, PiecePlace};
+use crate::disk::joint_read::PiecePlace;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::loss::Loss;
-use crate::disk::repair::{Consumer, RepairOutcome};
+
 use crate::disk::{DiskContext, Origin, ReadPurpose, StateRow, blocks_match};
-use crate::event::DiskFault;
-use crate::group::lost::copies_placeholders;
-use crate::map::DiskRun;
+
+use crate::map::{BlockMap, DiskRun};
 use crate::time::Timestamp;
 
 /// Data of one answer, unless more snapshots than it has blocks have one at one address.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 /// Answers that a stream begins in one turn: each may have to look at thousands of leaves.
-const ANSWERS_AT_ONCE: usize = 4;
+pub(super) const ANSWERS_AT_ONCE: usize = 4;
 
 /// An answer whose data is being read.
 struct StateAnswer {
@@ -84,6 +82,15 @@ impl Stream {
     }
 }
 
+/// An answer that a stream's grant allows.
+pub(super) struct DueAnswer {
+    place: usize,
+    pub(super) to: DiskId,
+    pub(super) replica: ReplicaId,
+    pub(super) request: CatchUpRequest,
+    at: Lba,
+}
+
 /// One stream for each member that pulls.
 #[derive(Default)]
 pub(crate) struct Serving {
@@ -112,33 +119,20 @@ impl Serving {
             Some((place, stream.answers.iter_mut().find(|answer| answer.serial == serial)?))
         })
     }
-}
 
-impl Group {
-    /// A member asks for portions of the state at the mark.
-    pub(crate) fn catch_up_request(&mut self, context: &mut DiskContext, from: DiskId, request: CatchUpRequest) {
-        let Some(replica) = self.replica_on(from) else {
-            tracing::debug!(group = %self.spec.group, %from, "a stranger asks for the state");
-            return;
-        };
-        if !self.has_state_for(&request) {
-            self.end_streams(context, Some(replica));
-            context.send(
-                from,
-                reply(&request, request.at, Urgency::Normal, Vec::new(), CatchUpOutcome::Gone),
-            );
-            return;
-        }
-        if !context.links.is_up(from) {
-            return;
-        }
-        self.catch_up.leading.heard(replica, context.now);
-        if request.stream.is_none() {
-            context.send_grant(from);
-        }
+    pub(super) const fn count(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// Raises the limit of the member's stream, or begins another one in its place.
+    pub(super) fn take_request(
+        &mut self,
+        context: &mut DiskContext,
+        from: DiskId,
+        replica: ReplicaId,
+        request: CatchUpRequest,
+    ) {
         match self
-            .catch_up
-            .serving
             .streams
             .iter_mut()
             .find(|stream| stream.replica == replica && stream.is_continued_by(&request, context))
@@ -150,8 +144,8 @@ impl Group {
                 }
             }
             None => {
-                self.end_streams(context, Some(replica));
-                self.catch_up.serving.streams.push(Stream {
+                self.end(context, Some(replica));
+                self.streams.push(Stream {
                     to: from,
                     replica,
                     since: context.now,
@@ -163,33 +157,18 @@ impl Group {
                 });
             }
         }
-        self.serve_streams(context);
     }
 
-    /// The leaves that a stream waits for may have been loaded.
-    pub(crate) fn resume_stream(&mut self, context: &mut DiskContext, to: ReplicaId) {
-        self.catch_up
-            .serving
-            .streams
+    /// The leaves that a member's stream waits for may have been loaded.
+    pub(super) fn resume(&mut self, to: ReplicaId) {
+        self.streams
             .iter_mut()
             .for_each(|stream| stream.is_paging &= stream.replica != to);
-        self.serve_streams(context);
-    }
-
-    fn has_state_for(&mut self, request: &CatchUpRequest) -> bool {
-        self.transfers().marked_state().map(|state| (state.index, state.term))
-            == Some((request.mark, request.mark_term))
-            && self
-                .map
-                .mirrored()
-                .is_none_or(|mirrored| mirrored.index <= request.have)
     }
 
     /// Forgets the stream of one member, or of all.
-    pub(in crate::group) fn end_streams(&mut self, context: &mut DiskContext, only: Option<ReplicaId>) {
+    pub(super) fn end(&mut self, context: &mut DiskContext, only: Option<ReplicaId>) {
         for stream in self
-            .catch_up
-            .serving
             .streams
             .extract_if(.., |stream| only.is_none_or(|only| only == stream.replica))
         {
@@ -200,59 +179,56 @@ impl Group {
         }
     }
 
-    /// Begins the answers that grants, links and the throttle allow.
-    pub(in crate::group) fn serve_streams(&mut self, context: &mut DiskContext) {
-        if !self.catch_up.serving.streams.is_empty() {
-            self.begin_answers(context);
-        }
+    /// The stream at this place has had its turn at the throttle.
+    pub(super) fn end_turn(&mut self, place: usize) {
+        self.streams.rotate_left(place + 1);
     }
 
-    #[inline(never)]
-    fn begin_answers(&mut self, context: &mut DiskContext) {
-        if self.catch_up.mark.is_none() {
-            return self.end_streams(context, None);
-        }
-        for _ in 0..ANSWERS_AT_ONCE {
-            let Some(place) = (0..self.catch_up.serving.streams.len()).find(|place| self.begin_answer(context, *place))
-            else {
-                return;
-            };
-            // Streams take turns at the throttle.
-            self.catch_up.serving.streams.rotate_left(place + 1);
-        }
-    }
-
-    fn begin_answer(&mut self, context: &mut DiskContext, place: usize) -> bool {
-        let stream: &Stream = &self.catch_up.serving.streams[place];
-        let (group, to, replica, granted): (GroupId, DiskId, ReplicaId, u64) =
-            (self.spec.group, stream.to, stream.replica, stream.granted_bytes());
+    /// The next answer of the stream at this place, if its grant allows one.
+    pub(super) fn due(&self, place: usize) -> Option<DueAnswer> {
+        let stream: &Stream = &self.streams[place];
         let is_before_end = |at: &Lba| stream.request.stream.is_none_or(|grant| at.0 < grant.end);
-        let Some(at) = stream
+        let at: Lba = stream
             .at
             .filter(is_before_end)
-            .filter(|_| granted > 0 && !stream.is_paging)
-        else {
-            return false;
-        };
-        let request: CatchUpRequest = stream.request.clone();
-        if !self.has_state_for(&request) || context.is_link_full(to) || !self.feed().may_feed(context, replica) {
-            return false;
-        }
+            .filter(|_| stream.granted_bytes() > 0 && !stream.is_paging)?;
+        Some(DueAnswer {
+            place,
+            to: stream.to,
+            replica: stream.replica,
+            request: stream.request.clone(),
+            at,
+        })
+    }
+
+    /// Plans an answer and begins to read it. Returns its bytes and the number of reads, or `None` if it waits for leaves.
+    pub(super) fn begin_answer(
+        &mut self,
+        context: &mut DiskContext,
+        group: GroupId,
+        map: &BlockMap,
+        due: DueAnswer,
+    ) -> Option<(u64, u64)> {
+        let DueAnswer {
+            place,
+            to,
+            replica,
+            request,
+            at,
+        } = due;
+        let granted: u64 = self.streams[place].granted_bytes();
         // Whatever the rate, a client's request may have to wait behind one answer.
         let bytes_max: u64 = if context.throttle.has_clients(context.now) {
             REPLY_BYTES_MIN
         } else {
             granted.clamp(REPLY_BYTES_MIN, ANSWER_BYTES_MAX)
         };
-        let plan: AnswerPlan = match self
-            .map
-            .look(|map| plan(map, &request, at, bytes_max / BLOCK_BYTES, context.seeded))
-        {
+        let plan: AnswerPlan = match map.look(|map| plan(map, &request, at, bytes_max / BLOCK_BYTES, context.seeded)) {
             Ok(plan) => plan,
             Err(missing) => {
-                self.catch_up.serving.streams[place].is_paging = true;
+                self.streams[place].is_paging = true;
                 context.postpone(Postponed::Stream(group, replica), group, missing);
-                return false;
+                return None;
             }
         };
         let places = plan.rows.iter().enumerate().map(|(piece, planned)| PiecePlace {
@@ -260,8 +236,8 @@ impl Group {
             run: DiskRun::new(planned.block, planned.row.data_blocks().into()),
         });
         let places: Vec<PiecePlace> = places.filter(|place| place.run.count > 0).collect();
-        self.catch_up.serving.serial_last += 1;
-        let (serial, bytes): (u64, u64) = (self.catch_up.serving.serial_last, plan.blocks * BLOCK_BYTES);
+        self.serial_last += 1;
+        let (serial, bytes): (u64, u64) = (self.serial_last, plan.blocks * BLOCK_BYTES);
         let answer: StateAnswer = StateAnswer {
             serial,
             at,
@@ -270,97 +246,71 @@ impl Group {
         };
         let reads: u64 = context.read_jointly(places, |rows| ReadPurpose::CatchUp { group, serial, rows });
         context.read_begun(Origin::Peer(to, 0), answer.bytes());
-        self.feed().fed(context, replica, bytes, reads);
-        // Before the read ends, or a lifted throttle would put a whole window of reads in front of the clients.
-        self.catch_up.convergence.delivered(replica, bytes);
-        let stream: &mut Stream = &mut self.catch_up.serving.streams[place];
+        let stream: &mut Stream = &mut self.streams[place];
         stream.at = request.stream.and(answer.plan.next);
         stream.sent_bytes = stream.sent_bytes.saturating_add(reply_cost(bytes));
         stream.answers.push_back(answer);
-        self.send_answers(context, place);
-        true
+        Some((bytes, reads))
     }
 
-    /// Data for an answer was read.
-    pub(crate) fn catch_up_read(
-        &mut self,
-        context: &mut DiskContext,
-        serial: u64,
-        rows: &JointPlaces,
-        result: &Result<Bytes, DiskFault>,
-    ) {
-        for (PiecePlace { piece: place, .. }, data) in rows.split(result) {
-            let Some((_, answer)) = self.catch_up.serving.answer(serial) else {
-                return;
-            };
-            let planned: &Planned = &answer.plan.rows[place];
-            let RowContent::Data(crcs) = &planned.row.content else {
-                return;
-            };
-            match data {
-                Some(data) if blocks_match(&data, crcs) => self.complete_row(context, StateRow { serial, place }, data),
-                data => {
-                    let loss: Loss = Loss {
-                        group: self.spec.group,
-                        source: RepairSource::Volume,
-                        at: planned.row.lba.0,
-                        block: planned.block,
-                        crcs: crcs.clone(),
-                        data,
-                    };
-                    self.find_lost(context, &loss, Consumer::CatchUp(StateRow { serial, place }));
-                }
-            }
-        }
+    /// Checks data that was read for a row, and returns it, or else what has to be repaired. `None` if the answer is not awaited.
+    pub(super) fn verify(&mut self, group: GroupId, row: StateRow, data: Option<Bytes>) -> Option<Result<Bytes, Loss>> {
+        let planned: &Planned = &self.answer(row.serial)?.1.plan.rows[row.place];
+        let RowContent::Data(crcs) = &planned.row.content else {
+            return None;
+        };
+        Some(match data {
+            Some(data) if blocks_match(&data, crcs) => Ok(data),
+            data => Err(Loss {
+                group,
+                source: RepairSource::Volume,
+                at: planned.row.lba.0,
+                block: planned.block,
+                crcs: crcs.clone(),
+                data,
+            }),
+        })
     }
 
-    /// The repair of a row has ended. Lost blocks are sent as placeholders. Without a verdict the stream ends, and the peer asks again.
-    pub(in crate::group) fn catch_up_repaired(
-        &mut self,
-        context: &mut DiskContext,
-        row: StateRow,
-        outcome: RepairOutcome,
-    ) {
-        let Some((place, _)) = self.catch_up.serving.answer(row.serial) else {
+    /// The member that awaits this row.
+    pub(super) fn recipient(&mut self, row: StateRow) -> Option<ReplicaId> {
+        let (place, _) = self.answer(row.serial)?;
+        Some(self.streams[place].replica)
+    }
+
+    /// Adds the data of a row. Returns the place of its stream.
+    pub(super) fn complete_row(&mut self, row: StateRow, data: Bytes) -> Option<usize> {
+        let (place, answer) = self.answer(row.serial)?;
+        answer.plan.rows[row.place].data = Some(data);
+        answer.missing -= 1;
+        Some(place)
+    }
+
+    /// The member of the stream at this place, if its first answer is complete.
+    pub(super) fn ready_for(&self, place: usize) -> Option<ReplicaId> {
+        let stream: &Stream = &self.streams[place];
+        (stream.answers.front()?.missing == 0).then_some(stream.replica)
+    }
+
+    /// Sends that answer.
+    pub(super) fn send_first(&mut self, context: &mut DiskContext, place: usize, urgency: Urgency) {
+        let stream: &mut Stream = &mut self.streams[place];
+        let Some(answer) = stream.answers.pop_front() else {
             return;
         };
-        let to: ReplicaId = self.catch_up.serving.streams[place].replica;
-        match outcome {
-            RepairOutcome::Found(blocks) => self.complete_row(context, row, blocks.concat().into()),
-            RepairOutcome::Lost { blocks, .. } if copies_placeholders(context, &self.spec) => {
-                self.complete_row(context, row, blocks.concat().into());
-            }
-            RepairOutcome::Lost { .. } | RepairOutcome::Unanswered => self.end_streams(context, Some(to)),
-        }
+        context.read_ended(Origin::Peer(stream.to, 0), answer.bytes());
+        let AnswerPlan { rows, kept, next, .. }: AnswerPlan = answer.plan;
+        let outcome: CatchUpOutcome = CatchUpOutcome::Portions {
+            next,
+            portions: portions_of(rows),
+        };
+        context.send(stream.to, reply(&stream.request, answer.at, urgency, kept, outcome));
     }
+}
 
-    fn complete_row(&mut self, context: &mut DiskContext, row: StateRow, data: Bytes) {
-        if let Some((place, answer)) = self.catch_up.serving.answer(row.serial) {
-            answer.plan.rows[row.place].data = Some(data);
-            answer.missing -= 1;
-            self.send_answers(context, place);
-        }
-    }
-
-    /// Sends the answers that are complete at the front of a stream.
-    fn send_answers(&mut self, context: &mut DiskContext, place: usize) {
-        while self.catch_up.serving.streams[place]
-            .answers
-            .front()
-            .is_some_and(|answer| answer.missing == 0)
-            && let Some(answer) = self.catch_up.serving.streams[place].answers.pop_front()
-        {
-            let stream: &Stream = &self.catch_up.serving.streams[place];
-            context.read_ended(Origin::Peer(stream.to, 0), answer.bytes());
-            let AnswerPlan { rows, kept, next, .. }: AnswerPlan = answer.plan;
-            let outcome: CatchUpOutcome = CatchUpOutcome::Portions {
-                next,
-                portions: portions_of(rows),
-            };
-            let urgency: Urgency = self.feed().urgency(context, stream.replica);
-            context.send(stream.to, reply(&stream.request, answer.at, urgency, kept, outcome));
-        }
-    }
+/// The reply to a request for a state that is not kept.
+pub(super) fn gone(request: &CatchUpRequest) -> PeerMessage {
+    reply(request, request.at, Urgency::Normal, Vec::new(), CatchUpOutcome::Gone)
 }
 
 fn reply(

@@ -39,8 +39,8 @@ pub(super) struct Retention<'a> {
 }
 
 impl Retention<'_> {
-    /// Where to cut the log in front of a member for which a state is far cheaper. That takes a scan of the map's directory, so it is considered
-    /// only when the member lacks twice `considered_bytes`.
+    /// Where to cut the log in front of a member for which a state is far cheaper. That takes a scan of the map's directory, so it is
+    /// considered only when the member lacks twice `considered_bytes`.
     pub(super) fn overwritten(
         &self,
         context: &DiskContext,

@@ -176,7 +176,7 @@ impl Group {
             ComparisonStep::Question(question) => self.comparer().take_question(context, message, question),
             ComparisonStep::Answer(digests) => {
                 self.comparer()
-                    .take_answer(message.from, message.round, Some(digests.clone()))
+                    .take_answer(message.from, message.round, Some(digests.clone()));
             }
             ComparisonStep::Missed => self.comparer().take_answer(message.from, message.round, None),
         }

@@ -32,12 +32,14 @@ use raft::{Inflights, ProgressState};
 
 use self::retained::Retained;
 use super::fetch::read_frame;
-use super::outbox::Held;
+use super::lost::{copies_placeholders, note_placeholders};
+use super::outbox::{Outbox, ReadBack, locate_payloads};
 use super::storage::payload_blocks;
 use super::{Group, GroupLog, MESSAGES_IN_FLIGHT_MAX};
-use crate::disk::DiskContext;
 use crate::disk::joint_read::JointPlaces;
+use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::send_queue::SEND_BYTES_MAX;
+use crate::disk::{DiskContext, HeldEntry};
 use crate::event::DiskFault;
 use crate::log::FrameRead;
 use crate::mutation::mutated;
@@ -49,14 +51,14 @@ pub(super) const TURN_BYTES: usize = 1 << 20;
 const ENTRY_BYTES_MIN: usize = 1 << 10;
 
 /// What a leader has in flight to one member.
-pub(super) struct Follower {
+struct Follower {
     replica: ReplicaId,
     disk: DiskId,
     /// The last entry and the bytes of each append that is not acknowledged.
     sent: VecDeque<(EntryId, usize)>,
     sent_bytes: usize,
     /// Those of them that have not left yet.
-    pub(super) held: VecDeque<Held>,
+    held: Outbox,
     /// When it last answered, or had nothing to answer.
     heard: Timestamp,
     is_paced: bool,
@@ -74,7 +76,7 @@ pub(super) struct Followers {
 }
 
 impl Followers {
-    pub(super) fn get_mut(&mut self, replica: ReplicaId) -> Option<&mut Follower> {
+    fn get_mut(&mut self, replica: ReplicaId) -> Option<&mut Follower> {
         self.list.iter_mut().find(|follower| follower.replica == replica)
     }
 
@@ -84,6 +86,10 @@ impl Followers {
 
     pub(super) fn release_all_retained(&mut self, context: &mut DiskContext, log: &mut GroupLog) {
         while self.retained.release_oldest(context, log) {}
+    }
+
+    fn outbox(&mut self, replica: ReplicaId) -> Option<&mut Outbox> {
+        self.get_mut(replica).map(|follower| &mut follower.held)
     }
 }
 
@@ -140,7 +146,7 @@ impl Group {
                 disk: self.address(replica)?,
                 sent: VecDeque::new(),
                 sent_bytes: 0,
-                held: VecDeque::new(),
+                held: Outbox::default(),
                 heard: self.election.started(),
                 is_paced: false,
                 is_waiting: false,
@@ -472,7 +478,7 @@ impl Group {
     /// The link to a member has broken, and its queues are gone.
     pub(crate) fn link_lost(&mut self, context: &mut DiskContext, replica: ReplicaId) {
         self.unreachable(context, replica);
-        self.end_streams(context, Some(replica));
+        self.catch_up.end_streams(context, Some(replica));
         self.follower_space.note_absence(replica);
         if let Some(follower) = self.followers.get_mut(replica) {
             follower.is_waiting = false;
@@ -498,7 +504,7 @@ impl Group {
                 self.allow_appends(follower.replica, MESSAGES_IN_FLIGHT_MAX);
             }
         }
-        self.end_streams(context, only);
+        self.catch_up.end_streams(context, only);
     }
 
     /// These entries have become durable.
@@ -552,6 +558,81 @@ impl Group {
             && self.transfer(context, successor)
         {
             tracing::warn!(group = %self.spec.group, %successor, "old entries are lost here: another replica is to lead");
+        }
+    }
+
+    /// Sends an append, now if all its payload is in memory. Returns the number of reads, or `None` if the follower was reset instead.
+    fn post(&mut self, context: &mut DiskContext, mut message: RaftMessage) -> Option<u64> {
+        let (group, to): (GroupId, ReplicaId) = (self.spec.group, message.to);
+        let Some(places) = locate_payloads(self.node.store(), &mut message.entries) else {
+            self.unreachable(context, to);
+            return None;
+        };
+        let held: &mut Outbox = self.followers.outbox(to)?;
+        if places.is_empty() && held.is_empty() {
+            return self.send_wire(context, message).then_some(0);
+        }
+        Some(held.hold(context, group, self.fetches.next_number(), message, places))
+    }
+
+    /// Payloads were read back for a follower.
+    pub(crate) fn outbox_read(
+        &mut self,
+        context: &mut DiskContext,
+        to: ReplicaId,
+        serial: u64,
+        entries: &JointPlaces,
+        result: &Result<Bytes, DiskFault>,
+    ) {
+        for (place, data) in entries.split(result) {
+            let entry: HeldEntry = HeldEntry {
+                to,
+                serial,
+                entry: place.piece,
+            };
+            let held: Option<&mut Outbox> = self.followers.outbox(to);
+            match held.and_then(|held| held.verify(self.spec.group, entry, place.run.block, data)) {
+                Some(ReadBack::Intact(payload)) => self.complete_entry(context, entry, payload),
+                Some(ReadBack::Damaged(loss)) => self.find_lost(context, &loss, Consumer::Outbox(entry)),
+                Some(ReadBack::Unverifiable) => return self.unreachable(context, to),
+                None => return,
+            }
+        }
+    }
+
+    /// The repair of a payload has ended. Lost blocks are sent as placeholders. Without a verdict, the follower is probed again.
+    pub(super) fn outbox_repaired(&mut self, context: &mut DiskContext, entry: HeldEntry, outcome: RepairOutcome) {
+        let held: Option<&PeerEntry> = self.followers.outbox(entry.to).and_then(|held| held.entry(entry));
+        let Some(PeerEntry { index, header, .. }) = held.cloned() else {
+            return;
+        };
+        match outcome {
+            RepairOutcome::Found(blocks) => self.complete_entry(context, entry, blocks.concat().into()),
+            _ if self.leaves_entry_to_others(context, index) => {}
+            RepairOutcome::Lost { blocks, .. } => {
+                let payload: Bytes = blocks.concat().into();
+                self.withhold_acknowledgement(context, index);
+                note_placeholders(context, self.spec.group, index, &header, &payload);
+                match copies_placeholders(context, &self.spec) {
+                    true => self.complete_entry(context, entry, payload),
+                    false => self.unreachable(context, entry.to),
+                }
+            }
+            RepairOutcome::Unanswered => self.unreachable(context, entry.to),
+        }
+    }
+
+    /// Adds a payload, and sends the messages that are complete at the front.
+    fn complete_entry(&mut self, context: &mut DiskContext, entry: HeldEntry, payload: Bytes) {
+        if self
+            .followers
+            .outbox(entry.to)
+            .and_then(|held| held.complete(entry, payload))
+            .is_some()
+        {
+            while let Some(message) = self.followers.outbox(entry.to).and_then(Outbox::pop_complete) {
+                self.send_wire(context, message);
+            }
         }
     }
 }
