@@ -176,7 +176,7 @@ pub enum GatewayOp {
     },
     /// Take the attachment for `holder`, raising the epoch.
     Attach {
-        /// Who will write; NIL to detach.
+        /// Who will write; [`Holder::NOBODY`] to detach.
         holder: Holder,
         /// Under which condition.
         mode: AttachMode,

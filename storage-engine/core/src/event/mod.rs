@@ -465,7 +465,7 @@ pub struct GroupStatus {
     pub is_discarded: bool,
     /// The attachment's epoch.
     pub epoch: Epoch,
-    /// Who holds it; NIL for nobody.
+    /// Who holds it; [`Holder::NOBODY`] if it is detached.
     pub holder: Holder,
     /// Its size, as far as the log is applied here.
     pub size_blocks: u64,
