@@ -10,9 +10,12 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
@@ -21,6 +24,9 @@ use tonic::codegen::http::Uri;
 
 use crate::credentials::{Credentials, Current, any_engine};
 use crate::dates;
+
+/// How long an address has to itself before the name's next one is tried too (RFC 8305, section 5).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to the host and port of an address, and proves who asks if that is known.
 #[derive(Clone, Debug, Default)]
@@ -85,9 +91,29 @@ const fn is_trusted_neighbour(_peer: SocketAddr) -> bool {
 }
 
 async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect((host, port)).await?;
+    let stream: TcpStream = first_to_answer(lookup_host((host, port)).await?.collect()).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+/// One name may stand for all engines. A node without power refuses nothing, so waiting for its address would use up the caller's timeout.
+async fn first_to_answer(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let mut attempts: JoinSet<io::Result<TcpStream>> = JoinSet::new();
+    let mut failure: io::Error = io::Error::other("the name has no address");
+    let mut untried = addresses.into_iter();
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.spawn(TcpStream::connect(address));
+        }
+        match timeout(ATTEMPT_DELAY, attempts.join_next()).await {
+            Ok(Some(ended)) => match ended? {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failure = error,
+            },
+            Ok(None) => return Err(failure),
+            Err(_) => {}
+        }
+    }
 }
 
 /// Whether what came back is no TLS at all: HTTP/2's first frame, or the end of a connection that began with nonsense.
@@ -122,5 +148,31 @@ impl Service<Uri> for Connector {
             let port = port.ok_or_else(|| io::Error::other("the address has no port"))?;
             connector.connect(host, port).await
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_never_answers_does_not_hide_the_next_one() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let full = socket.listen(1).unwrap();
+        let silent = full.local_addr().unwrap();
+        // The kernel drops further attempts once the listener's queue is full.
+        let mut queued = Vec::new();
+        while let Ok(stream) = timeout(Duration::from_secs(1), TcpStream::connect(silent)).await {
+            queued.push(stream.unwrap());
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let live = listener.local_addr().unwrap();
+        let connected = timeout(Duration::from_secs(60), first_to_answer(vec![silent, silent, live])).await;
+        assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), live);
+        assert!(!queued.is_empty());
+        assert!(first_to_answer(Vec::new()).await.is_err());
     }
 }
