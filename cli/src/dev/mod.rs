@@ -131,6 +131,7 @@ async fn wait_until_answering(asked: &Engines, engines: &[EnginePlan]) -> Result
     let waiting = Waiting::start();
     for engine in engines {
         let address = engine.control.to_string();
+        let mut problem = String::new();
         loop {
             waiting.say(format!("waiting for engine {}", engine.name));
             let answer = asked
@@ -141,10 +142,11 @@ async fn wait_until_answering(asked: &Engines, engines: &[EnginePlan]) -> Result
                         .map(tonic::Response::into_inner)
                 })
                 .await;
-            let problem = match answer {
+            problem = match answer {
                 // Engines read their disks before they can be members of anything.
                 Ok(node) if node.state() == control::NodeState::Recovering => "it is still reading its disk".to_owned(),
                 Ok(_) => break,
+                Err(_) if asked.is_over() && !problem.is_empty() => problem,
                 Err(error) => error.what,
             };
             if asked.is_over() {

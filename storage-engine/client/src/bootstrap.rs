@@ -101,9 +101,15 @@ pub async fn found(engines: &Engines, name: Option<&str>) -> Result<Founded, Fai
 /// Asks an engine that may be starting still.
 async fn await_answer(engines: &Engines, address: &str, waiting: &dyn Waiting) -> Result<Answer, Failure> {
     let mut pauses = Pauses::start();
+    let mut earlier: Option<Failure> = None;
     loop {
         match question(engines, address).await {
-            Err(failure) if failure.kind == Kind::Unavailable && !engines.is_over() => {
+            Err(failure) if failure.kind == Kind::Unavailable => {
+                if engines.is_over() {
+                    // An attempt that the deadline cut short says less than the one before it.
+                    return Err(earlier.unwrap_or(failure));
+                }
+                earlier = Some(failure);
                 waiting.say(format!("waiting for the engine at {address}"));
                 pauses.next().await;
             }
@@ -442,6 +448,7 @@ async fn wait_until_whole(
 ) -> Result<Option<control::ClusterStatus>, Failure> {
     let names: Vec<&str> = answers.iter().map(|answer| answer.node.name.as_str()).collect();
     let mut pauses = Pauses::start();
+    let mut missing = String::new();
     loop {
         // The cluster may need a moment before it can answer at all, so a refusal is only reported when time is up.
         let status = engines
@@ -452,7 +459,7 @@ async fn wait_until_whole(
                     .map(Response::into_inner)
             })
             .await;
-        let missing = match status {
+        missing = match status {
             Ok(cluster) => match missing_for_whole(&cluster, &names) {
                 None => return Ok(Some(cluster)),
                 Some(_) if cluster.meta_leader.is_empty() && leader_by.is_some_and(|by| Instant::now() >= by) => {
@@ -460,6 +467,7 @@ async fn wait_until_whole(
                 }
                 Some(missing) => missing,
             },
+            Err(_) if engines.is_over() && !missing.is_empty() => missing,
             Err(error) => error.what,
         };
         if engines.is_over() {
@@ -469,7 +477,7 @@ async fn wait_until_whole(
                 "see the engines' logs; run the same command to keep waiting",
             ));
         }
-        waiting.say(missing);
+        waiting.say(missing.clone());
         pauses.next().await;
     }
 }

@@ -201,7 +201,7 @@ impl Engines {
             let is_hopeless: bool = round.no_quorum.is_some() && !round.is_hopeful && Instant::now() >= grace_ends;
             if is_hopeless || !round.somebody_lives || Instant::now() + RETRY_PAUSE >= self.deadline {
                 // A round that the deadline cut short says less than the whole one before it.
-                return Err(nobody_did(doing, &earlier.filter(|_| round.cut_short).unwrap_or(round)));
+                return Err(nobody_did(doing, &earlier.filter(|_| self.is_over()).unwrap_or(round)));
             }
             // An engine lives but has no leader to ask: elections end, so this is worth waiting for.
             waiting
