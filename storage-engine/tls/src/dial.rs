@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -59,7 +59,7 @@ impl Connector {
     }
 
     async fn connect(self, host: String, port: u16) -> io::Result<Stream> {
-        let stream = dial(&host, port).await?;
+        let stream = dial((host, port)).await?;
         let Some(credentials) = self.credentials else {
             return Ok(TokioIo::new(Either::Left(stream)));
         };
@@ -69,7 +69,7 @@ impl Connector {
             Ok(stream) => Ok(TokioIo::new(Either::Right(Box::new(stream)))),
             Err(error) if speaks_plainly(&error) => {
                 if self.is_closed_network || is_trusted_neighbour(peer) {
-                    return Ok(TokioIo::new(Either::Left(dial(&peer.ip().to_string(), port).await?)));
+                    return Ok(TokioIo::new(Either::Left(dial(peer).await?)));
                 }
                 let reason = "it does not speak TLS: it has no [tls] section";
                 Err(io::Error::other(reason))
@@ -90,8 +90,12 @@ const fn is_trusted_neighbour(_peer: SocketAddr) -> bool {
     false
 }
 
-async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
-    let stream: TcpStream = first_to_answer(lookup_host((host, port)).await?.collect()).await?;
+/// Connects to the first of a name's addresses that answers.
+///
+/// # Errors
+/// The resolver's error, or that of the last attempt.
+pub async fn dial(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
+    let stream: TcpStream = first_to_answer(lookup_host(address).await?.collect()).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

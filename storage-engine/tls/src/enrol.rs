@@ -24,11 +24,11 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::authority::{Authority, AuthorityError};
 use crate::credentials::{any_engine, hash, provider, token_client};
+use crate::dial::dial;
 use crate::identity::{Identity, Role};
 use crate::pem;
 
@@ -152,7 +152,7 @@ impl JoinToken {
 
     async fn enrol(&self, who: Option<&str>) -> io::Result<Enrolled> {
         let key = KeyPair::generate().map_err(io::Error::other)?;
-        let stream = TcpStream::connect(&self.address).await?;
+        let stream = dial(&self.address).await?;
         let connector = TlsConnector::from(Arc::new(
             token_client(self.authority, PROTOCOL).map_err(io::Error::other)?,
         ));

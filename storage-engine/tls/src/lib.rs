@@ -45,7 +45,7 @@ pub use bulk::BulkLink;
 #[cfg(feature = "connections")]
 pub use credentials::{Credentials, CredentialsError, Current, Paths};
 #[cfg(feature = "connections")]
-pub use dial::Connector;
+pub use dial::{Connector, dial};
 #[cfg(feature = "connections")]
 pub use enrol::{DAYS, Enrolled, Issuer, JoinToken, NoToken};
 #[cfg(feature = "connections")]

@@ -13,7 +13,6 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use zeroize::Zeroizing;
 
 use crate::tasks::spawn_boxed;
@@ -90,7 +89,7 @@ pub(super) async fn ask(call: Call<'_>) -> Result<(StatusCode, Zeroizing<Vec<u8>
 async fn connect_and_ask(call: Call<'_>) -> Result<(StatusCode, Zeroizing<Vec<u8>>), HttpError> {
     let transient = |error: std::io::Error| HttpError::Transient(error.to_string());
     let Endpoint { host, port, is_tls } = call.endpoint;
-    let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(transient)?;
+    let stream = cairn_tls::dial((host.as_str(), *port)).await.map_err(transient)?;
     if !is_tls {
         return exchange(stream, call).await;
     }

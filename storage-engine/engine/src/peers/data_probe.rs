@@ -31,7 +31,7 @@ pub(crate) async fn reaches(node: &NodeRecord) -> bool {
     }
     let exchange = async {
         let (mut stream, mut bytes): (TcpStream, Vec<u8>) =
-            (TcpStream::connect(&node.data_address).await?, message(node.id));
+            (cairn_tls::dial(&node.data_address).await?, message(node.id));
         stream.write_all(&bytes).await?;
         stream.read_exact(&mut bytes).await
     };
