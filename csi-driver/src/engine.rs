@@ -84,7 +84,8 @@ impl Engines {
                     Err(reason) => Err(Status::unavailable(reason)),
                 };
                 match answer {
-                    Err(status) if matches!(status.code(), Code::Unavailable | Code::Cancelled) => {
+                    // A connection that breaks during a call is reported as `Unknown`.
+                    Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) => {
                         reasons.push(format!("{address}: {}", status.message()));
                     }
                     answer => return answer,

@@ -234,7 +234,7 @@ async fn from_another(
         };
         match client.diff_snapshots(route::forward(request.clone())).await {
             Ok(reply) => return Ok(Response::new(Box::pin(reply.into_inner()))),
-            Err(status) => last = status,
+            Err(status) => last = route::relayed(status),
         }
     }
     Err(last)

@@ -82,7 +82,7 @@ async fn supply(
         ..request.clone()
     };
     let reply = tokio::time::timeout(TIMEOUT, client.repair_volume(route::forward(request))).await;
-    Ok(reply.map_err(|_| unreachable())??.into_inner())
+    Ok(reply.map_err(|_| unreachable())?.map_err(route::relayed)?.into_inner())
 }
 
 async fn supply_here(

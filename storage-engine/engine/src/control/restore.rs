@@ -113,7 +113,8 @@ pub(super) async fn open(
                 .channels
                 .client(&node.control_address)?
                 .restore_volume(all)
-                .await?
+                .await
+                .map_err(route::relayed)?
                 .into_inner(),
         ));
     }

@@ -319,7 +319,8 @@ pub(super) async fn cluster(
                 .collect(),
             ..request.into_inner()
         };
-        return Ok(client.salvage_cluster(route::forward(request)).await?.into_inner());
+        let reply = client.salvage_cluster(route::forward(request)).await;
+        return Ok(reply.map_err(route::relayed)?.into_inner());
     }
     let disks = engine.disks.serving().into_iter().map(|(disk, _)| disk);
     let disk = disks.filter(|disk| best.disk(*disk).is_some() && !engine.disks.is_unresponsive(*disk));

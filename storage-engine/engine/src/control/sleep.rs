@@ -55,7 +55,8 @@ async fn points(
         name: volume.name.clone(),
     };
     let mut client: Client = engine.channels.client(&node.control_address)?;
-    Ok(client.list_points(route::forward(request)).await?.into_inner().points)
+    let reply = client.list_points(route::forward(request)).await;
+    Ok(reply.map_err(route::relayed)?.into_inner().points)
 }
 
 /// What a worker needs to put it to sleep now.
