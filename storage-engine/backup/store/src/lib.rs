@@ -1,6 +1,7 @@
 //! Backup targets: [`BucketStore`]s and [`Directory`]s, and the [`probe`] that tests whether one is safe to use.
+//! The engine's key services use the buckets' HTTP client too, through [`AwsCall`] and [`DirectCall`].
 //!
-//! Requests run on a tokio runtime that the caller provides. Calls block, so they must not be made on that runtime's threads.
+//! Requests run on a tokio runtime that the caller provides. A target's calls block, so they must not be made on that runtime's threads.
 #![forbid(unsafe_code)]
 
 mod bucket;
@@ -12,7 +13,7 @@ mod probe;
 mod task;
 mod unproven;
 
-pub use bucket::{AwsCall, Bucket, BucketStore, Credentials, Identity, Provider, aws_domain};
+pub use bucket::{AwsCall, Bucket, BucketStore, Credentials, DirectCall, HttpError, Identity, Provider, aws_domain};
 pub use directory::Directory;
 pub use filesystem::Filesystem;
 pub use probe::{Contents, contents, creation_mark, probe};

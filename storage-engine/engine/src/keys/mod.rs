@@ -10,8 +10,8 @@
 
 mod check;
 mod config;
+mod endpoint;
 mod file;
-mod http;
 mod kms;
 mod name;
 mod random;
@@ -22,8 +22,8 @@ mod token;
 mod vault;
 
 pub use config::EncryptionConfig;
+pub(crate) use endpoint::Endpoint;
 pub use file::KeyFile;
-pub(crate) use http::Endpoint;
 pub use kms::Kms;
 pub(crate) use name::is_key_name;
 pub use ring::{Keyring, Rewrapped};

@@ -10,8 +10,8 @@ use cairn_api::units::Lba;
 use cairn_catalogue::{ServiceKind, WrappedKey};
 use cairn_crypto::{Owner, VolumeCipher};
 
+use super::endpoint::Endpoint;
 use super::fake_vault::{Shared, TOKEN, TOKEN_FULL, lock, serve};
-use super::http::Endpoint;
 use super::vault::VaultConfig;
 use super::{KeyError, KeyFile, KeyService, Keyring, Rewrapped, TokenLife, Vault};
 

@@ -12,14 +12,16 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use cairn_backup_store::{DirectCall, HttpError};
 use cairn_catalogue::{ServiceKind, WrappedKey};
 use hyper::header::HeaderValue;
-use hyper::{Method, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
 use super::TokenLife;
-use super::http::{Call, Endpoint, HttpError, ask};
+use super::endpoint::Endpoint;
 use super::service::{KeyError, KeyService};
 use super::text::decode;
 
@@ -29,6 +31,8 @@ const ATTEMPTS_MAX: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(200);
 /// The longest token in bytes.
 const TOKEN_BYTES_MAX: u64 = 8 << 10;
+/// The longest answer in bytes.
+const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 /// Where Vault is and how it is asked.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -131,6 +135,25 @@ impl Vault {
         Ok(value)
     }
 
+    fn request(&self, method: Method, path: &str, body: Zeroizing<Vec<u8>>) -> Result<Request<Bytes>, KeyError> {
+        let scheme: &str = if self.config.endpoint.is_tls { "https" } else { "http" };
+        let authority: String = self.config.endpoint.authority();
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{scheme}://{authority}{path}"))
+            .header("host", authority)
+            .header("x-vault-token", self.token()?)
+            .header("x-vault-request", "true")
+            .header("content-type", "application/json");
+        if let Some(namespace) = &self.config.namespace {
+            let namespace = HeaderValue::from_str(namespace).map_err(|_| self.refused("the namespace is no header"))?;
+            request = request.header("x-vault-namespace", namespace);
+        }
+        request
+            .body(Bytes::from_owner(body))
+            .map_err(|error| self.refused(error.to_string()))
+    }
+
     /// Asks the Transit engine.
     async fn ask(
         &self,
@@ -172,25 +195,14 @@ impl Vault {
         path: &str,
         body: Zeroizing<Vec<u8>>,
     ) -> Result<Result<Zeroizing<Vec<u8>>, String>, KeyError> {
-        let mut headers = vec![
-            ("x-vault-token", self.token()?),
-            ("x-vault-request", HeaderValue::from_static("true")),
-            ("content-type", HeaderValue::from_static("application/json")),
-        ];
-        if let Some(namespace) = &self.config.namespace {
-            let namespace = HeaderValue::from_str(namespace).map_err(|_| self.refused("the namespace is no header"))?;
-            headers.push(("x-vault-namespace", namespace));
-        }
-        let call = Call {
-            endpoint: &self.config.endpoint,
-            ca: self.config.ca.as_deref(),
-            method,
-            path,
-            headers,
-            body,
+        let call: DirectCall<'_> = DirectCall {
+            ca: self.config.ca.as_deref().filter(|_| self.config.endpoint.is_tls),
             timeout: self.config.timeout,
+            answer_bytes_max: ANSWER_BYTES_MAX,
         };
-        match ask(call).await {
+        let request: Request<Bytes> = self.request(method, path, body)?;
+        let sent: Result<(StatusCode, Bytes), HttpError> = call.send(request).await;
+        match sent.map(|(status, answer)| (status, Zeroizing::new(Vec::from(answer)))) {
             Ok((StatusCode::OK, answer)) => Ok(Ok(answer)),
             Ok((status, answer)) => {
                 let refusals: Refusals = serde_json::from_slice(&answer).unwrap_or_default();

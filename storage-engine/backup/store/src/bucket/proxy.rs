@@ -22,6 +22,8 @@ use super::credentials::filled;
 use super::transfer::{AnyError, causes};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long an address has to itself before the name's next one is tried too (RFC 8305, section 5).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// A proxy's loopback is not this machine's.
 const ALWAYS_DIRECT: &str = "localhost,127.0.0.0/8,::1";
 
@@ -54,6 +56,11 @@ impl Routes {
             proxies: Arc::new(proxies),
             proxies_plain: true,
         }
+    }
+
+    /// Uses no proxy, whatever the environment says.
+    pub(super) fn direct() -> Self {
+        Self::new(Matcher::builder().build_lossy())
     }
 
     pub(super) fn find(variable: impl Fn(&str) -> Option<String>) -> Self {
@@ -94,6 +101,7 @@ impl Routes {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIME_MAX));
+        tcp.set_connection_attempt_delay(Some(ATTEMPT_DELAY));
         let link = |stream: TokioIo<TcpStream>, is_proxied: bool| Link { stream, is_proxied };
         let Some(proxy) = self.proxy(&uri) else {
             return Ok(link(tcp.call(uri).await?, false));

@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_backup_core::store::OBJECT_BYTES_MAX;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, timeout_at};
@@ -56,9 +55,9 @@ impl Pulse {
         Err("it does not answer".into())
     }
 
-    pub(super) async fn download(&self, body: Incoming) -> Result<Bytes, AnyError> {
+    pub(super) async fn download(&self, body: Incoming, bytes_max: usize) -> Result<Bytes, AnyError> {
         self.beat();
-        let watched = Limited::new(body, OBJECT_BYTES_MAX).map_frame(|frame| {
+        let watched = Limited::new(body, bytes_max).map_frame(|frame| {
             self.beat();
             frame
         });

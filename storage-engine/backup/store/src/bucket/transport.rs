@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_backup_core::store::OBJECT_BYTES_MAX;
 use cairn_backup_core::{Error, Result};
 use hyper::header::{CONTENT_LENGTH, PROXY_AUTHORIZATION};
 use hyper::{Method, Request};
@@ -10,7 +11,7 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client as Pool;
 use hyper_util::rt::TokioExecutor;
 use rustls::client::WantsClientCert;
-use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 
 use super::proxy::Routes;
 use super::reply::Reply;
@@ -25,23 +26,27 @@ pub(super) struct Transport {
     pool: Pool<HttpsConnector<Routes>, Upload>,
     tls: ClientConfig,
     routes: Routes,
+    answer_bytes_max: usize,
 }
 
 impl Transport {
     /// A machine without certificate authorities will do unless `needs_tls`.
     pub(super) fn new(routes: Routes, needs_tls: bool) -> Result<Self> {
-        let tls =
-            ClientConfig::builder_with_provider(cairn_tls::algorithms().into()).with_safe_default_protocol_versions();
-        let tls = tls.map_err(|error| Error::Failed(error.to_string()))?;
-        let tls = match needs_tls {
-            true => with_system_roots(tls)
+        let tls: Tls<WantsClientCert> = match needs_tls {
+            true => with_system_roots(tls_builder()?)
                 .map_err(|error| Error::Failed(format!("{error}: install ca-certificates, or set SSL_CERT_FILE")))?,
-            false => tls.with_root_certificates(rustls::RootCertStore::empty()),
+            false => tls_builder()?.with_root_certificates(RootCertStore::empty()),
         };
-        Ok(Self::over(routes, tls.with_no_client_auth()))
+        Ok(Self::over(routes, tls.with_no_client_auth(), OBJECT_BYTES_MAX))
     }
 
-    fn over(routes: Routes, tls: ClientConfig) -> Self {
+    /// Uses no proxy, and trusts only `roots`.
+    pub(super) fn direct(roots: RootCertStore, answer_bytes_max: usize) -> Result<Self> {
+        let tls: ClientConfig = tls_builder()?.with_root_certificates(roots).with_no_client_auth();
+        Ok(Self::over(Routes::direct(), tls, answer_bytes_max))
+    }
+
+    fn over(routes: Routes, tls: ClientConfig, answer_bytes_max: usize) -> Self {
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(tls.clone())
             .https_or_http()
@@ -51,11 +56,12 @@ impl Transport {
             pool: Pool::builder(TokioExecutor::new()).build(connector),
             tls,
             routes,
+            answer_bytes_max,
         }
     }
 
     pub(super) fn for_identities(&self) -> Self {
-        Self::over(self.routes.for_identities(), self.tls.clone())
+        Self::over(self.routes.for_identities(), self.tls.clone(), self.answer_bytes_max)
     }
 
     pub(super) async fn exchange(
@@ -80,7 +86,7 @@ impl Transport {
             Ok(Reply {
                 status: head.status.as_u16(),
                 headers: head.headers,
-                body: pulse.download(body).await?,
+                body: pulse.download(body, self.answer_bytes_max).await?,
             })
         };
         tokio::time::timeout(
@@ -93,6 +99,12 @@ impl Transport {
 
 type Tls<State> = ConfigBuilder<ClientConfig, State>;
 
+fn tls_builder() -> Result<Tls<WantsVerifier>> {
+    ClientConfig::builder_with_provider(cairn_tls::algorithms().into())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| Error::Failed(error.to_string()))
+}
+
 #[cfg(not(target_os = "macos"))]
 fn with_system_roots(tls: Tls<WantsVerifier>) -> std::io::Result<Tls<WantsClientCert>> {
     hyper_rustls::ConfigBuilderExt::with_native_roots(tls)
@@ -102,7 +114,7 @@ fn with_system_roots(tls: Tls<WantsVerifier>) -> std::io::Result<Tls<WantsClient
 #[cfg(target_os = "macos")]
 fn with_system_roots(tls: Tls<WantsVerifier>) -> std::io::Result<Tls<WantsClientCert>> {
     let text: Vec<u8> = std::fs::read(std::env::var_os("SSL_CERT_FILE").unwrap_or_else(|| "/etc/ssl/cert.pem".into()))?;
-    let mut roots = rustls::RootCertStore::empty();
+    let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls::pki_types::pem::PemObject::pem_slice_iter(&text).flatten());
     Ok(tls.with_root_certificates(roots))
 }
