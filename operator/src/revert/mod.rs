@@ -1,5 +1,9 @@
 //! The `VolumeRevert` controller.
 //!
+//! A revert with `otherClaims` or `keepDays` is a [`request`] with phases, in [`several`]: it reserves its volumes, its deletion
+//! aborts it, and its snapshots expire. Any other is carried out here, as one revert by the engines. It has no finalizer, leaves no record
+//! on its volume, and keeps its snapshots. [`target`] has what both need.
+//!
 //! The undo snapshot is named after the object's uid, and the engines begin only one revert for each name. So an operator that is killed
 //! before it writes the status does not revert twice. A request expires, so that a forgotten one does not strike at a later restart of a pod.
 
@@ -13,7 +17,6 @@ use cairn_api::control::{RevertPlan, RevertProgress};
 use cairn_api::history::UNDO_PREFIX;
 use cairn_api::units::ByteSize;
 use cairn_client::{Engines, Failure, Kind, revert};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::Api;
@@ -25,7 +28,7 @@ use crate::crds::{VolumeRevert, VolumeRevertStatus};
 use crate::undo::pending::{FAILED, REVERTED, REVERTING, has_phases, has_reason};
 use crate::undo::request::{self, RESTORED};
 use crate::undo::reverts;
-use crate::{decoding, engines, health, pods};
+use crate::{decoding, engines, health};
 
 const MANAGER: &str = "cairn-operator-revert";
 const WAIT_S_MAX: i64 = 3600;
@@ -88,24 +91,8 @@ async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRever
         (status.plan, status.volume, status.snapshot) = (describe(&plan), volume, plan.to);
         return Ok(waiting("the snapshot is chosen".to_owned()));
     }
-    let is_running = |pod: &&Pod| {
-        pod.status
-            .as_ref()
-            .is_some_and(|status| status.phase.as_deref() == Some("Running"))
-    };
-    if let Some(pod) = pods::of_claim(
-        &context.client,
-        &object.namespace().unwrap_or_default(),
-        &object.spec.claim,
-    )
-    .await?
-    .iter()
-    .find(is_running)
-    {
-        return Ok(waiting(format!(
-            "pod {} uses the PVC: scale its workload to zero",
-            pod.name_any()
-        )));
+    if let Some(pod) = target::running_pod(&context.client, object).await? {
+        return Ok(waiting(format!("pod {pod} uses the PVC: scale its workload to zero")));
     }
     let plan: RevertPlan = revert::plan(&engines, &volume, &status.snapshot, None).await?;
     let progress: RevertProgress = revert::begin(&engines, &volume, &plan, &undo).await?;

@@ -1,15 +1,11 @@
 //! A `VolumeRevert` with several PVCs, or whose snapshots expire.
 
-use std::collections::BTreeSet;
-
 use cairn_api::control::RevertStage;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use serde_json::Value;
 
 use super::target;
 use crate::context::Error;
 use crate::crds::{ClaimRevert, Phase, Progress, VolumeRevert, VolumeRevertStatus};
-use crate::objects::{Objects, name, uses};
 use crate::undo::instants;
 use crate::undo::pending::{FAILED, REVERTED, REVERTING};
 use crate::undo::request::{Pass, Request, Step, misplaced};
@@ -42,7 +38,13 @@ impl Request for VolumeRevert {
         let needs_all: bool = matches!(pass.phase, Phase::Planned | Phase::Stopping | Phase::Reverting);
         let group: Group<'_> = Group::of(pass, &status.reverts, needs_all).await?;
         let (waiting, next): (Option<String>, Phase) = match pass.phase {
-            Phase::Planned => (running_pod(pass, status).await?, Phase::Stopping),
+            Phase::Planned => {
+                let pod: Option<String> = target::running_pod(pass.client, self).await?;
+                (
+                    pod.map(|pod| format!("pod {pod} uses a PVC: stop its workload")),
+                    Phase::Stopping,
+                )
+            }
             Phase::Stopping => (group.reserve().await.map(|()| group.attached())?, Phase::Reverting),
             Phase::Reverting => (group.revert().await?, Phase::Starting),
             Phase::Starting => (
@@ -67,7 +69,7 @@ async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertS
     status.volume = target::volume(pass.client, object).await?;
     let to: String = target::moment(pass.client, object, &status.volume).await?;
     let mut members: Vec<Member> = Vec::new();
-    for claim in BTreeSet::from_iter(object.spec.other_claims.iter().chain([&object.spec.claim])) {
+    for claim in target::claims(object) {
         members.push(Member::find(pass, claim, "", &to).await?);
     }
     target::require_complete(pass.client, object).await?;
@@ -79,14 +81,4 @@ async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertS
     status.reverts = reverts;
     group.keep(object.spec.keep_days.unwrap_or(KEEP_DAYS)).await?;
     Ok(Step::Next(Phase::Planned))
-}
-
-async fn running_pod(pass: &Pass<'_>, status: &VolumeRevertStatus) -> Result<Option<String>, Error> {
-    let pods: Vec<Value> = Objects::pods(pass.client, &pass.namespace).list().await?;
-    let is_user =
-        |pod: &&Value| pod["status"]["phase"] == "Running" && status.reverts.iter().any(|own| uses(pod, &own.claim));
-    Ok(pods
-        .iter()
-        .find(is_user)
-        .map(|pod| format!("pod {} uses a PVC: stop its workload", name(pod))))
 }

@@ -1,18 +1,26 @@
-//! Finds the volume and the snapshot that a `VolumeRevert` means. Only what is bound to objects of its own namespace counts.
+//! Finds the volume, the snapshot and the pods that a `VolumeRevert` means. Only what is bound to objects of its own namespace counts.
 
 use std::collections::BTreeSet;
 
 use cairn_client::{Failure, Kind};
 use kube::api::DynamicObject;
 use kube::{Client, ResourceExt};
+use serde_json::Value;
 
 use crate::binding;
 use crate::context::Error;
 use crate::crds::VolumeRevert;
+use crate::objects::{self, Objects, uses};
 use crate::undo::{reverts, writers};
 
 fn missing(what: String) -> Error {
     Failure::new(Kind::NotFound, what, "").into()
+}
+
+/// The names of all its PVCs.
+pub(super) fn claims(revert: &VolumeRevert) -> BTreeSet<&str> {
+    let others = revert.spec.other_claims.iter();
+    others.chain([&revert.spec.claim]).map(String::as_str).collect()
 }
 
 /// The PVC's volume, which the status may only confirm.
@@ -32,14 +40,17 @@ pub(super) async fn require_complete(client: &Client, revert: &VolumeRevert) -> 
     if revert.spec.allow_different_instants {
         return Ok(());
     }
-    let named: BTreeSet<&str> = revert
-        .spec
-        .other_claims
-        .iter()
-        .chain([&revert.spec.claim])
-        .map(String::as_str)
-        .collect();
-    writers::require_all(client, &revert.namespace().unwrap_or_default(), &named).await
+    writers::require_all(client, &revert.namespace().unwrap_or_default(), &claims(revert)).await
+}
+
+/// The name of a running pod that uses one of its PVCs.
+pub(super) async fn running_pod(client: &Client, revert: &VolumeRevert) -> Result<Option<String>, Error> {
+    let named: BTreeSet<&str> = claims(revert);
+    let pods: Vec<Value> = Objects::pods(client, &revert.namespace().unwrap_or_default())
+        .list()
+        .await?;
+    let is_user = |pod: &&Value| pod["status"]["phase"] == "Running" && named.iter().any(|claim| uses(pod, claim));
+    Ok(pods.iter().find(is_user).map(|pod| objects::name(pod).to_owned()))
 }
 
 /// The time, or Cairn's name of the snapshot.
@@ -70,7 +81,7 @@ async fn snapshot(client: &Client, namespace: &str, name: &str, volume: &str) ->
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::fakes::{self, bound_claim, resource};
