@@ -1,12 +1,13 @@
 //! The price list of `cairn usage`: a CSV file, in the encodings, separators and number formats that spreadsheets save.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use csv::{ReaderBuilder, StringRecord, Trim};
-use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use csv::{Position, ReaderBuilder, StringRecord, Trim};
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 
 use crate::error::{CliError, Kind};
 
@@ -21,7 +22,9 @@ pub(crate) const RESOURCES: [&str; 6] = [
 ];
 const SYMBOLS: &str = "$€£¥₹₩₽₺₪";
 const BYTES_MAX: u64 = 1 << 20;
-const REMEDY: &str = "save it as CSV, with the columns resource, price and, optionally, pool";
+const REMEDY: &str = "save it as CSV in UTF-8, with the columns resource, price and, optionally, pool";
+const NO_TABLE: &str = "it needs a row that has the titles resource and price once each, and prices below it. \
+    A workbook (xlsx, xls or ods), UTF-32, and UTF-16 without a byte order mark cannot be read";
 
 /// By resource and pool; the empty pool stands for all others.
 #[derive(PartialEq, Debug)]
@@ -35,25 +38,11 @@ pub(crate) fn open(path: &Path) -> Result<File, CliError> {
     File::open(path).map_err(|error| refusal(path, error))
 }
 
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let encoding: &encoding_rs::Encoding = match bytes {
-        [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] => {
-            return Err("it is a workbook (xlsx, xls or ods)".to_owned());
-        }
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => return Err("it is UTF-32 or binary".to_owned()),
-        _ if bytes.len() as u64 > BYTES_MAX => return Err("it is larger than 1 MiB".to_owned()),
-        [_, 0, ..] => UTF_16LE,
-        [0, ..] => UTF_16BE,
-        _ if str::from_utf8(bytes).is_ok() => UTF_8,
-        _ => WINDOWS_1252,
-    };
-    // A byte order mark overrides the guess.
-    Ok(encoding
-        .decode(bytes)
-        .0
-        .trim_end_matches('\u{1a}')
-        .replace("\r\n", "\n")
-        .replace('\r', "\n"))
+/// A byte order mark overrides both encodings. Replacement characters could not stand in for Windows-1252: `€`, `£`, `¢`, a dash and
+/// the no-break space between thousands would all look the same.
+fn decode(bytes: &[u8]) -> Cow<'_, str> {
+    let encoding: &'static Encoding = str::from_utf8(bytes).map_or(WINDOWS_1252, |_| UTF_8);
+    encoding.decode(bytes).0
 }
 
 /// The number, and the currency around it.
@@ -120,31 +109,26 @@ fn has_usual_unit(title: &str) -> bool {
         .all(|word| WORDS.contains(&word.to_lowercase().as_str()) || is_currency(word))
 }
 
-/// The rows with their line numbers, from the header on.
-fn rows(text: &str, separator: u8) -> Vec<(usize, StringRecord)> {
-    let reader = ReaderBuilder::new()
+/// The rows from the header on.
+fn rows(text: &str, separator: u8) -> Vec<StringRecord> {
+    ReaderBuilder::new()
         .delimiter(separator)
         .has_headers(false)
         .flexible(true)
         .trim(Trim::All)
-        .from_reader(text.as_bytes());
-    let rows = reader
+        .from_reader(text.as_bytes())
         .into_records()
         .flatten()
-        .filter(|row| !row.as_slice().is_empty() && !is_comment(row));
-    let line = |row: &StringRecord| {
-        let (line, start): (usize, usize) = row
-            .position()
-            .and_then(|at| at.line().try_into().ok().zip(at.byte().try_into().ok()))
-            .unwrap_or_default();
-        line + text.as_bytes()[start..]
-            .iter()
-            .take_while(|byte| **byte == b'\n')
-            .count()
-    };
-    rows.skip_while(|row| column(row, "resource").and(column(row, "price")).is_none())
-        .map(|row| (line(&row), row))
+        .filter(|row| !row.as_slice().is_empty() && !is_comment(row))
+        .skip_while(|row| column(row, "resource").and(column(row, "price")).is_none())
         .collect()
+}
+
+/// The line on which a row begins. The reader's own number counts only line feeds, and not the empty lines just before the row.
+fn line(text: &str, row: &StringRecord) -> usize {
+    let start: usize = row.position().map_or(0, Position::byte).try_into().unwrap_or_default();
+    let before: &str = &text[..text.len() - text[start..].trim_start_matches(['\r', '\n']).len()];
+    1 + before.matches(['\r', '\n']).count() - before.matches("\r\n").count()
 }
 
 /// A title may go on, as in "Price (EUR)".
@@ -157,6 +141,23 @@ fn column(header: &StringRecord, name: &str) -> Option<usize> {
     };
     let found: Vec<usize> = (0..header.len()).filter(|place| is_meant(&header[*place])).collect();
     (found.len() == 1).then(|| found[0])
+}
+
+/// Refuses titles that could be misread.
+fn check_titles(header: &StringRecord) -> Result<(), String> {
+    if column(header, "pool").is_none()
+        && let Some(title) = header.iter().find(|title| title.to_lowercase().contains("pool"))
+    {
+        return Err(format!(
+            "'{title:.60}' may mean the pool: let exactly one title begin with that word"
+        ));
+    }
+    match column(header, "price").map(|place| &header[place]) {
+        Some(title) if !has_usual_unit(title) => Err(format!(
+            "'{title:.60}' may mean another unit than whole currency units per GiB-month: convert the prices, and call it price"
+        )),
+        _ => Ok(()),
+    }
 }
 
 impl Prices {
@@ -175,38 +176,31 @@ impl Prices {
     }
 
     fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text: String = decode(bytes)?;
+        if bytes.len() as u64 > BYTES_MAX {
+            return Err("it is larger than 1 MiB".to_owned());
+        }
+        let decoded: Cow<'_, str> = decode(bytes);
+        // DOS ends a file with Ctrl-Z, which would become part of the last pool's name.
+        let text: &str = decoded.trim_end_matches('\u{1a}');
         let (separator, all) = b",;\t|"
             .iter()
-            .map(|separator| (*separator, rows(&text, *separator)))
+            .map(|separator| (*separator, rows(text, *separator)))
             .find(|(_, all)| all.len() > 1)
-            .ok_or("it needs a row that has the titles resource and price once each, and prices below it")?;
+            .ok_or(NO_TABLE)?;
+        check_titles(&all[0]).map_err(|why| format!("line {}: {why}", line(text, &all[0])))?;
         let (header, mut prices, mut currency): (&StringRecord, Self, Option<String>) =
-            (&all[0].1, Self(BTreeMap::new()), None);
+            (&all[0], Self(BTreeMap::new()), None);
         let columns: [Option<usize>; 3] = ["resource", "price", "pool"].map(|name| column(header, name));
-        if let Some(title) = header
-            .iter()
-            .find(|title| columns[2].is_none() && title.to_lowercase().contains("pool"))
-        {
-            return Err(format!(
-                "line {}: '{title:.60}' may mean the pool: let exactly one title begin with that word",
-                all[0].0
-            ));
-        }
-        if let Some(title) = columns[1]
-            .map(|place| &header[place])
-            .filter(|title| !has_usual_unit(title))
-        {
-            return Err(format!(
-                "line {}: '{title:.60}' may mean another unit than whole currency units per GiB-month: convert the prices, and call it price",
-                all[0].0
-            ));
-        }
-        for (line, row) in &all[1..] {
+        for row in &all[1..] {
             let [name, price, pool]: [&str; 3] =
                 columns.map(|place| place.and_then(|place| row.get(place)).unwrap_or_default());
-            let refuse =
-                |cell: &str, why: &str| format!("line {line}: '{:.60}' {why}", cell.escape_debug().to_string());
+            let refuse = |cell: &str, why: &str| {
+                format!(
+                    "line {}: '{:.60}' {why}",
+                    line(text, row),
+                    cell.escape_debug().to_string()
+                )
+            };
             if let Some(extra) = row.iter().skip(header.len()).find(|cell| !cell.is_empty()) {
                 return Err(refuse(
                     extra,
@@ -269,7 +263,8 @@ mod tests {
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect();
-        let files: [&[u8]; 5] = [
+        let files: [&[u8]; 6] = [
+            b"resource;price;pool\r\nstored;0,125\xa0\x80\r\nstored;1\xa0234,50\xa0\x80;fast\x1a",
             b"#,resource,price (US$ per GiB-month),pool\n#1,stored,0.125\n# stored,9\n#2,stored,1234.5,fast",
             &unicode,
             b"sep=;\r\nPool;Resource;Price (EUR);\r\n;Stored;0,125 \x80;\r\nFast;stored;1.234,50\xa0\x80;\r\n;;;\r\n",
@@ -326,5 +321,28 @@ mod tests {
             );
         }
         assert!(Prices::parse(b"PK\x03\x04").unwrap_err().contains("workbook"));
+    }
+
+    #[test]
+    fn signs_of_windows_1252_are_told_apart_with_any_line_end() {
+        // 0·08, a dash before 5, 5¢, and £1 after a price in euros.
+        let prices: [&[u8]; 4] = [b"0\xb708", b"\x965", b"5\xa2", b"\xa31"];
+        for end in ["\n", "\r\n", "\r"] {
+            for price in prices {
+                let lines: [&[u8]; 4] = [b"resource,price", b"backups,\x801", b"", b"stored,"];
+                let mut file = lines.join(end.as_bytes());
+                file.extend(price);
+                let refusal = Prices::parse(&file).unwrap_err();
+                assert!(refusal.starts_with("line 4: "), "{price:?} {end:?}: {refusal}");
+            }
+        }
+    }
+
+    #[test]
+    fn utf_16_needs_its_byte_order_mark() {
+        let units = "\u{feff}resource,price\nstored,1".encode_utf16();
+        let file: Vec<u8> = units.flat_map(u16::to_be_bytes).collect();
+        assert_eq!(Prices::parse(&file).unwrap().of("stored", ""), Some(1.0));
+        assert!(Prices::parse(&file[2..]).unwrap_err().contains("byte order mark"));
     }
 }
