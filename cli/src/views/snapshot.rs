@@ -3,6 +3,7 @@
 use cairn_api::control;
 use cairn_api::history::{SNAPSHOTS_BESIDE_POINTS, SNAPSHOTS_MAX};
 use cairn_api::units::ByteSize;
+use jiff::Timestamp;
 use serde::Serialize;
 
 use super::table::{Column, layout, properties};
@@ -74,29 +75,12 @@ impl SnapshotView {
     }
 }
 
-/// A time in seconds since 1970 as `2026-01-31 23:59:59Z`.
+/// A time in seconds since 1970 as `2026-01-31 23:59:59Z`. One beyond the calendar's range stays a number.
 pub(super) fn utc(unix_s: u64) -> String {
-    let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let (mut days, seconds) = (unix_s / 86_400, unix_s % 86_400);
-    let mut year = 1970;
-    while days >= 365 + u64::from(is_leap(year)) {
-        days -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-    let february = 28 + u64::from(is_leap(year));
-    let mut month = 1;
-    for length in [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        if days < length {
-            break;
-        }
-        days -= length;
-        month += 1;
-    }
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
-    format!(
-        "{year:04}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02}Z",
-        days + 1
-    )
+    i64::try_from(unix_s)
+        .ok()
+        .and_then(|second| Timestamp::from_second(second).ok())
+        .map_or_else(|| unix_s.to_string(), |time| time.strftime("%F %TZ").to_string())
 }
 
 impl View for SnapshotView {
@@ -205,6 +189,7 @@ mod tests {
         assert_eq!(utc(951_827_696), "2000-02-29 12:34:56Z");
         assert_eq!(utc(1_798_761_599), "2026-12-31 23:59:59Z");
         assert_eq!(utc(4_107_542_400), "2100-03-01 00:00:00Z");
+        assert_eq!(utc(u64::MAX), u64::MAX.to_string());
     }
 
     #[test]
