@@ -1,11 +1,11 @@
 //! The driver's client of the engines' control API. It tries one address after the other until an engine responds.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
 use cairn_api::control::{GetVolumeRequest, UpdateVolumeRequest, Volume};
+use cairn_api::notes::Change;
 use cairn_tls::{Connector, Credentials};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
@@ -123,22 +123,12 @@ impl Engines {
         .await
     }
 
-    /// Gives a volume those of these labels that it lacks; an empty value removes one.
-    pub(crate) async fn label(&self, volume: &Volume, labels: &[(&str, String)]) -> Result<(), Status> {
-        let differs = |(key, value): &&(&str, String)| volume.labels.get(*key).map_or("", String::as_str) != value;
-        let labels: HashMap<String, String> = labels
-            .iter()
-            .filter(differs)
-            .map(|(key, value)| ((*key).to_owned(), value.clone()))
-            .collect();
-        if labels.is_empty() {
+    /// Changes one of a volume's labels, if there is a change.
+    pub(crate) async fn label(&self, volume: &str, change: Option<Change>) -> Result<(), Status> {
+        if change.is_none() {
             return Ok(());
         }
-        let request = UpdateVolumeRequest {
-            name: volume.name.clone(),
-            labels,
-            ..Default::default()
-        };
+        let request: UpdateVolumeRequest = UpdateVolumeRequest::labelling(volume, change);
         let update = |mut client: Client, request| async move { client.update_volume(request).await };
         self.call(request, update).await.map(drop)
     }

@@ -25,7 +25,7 @@ pub(crate) struct Claim {
     pub(crate) volume: String,
     /// When it got its volume, or when that last fell asleep or woke.
     pub(crate) since: Timestamp,
-    /// See [`cairn_backup::KUBERNETES_LABEL`].
+    /// See [`cairn_api::notes::OBJECTS`].
     pub(crate) objects: Value,
     /// It ends with its pod, or is being deleted.
     pub(crate) is_temporary: bool,

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::marker::PhantomData;
 
-use cairn_api::labels::OWN_PREFIX;
+use cairn_api::notes::OWN_PREFIX;
 use cairn_api::spec::{Mutability, SETTINGS, Setting, VolumeSpec};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 

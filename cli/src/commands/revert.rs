@@ -2,9 +2,9 @@
 
 use cairn_api::control::{self, RevertPlan, RevertProgress};
 use cairn_api::features::Feature;
-use cairn_api::history::{Point, Rollout, UNDO_PREFIX};
+use cairn_api::history::{Point, UNDO_PREFIX};
 use cairn_api::holder::AttachedTo;
-use cairn_api::labels::ROLLOUT;
+use cairn_api::notes::{ROLLOUT, Rollout};
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_backup::{parse_instant, time_text};
@@ -239,12 +239,7 @@ pub(crate) async fn points(context: &Context, name: &str) -> Result<(), CliError
             .filter_map(|own| Point::named(&own.name))
             .all(|point| point.id() <= rollout.seen)
     };
-    let rollout: Rollout = volume
-        .labels
-        .get(ROLLOUT)
-        .and_then(|label| Rollout::of_label(label))
-        .filter(is_current)
-        .unwrap_or_default();
+    let rollout: Rollout = ROLLOUT.read(&volume.labels).filter(is_current).unwrap_or_default();
     let [revision, previous_revision]: [Option<String>; 2] =
         [rollout.revision, rollout.previous].map(|own| Some(own).filter(|own| !own.is_empty()));
     context.output.show(&PointListView {

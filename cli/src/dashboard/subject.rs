@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::holder::AttachedTo;
-use cairn_api::labels;
+use cairn_api::notes::ORPHANED;
 use cairn_api::reserved::Owner;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
@@ -102,7 +102,7 @@ fn volume_of(source: &Source, fields: &Fields) -> Result<VolumeView, CliError> {
 }
 
 fn is_bound(volume: &VolumeView) -> bool {
-    volume.claim.is_some() && !volume.labels.contains_key(labels::ORPHANED)
+    volume.claim.is_some() && !ORPHANED.is_set(&volume.labels)
 }
 
 /// With a unit, unless that would round it.

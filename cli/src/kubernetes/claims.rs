@@ -1,6 +1,7 @@
 //! Resolves PVC names to volumes: wherever a command takes an existing volume, it also accepts NAMESPACE/PVC.
 
-use cairn_api::{control, labels};
+use cairn_api::control;
+use cairn_api::notes::{CLAIM, ORPHANED};
 
 use crate::args::{BackupCommand, Cli, Command, CopyCommand, SnapshotCommand, VolumeCommand};
 use crate::context::Context;
@@ -73,9 +74,9 @@ pub(crate) async fn resolve(cli: &mut Cli) -> Result<(), CliError> {
 fn volume_of<'a>(volumes: &'a [control::Volume], claim: &str) -> Result<&'a str, CliError> {
     let named = volumes
         .iter()
-        .filter(|volume| volume.labels.get(labels::CLAIM).is_some_and(|own| own == claim));
+        .filter(|volume| CLAIM.text(&volume.labels) == Some(claim));
     let (orphans, bound): (Vec<&control::Volume>, Vec<&control::Volume>) =
-        named.partition(|volume| volume.labels.contains_key(labels::ORPHANED));
+        named.partition(|volume| ORPHANED.is_set(&volume.labels));
     let names =
         |volumes: &[&control::Volume]| Vec::from_iter(volumes.iter().map(|volume| volume.name.as_str())).join(", ");
     match (&bound[..], orphans.is_empty()) {
@@ -106,17 +107,13 @@ mod tests {
     fn a_claim_never_leads_to_the_volume_of_an_earlier_one() {
         let volume = |name: &str, claim: &str, more: &str| control::Volume {
             name: name.to_owned(),
-            labels: [
-                (labels::CLAIM.to_owned(), claim.to_owned()),
-                (more.to_owned(), "1".to_owned()),
-            ]
-            .into(),
+            labels: [CLAIM.set(claim), (more.to_owned(), "1".to_owned())].into(),
             ..Default::default()
         };
         let volumes: [control::Volume; 5] = [
-            volume("old", "shop/data", labels::ORPHANED),
+            volume("old", "shop/data", ORPHANED.key()),
             volume("new", "shop/data", ""),
-            volume("left", "shop/gone", labels::ORPHANED),
+            volume("left", "shop/gone", ORPHANED.key()),
             volume("one", "shop/twice", ""),
             volume("two", "shop/twice", ""),
         ];

@@ -1,6 +1,7 @@
 //! How to attach a volume.
 
 use cairn_api::control;
+use cairn_api::notes::SECTOR_SIZE;
 use serde::Serialize;
 
 use super::table::{Column, layout};
@@ -9,9 +10,6 @@ use super::{NodeView, View, or_nothing};
 /// How the kernel's client works best: several connections, and half a minute for a slow answer. With `-persist` it
 /// fails requests while it connects anew, and so do others once their engine is gone: pods have a client that does not.
 const KERNEL_OPTIONS: &str = "-C 4 -t 30   # as root: a kernel device, for as long as this engine runs";
-
-/// The label that the CSI driver gives a volume whose sectors are smaller than a block.
-const SECTOR_LABEL: &str = "cairn.storage/sector-size";
 
 /// How the address of an engine begins that lets nobody in without TLS.
 const ENCRYPTED: &str = "nbds://";
@@ -73,11 +71,7 @@ impl ExportListView {
         Self {
             volume: volume.name.clone(),
             size_bytes: volume.size_bytes,
-            sector_bytes: volume
-                .labels
-                .get(SECTOR_LABEL)
-                .and_then(|bytes| bytes.parse().ok())
-                .unwrap_or(4096),
+            sector_bytes: SECTOR_SIZE.read(&volume.labels).unwrap_or(4096),
             exports,
         }
     }

@@ -1,6 +1,6 @@
 //! Orphans: volumes that no PVC uses any more, according to the labels that the operator sets.
 
-use cairn_api::labels::{CLAIM, ORPHANED};
+use cairn_api::notes::{CLAIM, Decode as _, ORPHANED};
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
@@ -28,7 +28,7 @@ impl OrphanListView {
     /// The orphans among these volumes.
     pub fn new(volumes: Vec<VolumeView>, now_unix_s: u64) -> Self {
         let orphan = |volume: VolumeView| {
-            let orphaned_s: u64 = now_unix_s.saturating_sub(volume.labels.get(ORPHANED)?.parse().ok()?);
+            let orphaned_s: u64 = now_unix_s.saturating_sub(u64::decode(ORPHANED.text(&volume.labels)?)?);
             Some(OrphanView { volume, orphaned_s })
         };
         let mut volumes: Vec<OrphanView> = volumes.into_iter().filter_map(orphan).collect();
@@ -51,7 +51,7 @@ impl View for OrphanListView {
                 ByteSize(volume.size_bytes).to_string(),
                 size(stored),
                 span(*orphaned_s),
-                or_nothing(volume.labels.get(CLAIM).map(String::as_str)),
+                or_nothing(CLAIM.text(&volume.labels)),
             ]
         };
         let columns = [
@@ -74,15 +74,15 @@ mod tests {
     #[test]
     fn only_orphans_are_listed_and_the_oldest_first() {
         let volumes = [
-            ("wanted", CLAIM, "db/data"),
-            ("young", ORPHANED, "990"),
-            ("old", ORPHANED, "100"),
-            ("ahead", ORPHANED, "2000"),
+            ("wanted", CLAIM.set("db/data")),
+            ("young", ORPHANED.set(&990)),
+            ("old", ORPHANED.set(&100)),
+            ("ahead", ORPHANED.set(&2000)),
         ]
-        .map(|(name, key, value)| {
+        .map(|(name, label)| {
             let volume = control::Volume {
                 name: name.to_owned(),
-                labels: [(key.to_owned(), value.to_owned())].into(),
+                labels: [label].into(),
                 ..control::Volume::default()
             };
             VolumeView::new(&volume, &NodeNames::new())

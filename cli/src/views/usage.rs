@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use cairn_api::control as api;
-use cairn_api::labels::CLAIM;
+use cairn_api::notes::CLAIM;
 use jiff::civil::Date;
 use jiff::tz::Offset;
 use serde::Serialize;
@@ -164,7 +164,7 @@ impl UsageView {
             let cost: Option<f64> = prices.map(|prices| cost(prices, &row.pool, amounts)).transpose()?;
             let (name, claim): (&str, Option<&String>) = match by {
                 Grouping::Tenant => (&row.tenant, None),
-                Grouping::Volume => (&row.volume, row.labels.get(CLAIM)),
+                Grouping::Volume => (&row.volume, row.labels.get(CLAIM.key())),
                 Grouping::Label(key) => (row.labels.get(key).map_or("", String::as_str), None),
             };
             let own: &mut UsageRowView = rows.entry(name).or_default();

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use cairn_api::control;
 use cairn_api::limits::BURST_MS_DEFAULT;
+use cairn_api::notes::ORPHANED;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::status::MemberRole;
 use cairn_api::units::ByteSize;
-use cairn_api::{control, labels};
 use cairn_client::reports::Replication;
 use cairn_client::words;
 use serde::Serialize;
@@ -379,11 +380,7 @@ impl VolumeView {
 
     /// What to write for it in a command: its claim, if that leads to it and needs no quotes.
     pub(crate) fn word(&self) -> &str {
-        words::argument(
-            &self.name,
-            self.claim.as_deref(),
-            self.labels.contains_key(labels::ORPHANED),
-        )
+        words::argument(&self.name, self.claim.as_deref(), ORPHANED.is_set(&self.labels))
     }
 
     /// What it does when its witness is full, if it has one.

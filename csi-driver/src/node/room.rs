@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::Volume;
+use cairn_api::notes::{Change, NEARLY_FULL};
 use tonic::Status;
 
 use super::{NodeService, volume};
 use crate::mounts;
 use crate::protocol::csi::VolumeUsage;
 
-const NEARLY_FULL: &str = "cairn.storage/nearly-full";
 /// Nearly full is with less than one part in so many left, of bytes, of inodes or of btrfs's metadata.
 const PARTS: i64 = 5;
 /// The pause between two looks.
@@ -56,8 +56,7 @@ impl NodeService {
             return Ok(false);
         }
         let there: Volume = self.engines.volume(name).await?;
-        let size: String = there.size_bytes.to_string();
-        if is_full && there.labels.get(NEARLY_FULL) != Some(&size) {
+        if is_full && !NEARLY_FULL.has(&there.labels, &there.size_bytes) {
             let (devices, engines) = (Arc::clone(&self.devices), self.engines.clone());
             let (id, path) = (name.to_owned(), path.to_owned());
             let grow = async move {
@@ -66,8 +65,8 @@ impl NodeService {
             };
             is_full = is_nearly_full(device, &self.busy.run_housekeeping(name, grow).await?);
         }
-        let value: String = if is_full { size } else { String::new() };
-        self.engines.label(&there, &[(NEARLY_FULL, value)]).await?;
+        let change: Option<Change> = NEARLY_FULL.update(&there.labels, is_full.then_some(&there.size_bytes));
+        self.engines.label(&there.name, change).await?;
         Ok(is_full)
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_api::control::Volume;
+use cairn_api::notes::{Change, TRIMMED};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -21,8 +22,6 @@ use crate::device::Devices;
 use crate::mounts;
 use crate::programs;
 
-/// The label with the Unix time in seconds of the last whole trim.
-const TRIMMED: &str = "cairn.storage/trimmed";
 const SLICE_BYTES: u64 = 1 << 30;
 /// Smaller holes cost a write on every replica, and free next to nothing.
 const HOLE_BYTES_MIN: u64 = 64 << 10;
@@ -67,8 +66,7 @@ impl NodeService {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_secs();
-        let last_s: Option<u64> = there.labels.get(TRIMMED).and_then(|last| last.parse().ok());
-        if let Some(left) = time_left(last_s, now_s, interval) {
+        if let Some(left) = time_left(TRIMMED.read(&there.labels), now_s, interval) {
             return Ok(left);
         }
         let mut next: Option<u64> = Some(0);
@@ -85,7 +83,8 @@ impl NodeService {
             sleep((begun.elapsed() * REST_FACTOR).clamp(REST_MIN, REST_MAX)).await;
         }
         tracing::info!(volume = name, "trimmed");
-        self.engines.label(&there, &[(TRIMMED, now_s.to_string())]).await?;
+        let change: Option<Change> = TRIMMED.update(&there.labels, Some(&now_s));
+        self.engines.label(&there.name, change).await?;
         Ok(interval)
     }
 }

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result};
-use cairn_backup::{
-    AroundCut, BackupId, Cluster, Error, KUBERNETES_LABEL, Listed, Made, Order, Repository, Target, now_unix_s,
-};
+use cairn_api::notes::OBJECTS;
+use cairn_backup::{AroundCut, BackupId, Cluster, Error, Listed, Made, Order, Repository, Target, now_unix_s};
 use kube::ResourceExt as _;
 use tokio::runtime::Handle;
 
@@ -103,7 +102,7 @@ pub(super) fn open(claims: &[Claim], cluster: &Cluster, target: &Target, runtime
 
 fn order(plan: &Plan, claims: &[Claim], unix_s: u64, replaces_one: bool) -> Order {
     let lock_days: u32 = plan.schedule.spec.lock_days;
-    let labels = |claim: &Claim| [(KUBERNETES_LABEL.to_owned(), claim.objects.to_string())].into();
+    let labels = |claim: &Claim| [OBJECTS.set(&claim.objects.to_string())].into();
     Order {
         volumes: claims
             .iter()

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
-use cairn_api::control::SleepOrder;
-use cairn_api::labels::CLAIM;
+use cairn_api::control::{SleepOrder, Volume};
+use cairn_api::notes;
 use cairn_backup::{Cluster, Target};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Api;
@@ -20,10 +20,8 @@ pub(super) type Sleepers = BTreeMap<u64, String>;
 
 /// Empty for a volume without a PVC.
 async fn namespace_of(cluster: Cluster, volume: String) -> Result<String> {
-    let claim: Option<String> = blocking(move |_| cluster.volume(&volume)).await?.labels.remove(CLAIM);
-    Ok(claim
-        .and_then(|claim| Some(claim.split_once('/')?.0.to_owned()))
-        .unwrap_or_default())
+    let volume: Volume = blocking(move |_| cluster.volume(&volume)).await?;
+    Ok(notes::claim(&volume.labels).unwrap_or_default().0.to_owned())
 }
 
 pub(super) async fn look(pod: &Pod, targets: &Targets, sleepers: &mut Sleepers, worker: &mut Worker) -> Result<()> {
@@ -50,11 +48,7 @@ pub(super) async fn look(pod: &Pod, targets: &Targets, sleepers: &mut Sleepers, 
             work: Box::new(move |runtime| {
                 let slept: Result<()> = sleep(&cluster, target, &order, runtime);
                 if let Err(error) = &slept
-                    && let Some((namespace, name)) = cluster
-                        .volume(&order.volume)?
-                        .labels
-                        .get(CLAIM)
-                        .and_then(|claim| claim.split_once('/'))
+                    && let Some((namespace, name)) = notes::claim(&cluster.volume(&order.volume)?.labels)
                 {
                     let claim: PersistentVolumeClaim =
                         runtime.block_on(Api::namespaced(pod.client.clone(), namespace).get(name))?;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use cairn_api::claims::{MIGRATION_PREFIX, OMITTED, is_carried_over};
 use cairn_api::control::{DeleteVolumeRequest, ProtectVolumeRequest, Volume};
 use cairn_api::holder::AttachedTo;
-use cairn_api::labels::ORPHANED;
 use cairn_api::limits::CLAIM_BYTES_MAX;
+use cairn_api::notes::ORPHANED;
 use cairn_client::Failure;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -124,7 +124,7 @@ pub(super) async fn look(context: &Context, health_report: &HealthReport, claims
     let wanted: Option<String> = claims
         .bound(volume)
         .and_then(|(object, claim)| manifest(object, claim, claims.namespace_of(claim)?));
-    let since: Option<i64> = volume.labels.get(ORPHANED).and_then(|since| since.parse().ok());
+    let since: Option<i64> = ORPHANED.read(&volume.labels);
     let is_due: bool = since
         .zip(context.args.orphans_to_bin_after)
         .is_some_and(|(since, wait)| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cairn_api::control::{UpdateVolumeRequest, Volume, VolumeState};
 use cairn_api::labels::DRIVER;
-use cairn_api::labels::{CLAIM, ORPHANED};
+use cairn_api::notes::{CLAIM, Change, ORPHANED};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -73,7 +73,7 @@ impl Claims {
     /// NAMESPACE/NAME of the claim that has the volume, or had it last.
     pub(super) fn name(&self, volume: &Volume) -> Option<String> {
         let Some((_, claim)) = self.bound(volume) else {
-            return volume.labels.get(CLAIM).cloned();
+            return CLAIM.text(&volume.labels).map(str::to_owned);
         };
         Some(shortened(
             &format!("{}/{}", claim.namespace()?, claim.name_any()),
@@ -83,7 +83,7 @@ impl Claims {
 
     /// Whether a volume that is marked as an orphan still is one, and is not retained either.
     pub(super) fn is_abandoned(&self, volume: &Volume) -> bool {
-        !self.handles.contains(&volume.name) && !self.changes(volume, 0).contains_key(ORPHANED)
+        !self.handles.contains(&volume.name) && !ORPHANED.is_set(&self.changes(volume, 0))
     }
 
     /// The labels that have to change; an empty value removes one.
@@ -93,19 +93,14 @@ impl Claims {
         // The PersistentVolume comes after the volume.
         let is_wanted: bool =
             self.volumes.contains_key(&volume.name) || made_for.is_some_and(|uid| self.claims.contains_key(uid));
-        let is_orphan: bool = !is_wanted && (made_for.is_some() || volume.labels.contains_key(CLAIM));
-        let since = is_orphan.then(|| {
-            volume
-                .labels
-                .get(ORPHANED)
-                .cloned()
-                .unwrap_or_else(|| now_s.to_string())
-        });
-        [(ORPHANED, since), (CLAIM, self.name(volume))]
-            .into_iter()
-            .filter(|(key, value)| volume.labels.get(*key) != value.as_ref())
-            .map(|(key, value)| (key.to_owned(), value.unwrap_or_default()))
-            .collect()
+        let is_orphan: bool = !is_wanted && (made_for.is_some() || CLAIM.is_set(&volume.labels));
+        let since: Option<Change> = if is_orphan {
+            (!ORPHANED.is_set(&volume.labels)).then(|| ORPHANED.set(&now_s))
+        } else {
+            ORPHANED.update(&volume.labels, None)
+        };
+        let claim: Option<Change> = CLAIM.update(&volume.labels, self.name(volume).as_deref());
+        since.into_iter().chain(claim).collect()
     }
 
     /// Brings a volume's labels up to date.
@@ -119,11 +114,7 @@ impl Claims {
         if labels.is_empty() || volume.state() == VolumeState::Deleting {
             return Ok(());
         }
-        let request = UpdateVolumeRequest {
-            name: volume.name.clone(),
-            labels,
-            ..Default::default()
-        };
+        let request = UpdateVolumeRequest::labelling(&volume.name, labels);
         let updated = health_report
             .engines(context)
             .call("its labels were not changed", async |client| {
@@ -158,7 +149,7 @@ mod tests {
         volume.labels.extend(claims.changes(volume, now_s));
         volume.labels.retain(|_, value| !value.is_empty());
         assert!(claims.changes(volume, now_s + 1).is_empty(), "it is written once");
-        volume.labels.get(ORPHANED).map(|since| since.parse().unwrap())
+        ORPHANED.text(&volume.labels).map(|since| since.parse().unwrap())
     }
 
     #[test]
@@ -172,7 +163,7 @@ mod tests {
         assert_eq!(look(&mut volume, Some("Bound"), true, 2), None);
         assert_eq!(look(&mut volume, Some("Released"), false, 3), Some(3));
         assert_eq!(look(&mut volume, None, false, 4), Some(3));
-        assert_eq!(volume.labels[CLAIM], "shop/db");
+        assert_eq!(volume.labels[CLAIM.key()], "shop/db");
         assert_eq!(look(&mut volume, Some("Available"), false, 5), None);
     }
 

@@ -6,6 +6,7 @@
 
 use cairn_api::claims::manifest_warning;
 use cairn_api::control::Volume;
+use cairn_api::notes::NEARLY_FULL;
 use cairn_api::units::ByteSize;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
@@ -17,8 +18,6 @@ use crate::conditions::{Finding, State};
 use crate::context::Context;
 use crate::engines::thousandths;
 
-/// The volume's label that the CSI driver writes.
-const NEARLY_FULL: &str = "cairn.storage/nearly-full";
 /// The class's limit, which the CSI driver leaves in the PersistentVolume.
 const CLASS_LIMIT: &str = "growUpTo";
 /// The claim's annotation that goes before it.
@@ -31,10 +30,7 @@ const MIB: u64 = 1 << 20;
 
 /// Whether its filesystem is nearly full at the size that the volume has now.
 pub(super) fn is_nearly_full(volume: &Volume) -> bool {
-    volume
-        .labels
-        .get(NEARLY_FULL)
-        .is_some_and(|size| size.parse() == Ok(volume.size_bytes))
+    NEARLY_FULL.read(&volume.labels) == Some(volume.size_bytes)
 }
 
 /// Enlarges the volume's claim if it needs that and may, and says how it is.
@@ -155,7 +151,7 @@ mod tests {
         assert_eq!(next_bytes(MIB, 0), None);
         let volume = |size_bytes: u64| Volume {
             size_bytes,
-            labels: [(NEARLY_FULL.to_owned(), "4096".to_owned())].into(),
+            labels: [NEARLY_FULL.set(&4096)].into(),
             ..Volume::default()
         };
         assert!(is_nearly_full(&volume(4096)) && !is_nearly_full(&volume(8192)));

@@ -3,11 +3,9 @@
 //! The node plugin has no access to the Kubernetes API. It tags the point before each pod with the pod's uid, and the operator looks the
 //! revision up. A pod that is gone by then counts as a revision of its own, across which nothing is rolled back.
 
-use std::collections::HashMap;
-
 use cairn_api::control::{GetVolumeRequest, ProtectVolumeRequest, RevisionChange, UpdateVolumeRequest, Volume};
-use cairn_api::history::{Point, Rollout};
-use cairn_api::labels::ROLLOUT;
+use cairn_api::history::Point;
+use cairn_api::notes::{ROLLOUT, Rollout};
 use cairn_client::Engines;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -30,11 +28,7 @@ fn revision_of(pod: &Pod) -> Option<String> {
 }
 
 pub(crate) fn known(volume: &Volume) -> Rollout {
-    volume
-        .labels
-        .get(ROLLOUT)
-        .and_then(|label| Rollout::of_label(label))
-        .unwrap_or_default()
+    ROLLOUT.read(&volume.labels).unwrap_or_default()
 }
 
 /// Whether every pod that has started on the volume was considered.
@@ -43,7 +37,7 @@ pub(crate) fn is_noted(volume: &Volume) -> bool {
         known(volume).seen.get(),
         volume.replicas.iter().filter_map(|replica| replica.status.as_ref()),
     );
-    (!volume.recovery_points || volume.labels.contains_key(ROLLOUT))
+    (!volume.recovery_points || ROLLOUT.is_set(&volume.labels))
         && statuses.all(|status| status.latest_start_point <= seen)
 }
 
@@ -136,11 +130,7 @@ pub(super) async fn note(
         };
         rollout.revision = pods.iter().filter(is_running).find_map(revision_of).unwrap_or_default();
     }
-    let request: UpdateVolumeRequest = UpdateVolumeRequest {
-        name: volume.name.clone(),
-        labels: HashMap::from([(ROLLOUT.to_owned(), rollout.to_label())]),
-        ..Default::default()
-    };
+    let request: UpdateVolumeRequest = UpdateVolumeRequest::labelling(&volume.name, [ROLLOUT.set(&rollout)]);
     engines
         .renewed()
         .call_once("its revision was not noted", async |client| {

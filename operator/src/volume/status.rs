@@ -1,7 +1,7 @@
 //! Computes a `Volume`'s status, without I/O. It contains nothing that changes with every write or leader election.
 
 use cairn_api::control::{Health, Replica, Volume};
-use cairn_api::labels::ORPHANED;
+use cairn_api::notes::ORPHANED;
 use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_api::units::ByteSize;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -60,7 +60,7 @@ pub(super) fn status(
     generation: i64,
 ) -> VolumeStatus {
     let limits = volume.limits.unwrap_or_default();
-    let orphaned = || Timestamp::from_second(volume.labels.get(ORPHANED)?.parse().ok()?).ok();
+    let orphaned = || Timestamp::from_second(ORPHANED.read(&volume.labels)?).ok();
     let shown = |replica: &Replica, state: &str| ReplicaStatus {
         node: replica.node.clone(),
         disk: replica.disk_id.clone(),

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use cairn_api::control::{UpdateVolumeRequest, Volume};
-use cairn_api::labels::{CLASS, SLEEP_CHANGED, SLEEPING};
+use cairn_api::labels::{SLEEP_CHANGED, SLEEPING};
+use cairn_api::notes::CLASS;
 use cairn_api::reserved::parse_asleep;
 use cairn_api::spec::VolumeSpec;
 use cairn_client::Failure;
@@ -55,25 +56,21 @@ async fn label(
     volume: &Volume,
     claim: &PersistentVolumeClaim,
 ) -> Result<(), Failure> {
-    let class: Option<&String> = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+    let class: Option<&str> = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     let wanted = context
         .args
         .usage_labels
         .iter()
-        .map(|key| (key.as_str(), claim.labels().get(key)))
-        .chain([(CLASS, class)]);
+        .map(|key| (key.as_str(), claim.labels().get(key)));
     let labels: HashMap<String, String> = wanted
         .filter(|(key, value)| volume.labels.get(*key) != value.filter(|value| !value.is_empty()))
         .map(|(key, value)| (key.to_owned(), value.cloned().unwrap_or_default()))
+        .chain(CLASS.update(&volume.labels, class.filter(|class| !class.is_empty())))
         .collect();
     if labels.is_empty() {
         return Ok(());
     }
-    let request: UpdateVolumeRequest = UpdateVolumeRequest {
-        name: volume.name.clone(),
-        labels,
-        ..Default::default()
-    };
+    let request: UpdateVolumeRequest = UpdateVolumeRequest::labelling(&volume.name, labels);
     health_report
         .engines(context)
         .call_once("its labels were not changed", async |client| {

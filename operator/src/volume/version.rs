@@ -4,6 +4,7 @@
 //! object loses its spec, so that it changes nothing, and later edits count again.
 
 use cairn_api::control as api;
+use cairn_api::notes::SPEC_VERSION;
 use kube::ResourceExt as _;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
@@ -12,9 +13,6 @@ use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
 use crate::crds::{Volume, VolumeSpec};
 use crate::health::HealthReport;
-
-/// Its value is a [`Version`], as JSON.
-const LABEL: &str = "cairn.storage/spec-version";
 
 /// When the object was created, and its generation.
 type Version = (i64, i64);
@@ -30,9 +28,8 @@ fn judge(volume: &api::Volume, mirror: &Volume) -> Verdict {
     let created: i64 = mirror.creation_timestamp().map_or(0, |time| time.0.as_second());
     let own: Version = (created, mirror.metadata.generation.unwrap_or_default());
     let is_empty: bool = mirror.spec == VolumeSpec::default();
-    match volume
-        .labels
-        .get(LABEL)
+    match SPEC_VERSION
+        .text(&volume.labels)
         .and_then(|text| serde_json::from_str::<Version>(text).ok())
     {
         // Most volumes never have a spec.
@@ -53,11 +50,8 @@ pub(super) async fn admit(
     match judge(volume, mirror) {
         Verdict::Known => Ok(true),
         Verdict::New(version) => {
-            let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest {
-                name: volume.name.clone(),
-                labels: [(LABEL.to_owned(), json!(version).to_string())].into(),
-                ..Default::default()
-            };
+            let request: api::UpdateVolumeRequest =
+                api::UpdateVolumeRequest::labelling(&volume.name, [SPEC_VERSION.set(&json!(version).to_string())]);
             let recorded = health_report
                 .engines(context)
                 .call_once("its labels were not changed", async |client| {
@@ -102,7 +96,7 @@ mod tests {
         let of = |recorded: &str, generation: i64, replicas: Option<u32>| {
             let metadata = json!({"creationTimestamp": "1970-01-01T00:01:00Z", "generation": generation});
             let mirror = serde_json::from_value(json!({"metadata": metadata, "spec": {"replicas": replicas}})).unwrap();
-            let labels = [(LABEL.to_owned(), recorded.to_owned())].into();
+            let labels = [SPEC_VERSION.set(recorded)].into();
             judge(
                 &api::Volume {
                     labels,

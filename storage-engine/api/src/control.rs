@@ -50,6 +50,17 @@ impl Volume {
     }
 }
 
+impl UpdateVolumeRequest {
+    /// The request that makes these changes to a volume's labels, and no others.
+    pub fn labelling(volume: &str, changes: impl IntoIterator<Item = crate::notes::Change>) -> Self {
+        Self {
+            name: volume.to_owned(),
+            labels: changes.into_iter().collect(),
+            ..Self::default()
+        }
+    }
+}
+
 impl Disk {
     /// Its condition. `state` says the same in words, for people only.
     pub fn condition(&self) -> DiskCondition {

@@ -83,43 +83,6 @@ impl Revert {
     }
 }
 
-/// What a volume's label [`crate::labels::ROLLOUT`] says.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Rollout {
-    /// The last point before a pod that was considered.
-    pub seen: SnapshotId,
-    /// When a pod without a revision, such as a Job's, last started; 0 if none has since `point`.
-    pub job_unix_s: u64,
-    /// The point before the first pod of `revision`.
-    pub point: SnapshotId,
-    /// The revision of the latest pod.
-    pub revision: String,
-    /// The revision of the pods before the point; empty if there were none, or it is unknown.
-    pub previous: String,
-}
-
-impl Rollout {
-    /// The label's value.
-    pub fn to_label(&self) -> String {
-        format!(
-            "{},{},{},{},{}",
-            self.seen, self.job_unix_s, self.point, self.revision, self.previous
-        )
-    }
-
-    /// `None` if the value is malformed.
-    pub fn of_label(value: &str) -> Option<Self> {
-        let [seen, job, point, revision, previous]: [&str; 5] = Vec::from_iter(value.split(',')).try_into().ok()?;
-        Some(Self {
-            seen: SnapshotId(seen.parse().ok()?),
-            job_unix_s: job.parse().ok()?,
-            point: SnapshotId(point.parse().ok()?),
-            revision: revision.to_owned(),
-            previous: previous.to_owned(),
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -19,6 +19,7 @@ pub mod iscsi;
 pub mod labels;
 pub mod limits;
 pub mod names;
+pub mod notes;
 pub mod quota;
 pub mod reason;
 #[cfg(test)]

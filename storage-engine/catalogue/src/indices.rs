@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId, SnapshotId};
-use cairn_api::labels::COPY_LEASE;
+use cairn_api::notes::COPY_LEASE;
 
 use crate::member_changes::MemberChanges;
 use crate::pages::Pages;
@@ -111,7 +111,7 @@ impl Record for VolumeRecord {
                 .map(|_| VolumeKey::Dependent),
             (self.size_bytes != self.created_bytes).then_some(VolumeKey::Expanded),
             self.policy.protection.points.map(|_| VolumeKey::WithPoints),
-            self.policy.labels.contains_key(COPY_LEASE).then_some(VolumeKey::Leased),
+            COPY_LEASE.is_set(&self.policy.labels).then_some(VolumeKey::Leased),
             self.sharing.iscsi.as_ref().map(|_| VolumeKey::Exported),
         ];
         keys.into_iter()

@@ -69,7 +69,7 @@ pub struct VolumePolicy {
     pub is_strict: bool,
     /// The node that its only replica has left for a drain, and goes back to.
     pub home: Option<NodeId>,
-    /// What programs have noted. The catalogue does not read it.
+    /// The user's labels, the settings that are stored as labels, and [`cairn_api::notes`]. The catalogue's rules read some of Cairn's.
     pub labels: BTreeMap<String, String>,
     /// Its protection from mistakes.
     pub protection: Protection,

@@ -1,7 +1,7 @@
 //! When a volume may sleep, and when its backup may go. `docs/internals/sleep.md` has the argument.
 
 use cairn_api::ids::GroupId;
-use cairn_api::labels::COPY;
+use cairn_api::notes::COPY;
 use cairn_api::reserved::{ASLEEP, parse_asleep};
 
 use crate::catalogue::Catalogue;
@@ -30,7 +30,7 @@ pub fn obstacle(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<&'static
         ),
         (volume.sharing.is_active(), "it is shared or exported: detach it"),
         (
-            volume.policy.labels.contains_key(COPY),
+            COPY.is_set(&volume.policy.labels),
             "it is part of a copy: remove it from that",
         ),
         (

@@ -2,15 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::labels::{COPY, COPY_CONFIGURED, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, COPY_SALVAGED, COPY_UNMET};
+use cairn_api::notes::{COPY_MARKS, COPY_SALVAGED, MARK_OWN, copy_of};
 use cairn_api::reserved::Owner;
 
-use crate::reports::COPY_REPORT;
-
-/// The start of the labels that mark what a member holds.
-pub const MARK_PREFIX: &str = "cairn.storage/copy.";
-/// The value of a mark for what the volume's own clients have written.
-pub const MARK_OWN: &str = "own";
 /// How many snapshots a member may have beside those of rounds. The rest of a volume's 1,000 is reserved for rounds and failovers.
 pub const SNAPSHOTS_MAX: usize = 990;
 
@@ -27,25 +21,9 @@ pub fn check_snapshots<'a>(volume: &str, names: impl Iterator<Item = &'a str>, m
 
 /// Whether a volume is a member into which no round was written since its clients last had it. A worker marks a volume before it writes.
 pub fn holds_own_writes(labels: &BTreeMap<String, String>) -> bool {
-    let is_doubt = |(key, value): (&String, &String)| {
-        key == COPY_LEFT || key.starts_with(COPY_SALVAGED) || (key.starts_with(MARK_PREFIX) && value != MARK_OWN)
-    };
-    labels.contains_key(COPY) && !labels.iter().any(is_doubt)
-}
-
-/// The update of labels that takes a volume out of a copy. Its marks stay, since a release needs them.
-pub fn leaving(copy: &str) -> BTreeMap<String, String> {
-    let removed = [
-        COPY,
-        COPY_LEASE,
-        COPY_LEASE_OVER,
-        COPY_REPORT,
-        COPY_CONFIGURED,
-        COPY_UNMET,
-    ]
-    .map(|key| (key, ""));
-    let all = removed.into_iter().chain([(COPY_LEFT, copy)]);
-    all.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    copy_of(labels).is_some()
+        && COPY_SALVAGED.members(labels).next().is_none()
+        && COPY_MARKS.members(labels).all(|(_, mark)| mark == MARK_OWN)
 }
 
 #[cfg(test)]
@@ -62,11 +40,15 @@ mod tests {
 
     #[test]
     fn any_sign_of_a_round_outweighs_a_mark_of_own_writes() {
-        let own: BTreeMap<String, String> = [(COPY, "shop@1"), ("cairn.storage/copy.1.2.0", MARK_OWN)]
+        let own: BTreeMap<String, String> = [("cairn.storage/copy", "shop@1"), ("cairn.storage/copy.1.2.0", MARK_OWN)]
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .into();
         assert!(holds_own_writes(&own) && !holds_own_writes(&BTreeMap::new()));
-        for key in ["cairn.storage/copy.1.1.7", "cairn.storage/copy-salvaged.1", COPY_LEFT] {
+        for key in [
+            "cairn.storage/copy.1.1.7",
+            "cairn.storage/copy-salvaged.1",
+            "cairn.storage/copy-left",
+        ] {
             let mut doubtful: BTreeMap<String, String> = own.clone();
             doubtful.insert(key.to_owned(), "no-round".to_owned());
             assert!(!holds_own_writes(&doubtful), "{key}");

@@ -1,7 +1,7 @@
 //! How volumes, times and foreign text are written for people.
 
 use cairn_api::control::Volume;
-use cairn_api::labels::CLAIM;
+use cairn_api::notes::CLAIM;
 
 /// Seconds in the largest unit of which they are at least two.
 pub fn span(seconds: u64) -> String {
@@ -33,7 +33,7 @@ pub fn printable_lines(text: &str) -> String {
 
 /// NAMESPACE/NAME of the PVC that has a volume, or had it last.
 pub fn claim_of(volume: &Volume) -> Option<String> {
-    volume.labels.get(CLAIM).map(|claim| printable(claim))
+    CLAIM.text(&volume.labels).map(printable)
 }
 
 /// What to write for a volume in a command: its PVC, if that leads to it and needs no quotes.

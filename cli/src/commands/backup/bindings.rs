@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::labels::CLAIM;
+use cairn_api::notes;
 use cairn_backup::{BackupId, Candidate, Error, Manifest, Matches, Origin, Repository};
 
 /// A backup that a volume got while a PVC had it.
@@ -25,7 +25,7 @@ pub(super) fn owner(manifest: &Manifest) -> Option<Owner> {
         let field = |name: &str| claim["metadata"][name].as_str().map(str::to_owned);
         return field("namespace").zip(field("name"));
     }
-    let (namespace, claim): (&str, &str) = manifest.subject.labels.get(CLAIM)?.split_once('/')?;
+    let (namespace, claim): (&str, &str) = notes::claim(&manifest.subject.labels)?;
     Some((namespace.to_owned(), claim.to_owned()))
 }
 

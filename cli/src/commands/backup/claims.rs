@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairn_api::control::Volume;
-use cairn_api::labels::CLAIM;
+use cairn_api::notes::CLAIM;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_backup::restore::{is_whole, origin_of};
@@ -70,7 +70,7 @@ impl Found {
     /// The same PVC with the content of a manual backup. `None` if another PVC had the volume then, perhaps another tenant's.
     fn with_manual(&self, id: &BackupId, manifest: &Manifest) -> Option<Self> {
         let own: String = format!("{}/{}", namespace_of(&self.objects), self.claim());
-        if manifest.subject.labels.get(CLAIM).is_some_and(|claim| *claim != own) {
+        if CLAIM.text(&manifest.subject.labels).is_some_and(|claim| claim != own) {
             return None;
         }
         let [mut claim, mut volume]: [Value; 2] = self.objects.clone();

@@ -5,12 +5,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
+use cairn_api::notes::CopyRole;
 use cairn_api::units::ByteSize;
 use cairn_backup::replication::{
     self, CopyWorker, INTERVAL_METRIC, Journal, Phase, Placement, Rollback, STANDBY_METRIC, Settings, Status,
 };
 use cairn_backup::{Cluster, Error, Repository, now_unix_s, time_text};
-use cairn_client::reports::CopyRole;
 
 use super::job::{Job, after_changes, to_cli_error};
 use super::lost;

@@ -2,7 +2,8 @@
 //!
 //! It shows what backup workers have recorded in the volumes' labels. The dashboard has no credentials for a repository, and needs none.
 
-use cairn_backup::{LastBackup, now_unix_s};
+use cairn_api::notes::LastBackup;
+use cairn_backup::now_unix_s;
 use cairn_client::reports::has_failed_backup;
 use maud::{Markup, html};
 
@@ -52,7 +53,7 @@ impl State {
     }
 }
 
-fn last(volume: &VolumeView) -> Option<LastBackup<'_>> {
+fn last(volume: &VolumeView) -> Option<LastBackup> {
     LastBackup::of(volume.volume_id, &volume.labels)
 }
 
@@ -91,7 +92,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
                                 th scope="row" { (volume_link(volume)) }
                                 td { (badge(state.tone(), &state.label().to_lowercase())) }
                                 td { (age(volume).as_deref().unwrap_or(NOTHING)) }
-                                td .wide { (last(volume).map_or(NOTHING, |last| last.name)) }
+                                td .wide { (last(volume).map_or_else(|| NOTHING.to_owned(), |last| last.name)) }
                                 td .number .wide { (size(volume.allocated_bytes)) }
                             }
                         }

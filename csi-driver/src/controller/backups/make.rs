@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use cairn_api::control as api;
+use cairn_api::notes::NEEDS_ALL_BLOCKS;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Manifest, Order, Repository};
 use tonic::Status;
 
-use super::{Backups, Member, NEEDS_ALL_BLOCKS, check_together, committed, status};
+use super::{Backups, Member, check_together, committed, status};
 use crate::controller::snapshot_class::{ALLOW_LOST, BackupClass};
 use crate::protocol::csi;
 
@@ -36,7 +37,7 @@ impl Backups {
     ) -> Result<Vec<csi::Snapshot>, Status> {
         let mut labels: BTreeMap<String, String> = BTreeMap::new();
         if !class.allows_lost_blocks {
-            labels.insert(NEEDS_ALL_BLOCKS.to_owned(), "true".to_owned());
+            labels.extend([NEEDS_ALL_BLOCKS.set(&true)]);
         }
         self.make(class, volumes, name, &labels).await
     }

@@ -11,6 +11,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
+use cairn_api::notes::NEEDS_ALL_BLOCKS;
 use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
 use cairn_backup::claims::SAME_VOLUME_MODE;
@@ -30,8 +31,6 @@ use crate::protocol::csi;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Half of what the provisioner allows a call.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
-/// The label of a backup whose group's class allows no lost blocks. The calls that poll a group or its members carry no class.
-const NEEDS_ALL_BLOCKS: &str = "cairn.storage/group-needs-all-blocks";
 /// After a backup's handle: whoever imports it accepts that its group has failed.
 const ALLOW_LOST_BLOCKS: &str = "?allow-lost-blocks";
 
@@ -49,7 +48,7 @@ pub(super) fn is_import(id: &str) -> bool {
 
 /// Whether a backup lacks blocks, and thereby fails its group.
 fn fails_group(manifest: &Manifest) -> bool {
-    manifest.subject.labels.contains_key(NEEDS_ALL_BLOCKS) && manifest.lost.bytes() > 0
+    NEEDS_ALL_BLOCKS.is_set(&manifest.subject.labels) && manifest.lost.bytes() > 0
 }
 
 /// Nothing is final to a sidecar that may have left something behind.
@@ -237,7 +236,7 @@ impl Backups {
     /// Whether a committed backup's group has failed for lost blocks, or still may. The sidecar never polls a ready snapshot again.
     async fn is_held_back(&self, path: &BackupPath, id: BackupId) -> Result<bool, Status> {
         let manifest: Manifest = self.ask(path, move |_, repository, _| repository.manifest(&id)).await?;
-        if !manifest.subject.labels.contains_key(NEEDS_ALL_BLOCKS) {
+        if !NEEDS_ALL_BLOCKS.is_set(&manifest.subject.labels) {
             return Ok(false);
         }
         let others: Vec<BackupPath> = manifest

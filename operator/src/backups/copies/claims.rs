@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use cairn_api::control::Volume;
-use cairn_api::labels::CLAIM;
+use cairn_api::notes::{CLAIM, CLAIM_MANIFEST, copy_name};
 use cairn_backup::Cluster;
-use cairn_backup::replication::{MANIFEST_NOTE, Round};
-use cairn_client::reports::copy_of;
+use cairn_backup::replication::Round;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
@@ -23,7 +22,7 @@ use crate::objects::text;
 async fn unbound(pod: &Pod, bound: &[Claim], round: &Round) -> Result<BTreeMap<String, Volume>> {
     let mut volumes: BTreeMap<String, Volume> = BTreeMap::new();
     for (name, member) in &round.members {
-        if member.shape.notes.contains_key(MANIFEST_NOTE) && bound.iter().all(|claim| claim.volume != *name) {
+        if CLAIM_MANIFEST.is_set(&member.shape.notes) && bound.iter().all(|claim| claim.volume != *name) {
             let (cluster, wanted): (Cluster, String) = (pod.cluster().await?, name.clone());
             volumes.insert(name.clone(), blocking(move |_| cluster.volume(&wanted)).await?);
         }
@@ -56,7 +55,7 @@ pub(super) async fn check_members(pod: &Pod, namespace: &str, copy: String) -> R
     let cluster: Cluster = pod.cluster().await?;
     let members: Vec<Volume> = blocking(move |_| {
         let mut members: Vec<Volume> = Vec::new();
-        let is_member = |volume: &&Volume| copy_of(volume).and_then(|own| own.split('@').next()) == Some(&copy);
+        let is_member = |volume: &&Volume| copy_name(&volume.labels) == Some(&copy);
         cluster.each_volume(|volume| members.extend(Some(volume).filter(is_member).cloned()))?;
         Ok(members)
     })
@@ -102,7 +101,7 @@ pub(super) async fn provide(pod: &Pod, namespace: &str, round: &Round, is_standb
     let bound: Vec<Claim> = find(&pod.client, namespace, &Default::default()).await?;
     for claim in bound.iter().filter(|_| is_standby) {
         if let Some(member) = round.members.get(&claim.volume)
-            && let Some(note) = member.shape.notes.get(MANIFEST_NOTE)
+            && let Some(note) = CLAIM_MANIFEST.text(&member.shape.notes)
         {
             follow_size(&pod.client, namespace, claim, note, member.id()?.size_bytes).await?;
         }
@@ -114,15 +113,13 @@ pub(super) async fn provide(pod: &Pod, namespace: &str, round: &Round, is_standb
     let mut problems: Vec<String> = Vec::new();
     for (volume, member) in &round.members {
         let Some(local) = unbound.get(volume) else { continue };
-        let name: Option<&str> = member
-            .shape
-            .notes
-            .get(CLAIM)
+        let name: Option<&str> = CLAIM
+            .text(&member.shape.notes)
             .and_then(|claim| claim.strip_prefix(namespace)?.strip_prefix('/'));
-        let Some((name, note)) = name.zip(member.shape.notes.get(MANIFEST_NOTE)) else {
+        let Some((name, note)) = name.zip(CLAIM_MANIFEST.text(&member.shape.notes)) else {
             continue;
         };
-        if local.labels.contains_key(CLAIM) {
+        if CLAIM.is_set(&local.labels) {
             problems.extend(is_standby.then(|| format!("PVC {name} was deleted here: bind a new one to PersistentVolume {volume}, and make sure that its reclaim policy is Retain")));
             continue;
         }

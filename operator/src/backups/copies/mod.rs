@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use cairn_api::notes::CopyRole;
 use cairn_api::units::parse_time;
 use cairn_backup::replication::{CopyWorker, Placement, Settings, Status};
 use cairn_backup::{Cluster, Location, Target, now_unix_s};
-use cairn_client::reports::CopyRole;
 use futures::future::join_all;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};

@@ -4,7 +4,7 @@
 //! has been on the revision since before then stays as it is, whatever it went through earlier.
 
 use cairn_api::control::{RevisionChange, Volume};
-use cairn_api::history::Rollout;
+use cairn_api::notes::Rollout;
 
 use crate::volume::rollout;
 

@@ -2,7 +2,8 @@
 
 use cairn_api::claims::PROVISIONED_FOR;
 use cairn_api::control::{BinEntry, DeleteVolumeRequest, ListBinRequest, UndeleteVolumesRequest, Volume};
-use cairn_api::labels::{CLAIM, DRIVER};
+use cairn_api::labels::DRIVER;
+use cairn_api::notes::CLAIM;
 use cairn_backup::{now_unix_s, parse_instant};
 use cairn_client::{Engines, Kind};
 use serde_json::Value;
@@ -50,7 +51,7 @@ fn is_deliberate(claim: &Value, volume: &Value) -> bool {
 }
 
 /// NAMESPACE/NAME of a volume's last PVC, by its label, or else by the CSI driver's note.
-fn last_user(label: Option<&String>, manifest: &str) -> Option<String> {
+fn last_user(label: Option<&str>, manifest: &str) -> Option<String> {
     let noted = || {
         Some(
             serde_json::from_str::<Value>(manifest).ok()?[PROVISIONED_FOR]
@@ -58,11 +59,14 @@ fn last_user(label: Option<&String>, manifest: &str) -> Option<String> {
                 .to_owned(),
         )
     };
-    label.filter(|claim| !claim.is_empty()).cloned().or_else(noted)
+    label
+        .filter(|claim| !claim.is_empty())
+        .map(str::to_owned)
+        .or_else(noted)
 }
 
 fn is_last_user(volume: &Volume, namespace: &str, claim: &str) -> bool {
-    last_user(volume.labels.get(CLAIM), &volume.claim_manifest) == Some(format!("{namespace}/{claim}"))
+    last_user(CLAIM.text(&volume.labels), &volume.claim_manifest) == Some(format!("{namespace}/{claim}"))
 }
 
 pub(super) fn used_bytes(volume: &Volume) -> Option<u64> {

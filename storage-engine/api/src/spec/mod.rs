@@ -12,7 +12,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use crate::labels::OWN_PREFIX;
+use crate::notes::OWN_PREFIX;
 pub use table::{PLACEMENTS, SETTINGS, VolumeSpec};
 
 /// Before a label's key, among the names of settings.

@@ -3,7 +3,7 @@
 use super::{Access, Content, Life, Role, State};
 use crate::control::{RevertRecord, RevertStage, Volume, VolumeState};
 use crate::holder::AttachedTo;
-use crate::labels::{COPY, COPY_LEFT};
+use crate::notes::copy_of;
 use crate::reserved::LOST_KEY;
 
 impl Volume {
@@ -49,7 +49,7 @@ impl From<&Volume> for State {
             AttachedTo::Nobody | AttachedTo::Revert => Access::Free,
             AttachedTo::User(_) => Access::Exclusive,
         };
-        let is_member: bool = volume.labels.contains_key(COPY) && !volume.labels.contains_key(COPY_LEFT);
+        let is_member: bool = copy_of(&volume.labels).is_some();
         let role: Role = match (is_member, access == Access::Fenced) {
             (false, _) => Role::None,
             (true, false) => Role::Primary,

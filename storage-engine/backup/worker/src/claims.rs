@@ -2,10 +2,9 @@
 
 use cairn_api::claims::OMITTED;
 use cairn_api::labels::DRIVER;
+use cairn_api::notes::OBJECTS;
 use cairn_backup_core::format::Manifest;
 use serde_json::{Map, Value, json};
-
-use crate::create::KUBERNETES_LABEL;
 
 /// After a backup's handle: the CSI driver restores it only with the volume mode that it had. Kubernetes checks that against a
 /// VolumeSnapshotContent, but whoever writes one for a tenant may not be able to read the backup.
@@ -25,7 +24,7 @@ pub fn left_out(manifest: &Manifest) -> Option<String> {
 }
 
 fn parse(manifest: &Manifest) -> Option<[Value; 2]> {
-    serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()
+    serde_json::from_str(OBJECTS.text(&manifest.subject.labels)?).ok()
 }
 
 /// What [`portable`] drops of a PersistentVolume, in words.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
+use cairn_api::notes::Change;
 use cairn_backup_core::{Error, Result};
 use cairn_client::{Client, Engines, Failure, Kind};
 use tokio::runtime::Handle;
@@ -47,20 +48,6 @@ pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::NotFound(_)) => Ok(None),
         result => result.map(Some),
-    }
-}
-
-pub(crate) fn labelling(
-    volume: &str,
-    labels: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
-) -> api::UpdateVolumeRequest {
-    api::UpdateVolumeRequest {
-        name: volume.to_owned(),
-        labels: labels
-            .into_iter()
-            .map(|(key, value)| (key.into(), value.into()))
-            .collect(),
-        ..Default::default()
     }
 }
 
@@ -142,13 +129,9 @@ impl Cluster {
         })
     }
 
-    /// Sets labels of a volume. An empty value removes one.
-    pub fn label(
-        &self,
-        volume: &str,
-        labels: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
-    ) -> Result<()> {
-        let request: api::UpdateVolumeRequest = labelling(volume, labels);
+    /// Changes labels of a volume.
+    pub fn label(&self, volume: &str, changes: impl IntoIterator<Item = Change>) -> Result<()> {
+        let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest::labelling(volume, changes);
         self.call(&format!("cannot label volume '{volume}'"), async |client| {
             client.update_volume(request.clone()).await
         })

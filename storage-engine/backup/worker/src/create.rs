@@ -3,26 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control as api;
-use cairn_api::labels::{COPY, KEY_NAME, POOL, TENANT, ZONES};
+use cairn_api::notes::{CUTS, KEY_NAME, Note, POOL, TENANT, ZONES, is_transient};
 use cairn_api::reserved::ASLEEP;
 use cairn_backup_core::backup::{Committed, Request};
 use cairn_backup_core::format::{BackupId, Id, Manifest, Subject, check_name};
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
-use cairn_client::reports::{BACKUP_DUE, ORIGIN_CONFIRMED, ORIGIN_DAMAGED, SCRUBBED};
 
 use crate::cluster::{Cluster, Progress, if_found};
-use crate::failures::{self, Stage};
-use crate::latest;
-use crate::leases;
+use crate::failures::Stage;
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
 
 use crate::target::{IDLE_MAX, look};
 use crate::times::time_text;
-
-/// The label of a backup that holds its PersistentVolumeClaim and PersistentVolume, as a JSON array.
-pub const KUBERNETES_LABEL: &str = "cairn.storage/objects";
 
 /// Beyond so much data, a worker may need more memory than the chart gives it: it holds the names of all packs.
 const LARGE_BYTES: u64 = 12 << 40;
@@ -110,27 +104,16 @@ const fn first_id(volume: &api::Volume) -> u64 {
 /// What a backup notes of its volume, for restores and for usage reports.
 fn labels_of(volume: &api::Volume) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
-    let transient: [&str; 9] = [
-        failures::CUT,
-        ORIGIN_CONFIRMED,
-        SCRUBBED,
-        failures::LABELS,
-        latest::LABEL,
-        leases::LABELS,
-        COPY,
-        BACKUP_DUE,
-        ORIGIN_DAMAGED,
-    ];
-    labels.retain(|key, _| !transient.iter().any(|start| key.starts_with(start)));
+    labels.retain(|key, _| !is_transient(key));
     let terms: api::VolumeTerms = volume.terms.clone().unwrap_or_default();
     let key_name: String = volume.encryption.clone().unwrap_or_default().key_name;
-    for (key, value) in [
+    for (note, value) in [
         (TENANT, terms.tenant),
         (ZONES, terms.zones.join(",")),
         (KEY_NAME, key_name),
         (POOL, volume.pool.clone()),
     ] {
-        labels.extend((!value.is_empty()).then(|| (key.to_owned(), value)));
+        labels.extend((!value.is_empty()).then(|| note.set(&value)));
     }
     labels
 }
@@ -318,11 +301,11 @@ impl Cluster {
         let mut lacking: Vec<String> = order.volumes.keys().cloned().collect();
         lacking.retain(|volume| done.iter().all(|id| id.volume != *volume));
         let name: String = name_for(repository, &order.name);
-        let label: String = failures::cut_label(&name);
+        let told: Note<str> = CUTS.of(&name);
         let cut = || {
             let (mut there, mut is_begun): (Vec<api::Snapshot>, bool) = (Vec::new(), !done.is_empty());
             for volume in &lacking {
-                is_begun |= self.source(volume)?.labels.contains_key(&label);
+                is_begun |= told.is_set(&self.source(volume)?.labels);
                 let all: Vec<api::Snapshot> = self.snapshots(repository, volume)?;
                 there.extend(all.into_iter().find(|snapshot| snapshot.name == name));
             }
@@ -343,7 +326,7 @@ impl Cluster {
         };
         let snapshots: Vec<api::Snapshot> =
             cut().inspect_err(|error| self.report_unprepared(repository, &lacking, error))?;
-        lacking.iter().for_each(|volume| self.report(volume, &label, &name));
+        lacking.iter().for_each(|volume| self.report(volume, told.set(&name)));
         for snapshot in &snapshots {
             self.try_end_leases(repository, snapshot);
         }

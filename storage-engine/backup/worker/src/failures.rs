@@ -5,27 +5,16 @@
 //! their own, since one that is half done cannot begin again. A commit also removes every such label whose snapshot is gone.
 
 use cairn_api::control as api;
+use cairn_api::notes::{BACKUP_DUE, CUTS, FAILED_BACKUPS, FailedAt, LastBackup, Note, UNOPENED, failed_backup, short};
 use cairn_api::reserved::ASLEEP;
 use cairn_api::reserved::Owner;
 use cairn_backup_core::format::RepositoryKey;
 use cairn_backup_core::{Error, Repository, Result};
-pub(crate) use cairn_client::reports::FAILED_BACKUP as LABELS;
 
 use crate::cluster::Cluster;
-use crate::latest::{self, Labels, LastBackup};
-use crate::reports::due_label;
+use crate::latest::{self, Labels};
 use crate::snapshots::prefix;
 use crate::target::Target;
-
-/// Ends the value of a label for a backup that has failed before it had a snapshot.
-const UNOPENED: &str = "unopened";
-
-/// The start of the labels of backups whose instant was told before their commit. The value is the snapshot's name.
-pub(crate) const CUT: &str = "cairn.storage/cut-";
-
-pub(crate) fn cut_label(snapshot: &str) -> String {
-    format!("{CUT}{snapshot}")
-}
 
 /// What has become of a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,12 +23,6 @@ pub(crate) enum Stage<'a> {
     Failed,
     /// With the backup's name.
     Committed(&'a str),
-}
-
-/// The label that would name a snapshot if its backup failed.
-fn own_label(repository: &Repository, snapshot: &api::Snapshot) -> String {
-    let kind: &str = if snapshot.together_id == 0 { "backup" } else { "group" };
-    format!("{LABELS}{kind}-{:.8}", repository.key().id().to_string())
 }
 
 impl Cluster {
@@ -64,11 +47,11 @@ impl Cluster {
     }
 
     pub(crate) fn report_without_snapshot(&self, key: &RepositoryKey, volumes: &[String]) {
-        let label: String = format!("{LABELS}target-{:.8}", key.id().to_string());
+        let note: Note<str> = failed_backup(FailedAt::Target, key.id());
         // A sleeping volume cannot have changed since its backup.
         let is_awake = |name: &&String| self.volume_once(name).is_ok_and(|volume| !volume.asleep);
         for volume in volumes.iter().filter(is_awake) {
-            self.report(volume, &label, &(prefix(key) + UNOPENED));
+            self.report(volume, note.set(&(prefix(key) + UNOPENED)));
         }
     }
 
@@ -89,59 +72,65 @@ impl Cluster {
         if volume.volume_id != snapshot.volume_id {
             return Ok(());
         }
-        let own: String = own_label(repository, snapshot);
+        let at: FailedAt = match snapshot.together_id {
+            0 => FailedAt::Backup,
+            _ => FailedAt::Group,
+        };
+        let own: Note<str> = failed_backup(at, repository.key().id());
         let labels: Labels = volume.labels.into_iter().collect();
         let mut changes: Labels = Labels::new();
-        for (label, failed) in labels.iter().filter(|(label, _)| label.starts_with(LABELS)) {
+        for (suffix, failed) in FAILED_BACKUPS.members(&labels) {
+            let note: Note<str> = FAILED_BACKUPS.of(suffix);
+            let is_own: bool = note.key() == own.key();
             let is_over: bool = match stage {
-                _ if *failed == snapshot.name => true,
+                _ if failed == snapshot.name => true,
                 Stage::Begun => false,
-                Stage::Failed => *label == own,
+                Stage::Failed => is_own,
                 Stage::Committed(_) if failed.ends_with(UNOPENED) => failed.starts_with(&prefix(repository.key())),
                 // A success does not make up for the failure of a later backup.
                 Stage::Committed(_) => self
                     .look_up(&volume.name, failed)?
                     .iter()
                     .filter(|failed| failed.state() != api::SnapshotState::Deleting)
-                    .all(|failed| *label == own && failed.index < snapshot.index),
+                    .all(|failed| is_own && failed.index < snapshot.index),
             };
             if is_over {
-                if *label == own && *failed != snapshot.name && Owner::of(failed).is_worker() {
+                if is_own && failed != snapshot.name && Owner::of(failed).is_worker() {
                     self.delete_snapshot(&volume.name, failed)?;
                 }
-                changes.insert(label.clone(), String::new());
+                changes.extend([note.clear()]);
             }
         }
-        let cut: String = cut_label(&snapshot.name);
-        if matches!(stage, Stage::Committed(_)) && labels.contains_key(&cut) {
-            changes.insert(cut, String::new());
+        if matches!(stage, Stage::Committed(_)) {
+            changes.extend(CUTS.of(&snapshot.name).update(&labels, None));
         }
-        let due: String = due_label(repository.key());
-        if stage != Stage::Begun && labels.contains_key(&due) {
-            changes.insert(due, String::new());
+        if stage != Stage::Begun {
+            changes.extend(BACKUP_DUE.of(short(repository.key().id())).update(&labels, None));
         }
         match stage {
             Stage::Begun => {}
             // If the sleep fails, its backup is deleted. If not, the volume gets another id.
             Stage::Committed(backup) if backup.starts_with(ASLEEP) => {}
-            Stage::Failed => changes.extend([(own, snapshot.name.clone())]),
+            Stage::Failed => changes.extend([own.set(&snapshot.name)]),
             Stage::Committed(backup) => changes.extend(latest::record(&labels, snapshot, backup)),
         }
         self.change_labels(&volume.name, changes)?;
         match stage {
             Stage::Begun => Ok(()),
-            Stage::Failed | Stage::Committed(_) => self.withdraw_failure(snapshot, &own_label(repository, snapshot)),
+            Stage::Failed | Stage::Committed(_) => self.withdraw_failure(snapshot, &own),
         }
     }
 
     /// Of two workers that make the same backup, one fails when the other commits. Each looks after it has written its own label, so
     /// at least one of them sees both.
-    fn withdraw_failure(&self, snapshot: &api::Snapshot, label: &str) -> Result<()> {
-        let labels: Labels = self.volume_once(&snapshot.volume)?.labels.into_iter().collect();
-        let is_committed: bool = LastBackup::of(snapshot.volume_id, &labels).is_some_and(|last| last.is_of(snapshot));
-        if !is_committed || labels.get(label) != Some(&snapshot.name) {
+    fn withdraw_failure(&self, snapshot: &api::Snapshot, note: &Note<str>) -> Result<()> {
+        let volume: api::Volume = self.volume_once(&snapshot.volume)?;
+        // The last backup may be of an earlier snapshot with the same name.
+        let is_committed: bool = LastBackup::of(snapshot.volume_id, &volume.labels)
+            .is_some_and(|last| last.snapshot == snapshot.name && !latest::precedes(&last, snapshot));
+        if !is_committed || note.text(&volume.labels) != Some(snapshot.name.as_str()) {
             return Ok(());
         }
-        self.change_labels(&snapshot.volume, [(label.to_owned(), String::new())].into())
+        self.change_labels(&snapshot.volume, [note.clear()].into())
     }
 }

@@ -6,11 +6,11 @@
 //! One wrong clock ends no lease: its holder counts by the later of its own clock and the engines', and the next worker by the earlier.
 //! A snapshot without a lease is left to pruning. CSI takes none, since it has promised the snapshot's instant however long it is away.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
 use cairn_api::control as api;
-use cairn_backup_core::format::RepositoryKey;
+use cairn_api::notes::{BACKUP_LEASES, Decode as _, Note, backup_lease, short};
 use cairn_backup_core::{Repository, Result};
 use cairn_backup_store::now_unix_s;
 
@@ -19,17 +19,11 @@ use crate::latest::Labels;
 use crate::reports::{DEAD_AFTER_S, renewing};
 use crate::snapshots::name_for;
 
-/// Followed by the repository and the snapshot's id. The value is the Unix time at which the lease ends.
-pub(crate) const LABELS: &str = "cairn.storage/backup-lease-";
 /// Workers that are killed in quick succession must not use up a volume's labels.
 const LEASES_MAX: usize = 4;
 
-fn prefix(key: &RepositoryKey) -> String {
-    format!("{LABELS}{:.8}-", key.id().to_string())
-}
-
-fn label(repository: &Repository, snapshot: &api::Snapshot) -> String {
-    format!("{}{}", prefix(repository.key()), snapshot.snapshot_id)
+fn lease(repository: &Repository, snapshot: &api::Snapshot) -> Note<u64> {
+    backup_lease(repository.key().id(), snapshot.snapshot_id)
 }
 
 impl Cluster {
@@ -49,16 +43,13 @@ impl Cluster {
         let renew = || {
             for snapshot in &leased {
                 let now_s: u64 = now_unix_s().max(snapshot.created_unix_s + begun.elapsed().as_secs());
-                self.report(
-                    &snapshot.volume,
-                    &label(repository, snapshot),
-                    &(now_s + DEAD_AFTER_S).to_string(),
-                );
+                let end_s: u64 = now_s + DEAD_AFTER_S;
+                self.report(&snapshot.volume, lease(repository, snapshot).set(&end_s));
             }
         };
         let result: T = renewing(renew, work);
         for snapshot in &leased {
-            self.report(&snapshot.volume, &label(repository, snapshot), "");
+            self.report(&snapshot.volume, lease(repository, snapshot).clear());
         }
         result
     }
@@ -71,11 +62,13 @@ impl Cluster {
     }
 
     fn end_leases(&self, repository: &Repository, newest: &api::Snapshot) -> Result<usize> {
-        let mut leases: Labels = self.volume_once(&newest.volume)?.labels.into_iter().collect();
-        leases.retain(|key, _| key.starts_with(LABELS) && *key != label(repository, newest));
-        let (count, now_s): (usize, u64) = (leases.len(), now_unix_s().min(newest.created_unix_s));
-        leases.retain(|key, end| {
-            key.starts_with(&prefix(repository.key())) && end.parse().is_ok_and(|end_s: u64| end_s < now_s)
+        let mut others: HashMap<String, String> = self.volume_once(&newest.volume)?.labels;
+        others.remove(lease(repository, newest).key());
+        let count: usize = BACKUP_LEASES.members(&others).count();
+        let start: String = short(repository.key().id()) + "-";
+        let now_s: u64 = now_unix_s().min(newest.created_unix_s);
+        let mut leases: Labels = BACKUP_LEASES.clear(&others, |suffix, end| {
+            suffix.starts_with(&start) && u64::decode(end).is_some_and(|end_s| end_s < now_s)
         });
         if leases.is_empty() {
             return Ok(count);
@@ -83,14 +76,13 @@ impl Cluster {
         let backups = repository.backups(Some(&newest.volume))?.into_iter();
         let committed: BTreeSet<String> = backups.map(|id| name_for(repository, &id.name)).collect();
         for snapshot in self.snapshots(repository, &newest.volume)? {
-            let key: String = label(repository, &snapshot);
+            let note: Note<u64> = lease(repository, &snapshot);
             if snapshot.together_id != 0 && newest.together_id == 0 {
-                leases.remove(&key);
-            } else if leases.contains_key(&key) && !committed.contains(&snapshot.name) {
+                leases.remove(note.key());
+            } else if note.is_set(&leases) && !committed.contains(&snapshot.name) {
                 self.delete_snapshot(&snapshot.volume, &snapshot.name)?;
             }
         }
-        leases.values_mut().for_each(String::clear);
         let left: usize = count - leases.len();
         self.change_labels(&newest.volume, leases).map(|()| left)
     }

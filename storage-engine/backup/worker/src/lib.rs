@@ -36,8 +36,7 @@ pub use cairn_backup_core::format::{BackupId, Figures, Lost, Manifest, Origin, R
 pub use cairn_backup_core::{Candidate, Error, Filter, Listed, Matches, Pin, Repository, Result};
 pub use cairn_backup_store::{Bucket, Credentials, Filesystem, Identity, Provider, now_unix_s};
 pub use cluster::{Cluster, Progress};
-pub use create::{AroundCut, KUBERNETES_LABEL, Made, Order};
-pub use latest::LastBackup;
+pub use create::{AroundCut, Made, Order};
 pub use path::BackupPath;
 pub use repair::Repaired;
 pub use scrub::share_at;

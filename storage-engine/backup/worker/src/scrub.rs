@@ -7,22 +7,18 @@
 use std::collections::BTreeSet;
 
 use cairn_api::control::Volume;
-use cairn_backup_core::format::{BackupId, RepositoryKey};
+use cairn_api::notes::{Note, SCRUBBED, short};
+use cairn_backup_core::format::BackupId;
 use cairn_backup_core::{Error, Filter, Repository, Result};
 use cairn_backup_store::now_unix_s;
-use cairn_client::reports::SCRUBBED;
 
 use crate::cluster::{Cluster, if_found};
 use crate::target::SCRUB_DAYS;
 
 const DAY_S: u64 = 86_400;
 
-pub(crate) fn label(key: &RepositoryKey) -> String {
-    format!("{SCRUBBED}{:.8}", key.id().to_string())
-}
-
-fn scrubbed_until(volume: &Volume, label: &str) -> Option<u64> {
-    volume.labels.get(label)?.parse().ok()
+pub(crate) fn scrubbed(repository: &Repository) -> Note<u64> {
+    SCRUBBED.of(short(repository.key().id()))
 }
 
 /// The share of the day that has this time.
@@ -41,8 +37,8 @@ fn due(since_s: u64, now_s: u64) -> (Vec<u8>, u64) {
 impl Cluster {
     /// Reads what is due of a volume's backups, and returns the damage. The next backup does without those objects.
     pub fn scrub_due(&self, repository: &Repository, name: &str) -> Result<Vec<Error>> {
-        let (key, volume): (String, Volume) = (label(repository.key()), self.volume(name)?);
-        let Some(since_s) = scrubbed_until(&volume, &key) else {
+        let (note, volume): (Note<u64>, Volume) = (scrubbed(repository), self.volume(name)?);
+        let Some(since_s) = note.read(&volume.labels) else {
             return Ok(Vec::new());
         };
         let (shares, until_s): (Vec<u8>, u64) = due(since_s, now_unix_s());
@@ -50,16 +46,16 @@ impl Cluster {
             return Ok(Vec::new());
         }
         let damage: Vec<Error> = repository.scrub_some(Some(name), &shares, SCRUB_DAYS)?;
-        self.report(name, &key, &until_s.to_string());
+        self.report(name, note.set(&until_s));
         Ok(damage)
     }
 
     /// The same for all volumes whose backups were not scrubbed yesterday, since daily maintenance reads only today's share.
     pub fn scrub_missed(&self, repository: &Repository) -> Result<Vec<Error>> {
-        let (key, today): (String, u64) = (label(repository.key()), now_unix_s() / DAY_S);
+        let (note, today): (Note<u64>, u64) = (scrubbed(repository), now_unix_s() / DAY_S);
         let mut behind: Vec<String> = Vec::new();
         self.each_volume(|volume| {
-            if scrubbed_until(volume, &key).is_some_and(|time| time / DAY_S + 1 < today) {
+            if note.read(&volume.labels).is_some_and(|time| time / DAY_S + 1 < today) {
                 behind.push(volume.name.clone());
             }
         })?;
@@ -72,48 +68,45 @@ impl Cluster {
 
     /// From now on the volume's backups have to be read regularly, unless that is so already.
     pub fn expect_scrubs(&self, repository: &Repository, name: &str) {
-        let key: String = label(repository.key());
-        if self
-            .volume_once(name)
-            .is_ok_and(|volume| !volume.labels.contains_key(&key))
-        {
-            self.report(name, &key, &now_unix_s().to_string());
+        let note: Note<u64> = scrubbed(repository);
+        if self.volume_once(name).is_ok_and(|volume| !note.is_set(&volume.labels)) {
+            self.report(name, note.set(&now_unix_s()));
         }
     }
 
     /// Ends that, if the volume has no backup left.
     pub(crate) fn stop_expecting_scrubs(&self, repository: &Repository, volume: &Volume) {
-        let key: String = label(repository.key());
-        if volume.labels.contains_key(&key) && repository.backups(Some(&volume.name)).is_ok_and(|all| all.is_empty()) {
-            self.report(&volume.name, &key, "");
+        let note: Note<u64> = scrubbed(repository);
+        if note.is_set(&volume.labels) && repository.backups(Some(&volume.name)).is_ok_and(|all| all.is_empty()) {
+            self.report(&volume.name, note.clear());
         }
     }
 
     /// The same for all volumes, whoever has deleted their backups.
     pub(crate) fn stop_expecting_needless_scrubs(&self, repository: &Repository) -> Result<()> {
-        let key: String = label(repository.key());
+        let note: Note<u64> = scrubbed(repository);
         let mut expected: BTreeSet<String> = BTreeSet::new();
-        self.each_volume(|volume| expected.extend(volume.labels.contains_key(&key).then(|| volume.name.clone())))?;
+        self.each_volume(|volume| expected.extend(note.is_set(&volume.labels).then(|| volume.name.clone())))?;
         // After the labels, each of which follows a backup.
         for id in repository.backups(None)? {
             expected.remove(&id.volume);
         }
-        expected.iter().for_each(|name| self.report(name, &key, ""));
+        expected.iter().for_each(|name| self.report(name, note.clear()));
         Ok(())
     }
 
     /// Records that all of a backup was read. Only the newest counts, since the next one builds on it.
     pub(crate) fn report_read(&self, repository: &Repository, volume: &Volume, id: &BackupId) {
-        let key: String = label(repository.key());
+        let note: Note<u64> = scrubbed(repository);
         let own: Filter = Filter {
             cluster: Some(self.id().to_owned()),
             ..Filter::default()
         };
-        if volume.labels.contains_key(&key)
+        if note.is_set(&volume.labels)
             && let Ok(all) = repository.matches(Some(&id.volume), &own)
             && all.candidates.iter().map(|one| &one.id).max() == Some(id)
         {
-            self.report(&volume.name, &key, &now_unix_s().to_string());
+            self.report(&volume.name, note.set(&now_unix_s()));
         }
     }
 
@@ -124,10 +117,10 @@ impl Cluster {
                 self.report_verified(repository, &backup.id, false);
             }
         }
-        let key: String = label(repository.key());
+        let note: Note<u64> = scrubbed(repository);
         self.each_volume(|volume| {
-            if volume.labels.contains_key(&key) {
-                self.report(&volume.name, &key, &now_unix_s().to_string());
+            if note.is_set(&volume.labels) {
+                self.report(&volume.name, note.set(&now_unix_s()));
             }
         })
     }

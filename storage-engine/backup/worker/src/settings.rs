@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control as api;
-use cairn_api::labels::COPY_CONFIGURED;
+use cairn_api::notes::{COPY_CONFIGURED, Change, SETTINGS};
 use cairn_api::spec::VolumeSpec;
 use cairn_backup_core::Result;
 use cairn_backup_core::format::Subject;
@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::Cluster;
 use crate::stored::settings_from_labels;
 
-const KEY: &str = "cairn.storage/settings";
 pub(crate) const DEFAULT_POOL: &str = "default";
 
 #[derive(Serialize, Deserialize)]
@@ -30,7 +29,7 @@ struct Note {
 }
 
 fn parse(notes: &BTreeMap<String, String>) -> Option<Note> {
-    serde_json::from_str(notes.get(KEY)?).ok()
+    serde_json::from_str(SETTINGS.text(notes)?).ok()
 }
 
 /// The cluster whose volume had the settings among these notes, and all of them.
@@ -88,15 +87,15 @@ impl Cluster {
     }
 
     /// The key and value of the note with a volume's settings.
-    pub(crate) fn note_settings(&self, volume: &api::Volume) -> Result<(String, String)> {
+    pub(crate) fn note_settings(&self, volume: &api::Volume) -> Result<Change> {
         let own: VolumeSpec = self.own_settings(volume)?;
         let note: Note = Note {
             cluster: self.id().to_owned(),
             settings: own.texts().collect(),
             defaults: VolumeSpec::from(volume).changes_from(&own).texts().collect(),
-            is_configured: volume.labels.contains_key(COPY_CONFIGURED),
+            is_configured: COPY_CONFIGURED.is_set(&volume.labels),
         };
-        Ok((KEY.to_owned(), serde_json::json!(note).to_string()))
+        Ok(SETTINGS.set(&serde_json::json!(note).to_string()))
     }
 
     /// Whether the pool of a volume with these settings seems to be missing or to have too few nodes.

@@ -5,19 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::labels::{CLAIM, ORPHANED};
+use cairn_api::notes::{self, BACKUP_DUE, CUTS, FAILED_BACKUPS, LastBackup, OBJECTS, ORPHANED, short};
 use cairn_backup_core::backup::Committed;
 use cairn_backup_core::format::{BackupId, Digest, Lost};
 use cairn_backup_core::{Error, Pin, Repository, Result};
-use cairn_client::reports::FAILED_BACKUP;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Progress};
-use crate::create::{KUBERNETES_LABEL, Order};
-use crate::failures::cut_label;
-use crate::latest::{Labels, LastBackup};
-use crate::reports::{DEAD_AFTER_S, due_label};
-use crate::scrub;
+use crate::create::Order;
+use crate::latest::precedes;
+use crate::reports::DEAD_AFTER_S;
+use crate::scrub::scrubbed;
 use crate::snapshots::{name_for, prefix};
 use crate::target::{IDLE_MAX, look};
 
@@ -26,11 +24,7 @@ const UNKNOWN_AGE_S_MAX: u64 = 3600;
 
 /// So that a restore of its namespace includes it.
 fn claim_objects(volume: &api::Volume) -> Option<String> {
-    let claim: (&str, &str) = volume
-        .labels
-        .get(CLAIM)
-        .filter(|_| !volume.labels.contains_key(ORPHANED))?
-        .split_once('/')?;
+    let claim: (&str, &str) = notes::claim(&volume.labels).filter(|_| !ORPHANED.is_set(&volume.labels))?;
     let [object, mut own]: [Value; 2] = crate::claims::objects(
         &serde_json::from_str(&volume.claim_manifest).ok()?,
         claim,
@@ -51,10 +45,8 @@ fn refuse_losses(volume: &str, lost: &Lost) -> Result<()> {
 }
 
 /// Whether a backup to this repository renews its deadline. One that a wrong clock has put far ahead does not count.
-fn is_uploading(labels: &Labels, repository: &Repository, now_s: u64) -> bool {
-    let due_s: Option<u64> = labels
-        .get(&due_label(repository.key()))
-        .and_then(|due| due.parse().ok());
+fn is_uploading(volume: &api::Volume, repository: &Repository, now_s: u64) -> bool {
+    let due_s: Option<u64> = BACKUP_DUE.of(short(repository.key().id())).read(&volume.labels);
     due_s.is_some_and(|due_s| (now_s..now_s + 2 * DEAD_AFTER_S).contains(&due_s))
 }
 
@@ -115,8 +107,8 @@ impl Cluster {
     /// instant CSI has promised, is known by its snapshot, and counts as running for a day if it was killed.
     fn yield_to_backups(&self, repository: &Repository, name: &str) -> Result<()> {
         let volume: api::Volume = self.volume(name)?;
-        let (labels, now_s): (Labels, u64) = (volume.labels.into_iter().collect(), crate::now_unix_s());
-        let done: Option<LastBackup<'_>> = LastBackup::of(volume.volume_id, &labels);
+        let now_s: u64 = crate::now_unix_s();
+        let done: Option<LastBackup> = LastBackup::of(volume.volume_id, &volume.labels);
         // Without that label, a finished backup looks like a running one.
         let age_s_max: u64 = if done.is_none() {
             UNKNOWN_AGE_S_MAX
@@ -125,19 +117,19 @@ impl Cluster {
         };
         let is_running = |snapshot: &api::Snapshot| {
             let age_s: u64 = snapshot.created_unix_s.abs_diff(now_s);
-            if labels.contains_key(&cut_label(&snapshot.name)) {
+            if CUTS.of(&snapshot.name).is_set(&volume.labels) {
                 return age_s < IDLE_MAX.as_secs();
             }
             !snapshot.name.starts_with(&prefix(repository.key()))
-                && done.is_none_or(|done| done.precedes(snapshot))
-                && !labels
-                    .iter()
-                    .any(|(key, value)| key.starts_with(FAILED_BACKUP) && *value == snapshot.name)
+                && done.as_ref().is_none_or(|done| precedes(done, snapshot))
+                && !FAILED_BACKUPS
+                    .members(&volume.labels)
+                    .any(|(_, failed)| failed == snapshot.name)
                 && age_s < age_s_max
         };
         let remedy: String = match self.snapshots_of_backups(name)?.into_iter().find(is_running) {
             Some(snapshot) => format!("or delete its snapshot {}", snapshot.name),
-            None if is_uploading(&labels, repository, now_s) => "or five minutes if it was killed".to_owned(),
+            None if is_uploading(&volume, repository, now_s) => "or five minutes if it was killed".to_owned(),
             None => return Ok(()),
         };
         Err(Error::Locked(format!(
@@ -153,7 +145,7 @@ impl Cluster {
     ) -> Result<api::Volume> {
         self.yield_to_backups(repository, &order.volume)?;
         let labels: BTreeMap<String, String> = claim_objects(&self.volume(&order.volume)?)
-            .map(|text| (KUBERNETES_LABEL.to_owned(), text))
+            .map(|text| OBJECTS.set(&text))
             .into_iter()
             .collect();
         let backup: Order = Order {
@@ -194,11 +186,7 @@ impl Cluster {
         repository.pin(&pin, &manifest)?;
         // The sleeping volume inherits these labels.
         self.confirm_origin(&order.volume);
-        self.report(
-            &order.volume,
-            &scrub::label(repository.key()),
-            &crate::now_unix_s().to_string(),
-        );
+        self.report(&order.volume, scrubbed(repository).set(&crate::now_unix_s()));
         let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
             order: Some(order.clone()),
             source_backup: pin.to_string(),

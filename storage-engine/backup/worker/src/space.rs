@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control as api;
-use cairn_api::labels::{CLAIM, POOL, TENANT, is_for_reports};
+use cairn_api::notes::{CLAIM, POOL, TENANT, is_for_reports};
 use cairn_api::quota::{BACKUP_SPACE, exceeded};
 use cairn_api::reason::Reason;
 use cairn_api::reserved::ASLEEP;
@@ -49,12 +49,12 @@ impl Cluster {
             let labels: BTreeMap<String, String> = manifest.subject.labels;
             if let Some(owner) = [TENANT, CLAIM]
                 .iter()
-                .find_map(|key| labels.get(*key)?.split('/').next())
+                .find_map(|note| note.text(&labels)?.split('/').next())
             {
                 owner.clone_into(&mut space.tenant);
             }
             space.volume.clone_from(&id.volume);
-            space.pool = labels.get(POOL).cloned().unwrap_or_default();
+            space.pool = POOL.text(&labels).map(str::to_owned).unwrap_or_default();
             space.labels = labels.into_iter().filter(|(key, _)| is_for_reports(key)).collect();
         }
         let measured = volumes.into_iter().map(|(volume_id, (space, packs))| api::BackupSpace {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control::Volume;
-use cairn_api::labels::{KEY_NAME, POOL, SECTOR_SIZE, TENANT, ZONES};
+use cairn_api::notes::{KEY_NAME, Note, POOL, SECTOR_SIZE, TENANT, ZONES};
 use cairn_api::spec::VolumeSpec;
 
 use crate::cluster::Cluster;
@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 ///
 /// Its other labels are left out, since they may be the backup's own.
 pub(crate) fn settings_from_labels(replicas: u32, labels: &BTreeMap<String, String>) -> VolumeSpec {
-    let known: [(&str, &str); 4] = [
+    let known: [(&str, Note<str>); 4] = [
         ("tenant", TENANT),
         ("zones", ZONES),
         ("key-name", KEY_NAME),
@@ -20,7 +20,7 @@ pub(crate) fn settings_from_labels(replicas: u32, labels: &BTreeMap<String, Stri
     ];
     let texts = known
         .into_iter()
-        .filter_map(|(name, key)| Some((name, labels.get(key)?)));
+        .filter_map(|(name, note)| Some((name, note.text(labels)?)));
     VolumeSpec {
         replicas: Some(replicas),
         labels: BTreeMap::new(),
@@ -38,9 +38,9 @@ impl Cluster {
         volume: &Volume,
         labels: &BTreeMap<String, String>,
     ) -> cairn_backup_core::Result<()> {
-        labels
-            .get(SECTOR_SIZE)
-            .filter(|_| !volume.labels.contains_key(SECTOR_SIZE))
-            .map_or(Ok(()), |size| self.label(&volume.name, [(SECTOR_SIZE, size)]))
+        let size: Option<&str> = SECTOR_SIZE.text(labels).filter(|_| !SECTOR_SIZE.is_set(&volume.labels));
+        size.map_or(Ok(()), |size| {
+            self.label(&volume.name, [(SECTOR_SIZE.key().to_owned(), size.to_owned())])
+        })
     }
 }

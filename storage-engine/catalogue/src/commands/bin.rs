@@ -3,7 +3,7 @@
 //! What is in the bin is hidden, and is one more reason for which [`deletion`] retains a hidden record. Purging only removes that reason.
 
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
-use cairn_api::labels::{COPY_LEASE, ORPHANED};
+use cairn_api::notes::{COPY_LEASE, ORPHANED};
 use cairn_core::event::Member;
 
 use super::settings::living;
@@ -95,9 +95,9 @@ pub(crate) fn undelete_volume(catalogue: &Catalogue, group: GroupId, name: &str)
         )));
     }
     (volume.hidden, volume.name) = (false, name.to_owned());
-    volume.policy.labels.remove(ORPHANED);
+    volume.policy.labels.remove(ORPHANED.key());
     // Its copy may have gone on without it, and would never renew that.
-    volume.policy.labels.remove(COPY_LEASE);
+    volume.policy.labels.remove(COPY_LEASE.key());
     let is_newest = |own: &&SnapshotRecord| {
         !catalogue
             .snapshots_of(group)

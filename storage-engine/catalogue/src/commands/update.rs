@@ -1,7 +1,7 @@
 //! Changing several settings of a volume at once, by the rules of the commands that change one each.
 
 use cairn_api::ids::GroupId;
-use cairn_api::labels::OWN_PREFIX;
+use cairn_api::notes::OWN_PREFIX;
 use cairn_api::spec::VolumeSpec;
 
 use super::policy::{LABELS_MAX, check_count, set_labels};

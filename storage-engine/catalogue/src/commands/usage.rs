@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::ids::GroupId;
-use cairn_api::labels::is_for_reports;
+use cairn_api::notes::is_for_reports;
 use cairn_api::units::BLOCK_BYTES;
 
 use crate::accounts::Account;

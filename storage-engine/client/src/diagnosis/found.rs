@@ -1,7 +1,7 @@
 //! The problems that a diagnosis collects.
 
 use cairn_api::control::Volume;
-use cairn_api::labels::{CLAIM, ORPHANED};
+use cairn_api::notes::{CLAIM, ORPHANED};
 use cairn_api::units::counted;
 use serde::Serialize;
 
@@ -79,6 +79,6 @@ impl Found {
 }
 
 pub(super) fn argument(volume: &Volume) -> &str {
-    let claim: Option<&str> = volume.labels.get(CLAIM).map(String::as_str);
-    words::argument(&volume.name, claim, volume.labels.contains_key(ORPHANED))
+    let claim: Option<&str> = CLAIM.text(&volume.labels);
+    words::argument(&volume.name, claim, ORPHANED.is_set(&volume.labels))
 }

@@ -14,6 +14,7 @@ mod witnesses;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control::{IscsiPortal, Replica, Tenant, Volume, VolumeState};
+use cairn_api::notes::copy_of;
 use cairn_api::quota::amount;
 use cairn_api::status::{MemberRole, VolumeHealth};
 pub use found::Problem;
@@ -22,7 +23,7 @@ pub use nodes::full_in_s;
 pub use observation::{Observation, activity};
 
 use crate::problems;
-use crate::reports::{copy_of, fenced_primaries};
+use crate::reports::fenced_primaries;
 use crate::words::printable;
 
 /// The source of the operator's report to the meta leader.
@@ -144,7 +145,7 @@ fn reported(found: &mut Found, seen: &Observation) {
             .cluster
             .volumes
             .iter()
-            .any(|volume| copy_of(volume) == Some(&report.source))
+            .any(|volume| copy_of(&volume.labels) == Some(&report.source))
         {
             continue;
         }

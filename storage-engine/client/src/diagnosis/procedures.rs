@@ -1,15 +1,15 @@
 //! Backups, copies, restores and reverts that have failed or do not go on.
 
 use cairn_api::control::{Volume, VolumeState};
-use cairn_api::labels::COPY_LEFT;
+use cairn_api::notes::{
+    COPY_LEFT, COPY_REPORT, CopyReport, CopyRole, ORIGIN_CONFIRMED, ORIGIN_DAMAGED, RESTORE_DUE, SCRUBBED,
+};
 use cairn_api::state::{Access, Content, State};
 use cairn_api::status::MemberRole;
 
 use super::found::{Found, argument};
 use super::observation::Observation;
-use crate::reports::{
-    self, COPY_REPORT, CopyReport, CopyRole, ORIGIN_CONFIRMED, ORIGIN_DAMAGED, RESTORE_DUE, Replication, SCRUBBED,
-};
+use crate::reports::{self, Replication, newest_report};
 use crate::words::span;
 
 /// Workers confirm a sleeping volume's backup daily, and may miss a day or two.
@@ -35,9 +35,7 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
         verb,
         volumes().filter(|volume| is_origin_damaged(volume)),
     );
-    let mut left: Vec<&Volume> = volumes()
-        .filter(|volume| volume.labels.contains_key(COPY_LEFT))
-        .collect();
+    let mut left: Vec<&Volume> = volumes().filter(|volume| COPY_LEFT.is_set(&volume.labels)).collect();
     volumes().for_each(|volume| revert(found, volume));
     // Otherwise workers cannot renew their reports, and their silence means nothing.
     if !seen.cluster.meta_leader.is_empty() {
@@ -49,8 +47,9 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
             copy(found, &members, seen.unix_s);
             // The worker no longer reports on a volume that the primary has dropped.
             let is_late = |report: CopyReport| seen.unix_s > report.due_unix_s;
-            if !CopyReport::newest(members.iter().copied()).is_some_and(is_late) {
-                left.extend(members.iter().filter(|own| CopyReport::of(own).is_some_and(is_late)));
+            if !newest_report(members.iter().copied()).is_some_and(is_late) {
+                let is_dropped = |own: &&Volume| COPY_REPORT.read(&own.labels).is_some_and(is_late);
+                left.extend(members.iter().copied().filter(is_dropped));
             }
         }
     }
@@ -66,19 +65,21 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
 
 /// Backups that no worker looks after.
 fn unwatched<'a>(found: &mut Found, volumes: impl Iterator<Item = &'a Volume> + Clone, now_s: u64) {
-    let is_older = |time: &String, age_s: u64| time.parse().is_ok_and(|time: u64| now_s.saturating_sub(time) > age_s);
+    let is_older = |time: u64, age_s: u64| now_s.saturating_sub(time) > age_s;
     let unconfirmed = volumes.clone().filter(|volume| {
-        let confirmed: Option<&String> = volume.labels.get(ORIGIN_CONFIRMED);
-        volume.asleep && !is_origin_damaged(volume) && confirmed.is_none_or(|time| is_older(time, UNCONFIRMED_S_MAX))
+        let confirmed: Option<u64> = ORIGIN_CONFIRMED.read(&volume.labels);
+        let is_late: bool = confirmed.is_some_and(|time| is_older(time, UNCONFIRMED_S_MAX));
+        volume.asleep && !is_origin_damaged(volume) && (is_late || !ORIGIN_CONFIRMED.is_set(&volume.labels))
     });
     let verb: [&str; 2] = [
         "sleeps in a backup that no worker has checked lately",
         "sleep in backups that no worker has checked lately",
     ];
     found.add_volumes("SleepUnwatched", verb, unconfirmed);
-    let overdue = volumes.filter(|volume| {
-        let mut labels = volume.labels.iter();
-        labels.any(|(key, time)| key.starts_with(SCRUBBED) && is_older(time, UNSCRUBBED_S_MAX))
+    let overdue = volumes.filter(|own| {
+        SCRUBBED
+            .values(&own.labels)
+            .any(|time| is_older(time, UNSCRUBBED_S_MAX))
     });
     let verb: [&str; 2] = [
         "has backups that nothing has read for 35 days",
@@ -88,10 +89,7 @@ fn unwatched<'a>(found: &mut Found, volumes: impl Iterator<Item = &'a Volume> + 
 }
 
 fn is_origin_damaged(volume: &Volume) -> bool {
-    volume
-        .labels
-        .get(ORIGIN_DAMAGED)
-        .is_some_and(|id| id.parse() == Ok(volume.volume_id))
+    ORIGIN_DAMAGED.read(&volume.labels) == Some(volume.volume_id)
         && matches!(
             State::from(volume).content,
             Content::Asleep | Content::Waking | Content::Restoring
@@ -99,10 +97,9 @@ fn is_origin_damaged(volume: &Volume) -> bool {
 }
 
 fn is_restore_stalled(volume: &Volume, now_s: u64) -> bool {
-    let due_s: Option<u64> = volume.labels.get(RESTORE_DUE).and_then(|due| due.parse().ok());
     matches!(State::from(volume).content, Content::Waking | Content::Restoring)
         && !volume.leader.is_empty()
-        && due_s.is_none_or(|due_s| now_s > due_s)
+        && RESTORE_DUE.read(&volume.labels).is_none_or(|due_s| now_s > due_s)
 }
 
 /// A volume's leader carries its revert out, so only an obstacle or the loss of the quorum stops one.
@@ -124,8 +121,8 @@ fn copy(found: &mut Found, members: &[&Volume], now_s: u64) {
         return;
     };
     let mut add = |id: &str, what: String| found.add(id, format!("Copy {copy} {what}"), &[("COPY", &copy)]);
-    let Some(report) = CopyReport::newest(members.iter().copied()) else {
-        if members.iter().all(|own| !own.labels.contains_key(COPY_REPORT)) {
+    let Some(report) = newest_report(members.iter().copied()) else {
+        if members.iter().all(|own| !COPY_REPORT.is_set(&own.labels)) {
             add("CopyOverdue", "may be overdue: no worker has reported on it".to_owned());
         }
         return;
@@ -141,7 +138,7 @@ fn copy(found: &mut Found, members: &[&Volume], now_s: u64) {
             ),
         );
     }
-    let is_stray = |own: &&Volume| !own.labels.contains_key(COPY_REPORT) && State::from(*own).access != Access::Fenced;
+    let is_stray = |own: &&Volume| !COPY_REPORT.is_set(&own.labels) && State::from(*own).access != Access::Fenced;
     let stray: Option<&Volume> = members.iter().copied().find(is_stray);
     if let Some(stray) = stray.filter(|_| role == CopyRole::Primary && members.len() as u64 > volumes) {
         add(

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use cairn_api::client::STANDBY;
 use cairn_api::control::{self as api, DiskActivity, DiskCondition, EngineActivity};
 use cairn_api::features::RULES;
-use cairn_api::labels::{COPY, COPY_LEASE, COPY_LEFT};
+use cairn_api::notes::{
+    COPY, COPY_LEASE, COPY_LEFT, COPY_REPORT, CopyRole, ORIGIN_CONFIRMED, ORIGIN_DAMAGED, RESTORE_DUE,
+};
 
 use super::{Observation, Problem, diagnose};
 use crate::problems;
-use crate::reports::{COPY_REPORT, CopyRole, ORIGIN_CONFIRMED, ORIGIN_DAMAGED, RESTORE_DUE, Replication};
+use crate::reports::Replication;
 
 const DAY_S: u64 = 86_400;
 
@@ -76,10 +78,10 @@ const FAULTS: &[(&str, Change)] = &[
     ("BackupFailed", |it| label(it, "cairn.storage/failed-backup-1", "snapshot")),
     ("CopyOverdue", |it| copy(it, "Primary 1 1 999 0 1")),
     ("CopyOverdue", |it| copy(it, "Standby 1 1 999 900 1 later words")),
-    ("CopyOverdue", |it| label(it, COPY, "shop@1")),
+    ("CopyOverdue", |it| label(it, COPY.key(), "shop@1")),
     ("BackupFailed", |it| label(it, "cairn.storage/backup-due-1", "999")),
-    ("NeededBackupDamaged", |it| { volume(it).asleep = true; label(it, ORIGIN_DAMAGED, "0"); }),
-    ("VolumeLeftFenced", |it| { label(it, COPY_LEFT, "shop@1"); volume(it).attached_to = STANDBY.to_owned(); }),
+    ("NeededBackupDamaged", |it| { volume(it).asleep = true; label(it, ORIGIN_DAMAGED.key(), "0"); }),
+    ("VolumeLeftFenced", |it| { label(it, COPY_LEFT.key(), "shop@1"); volume(it).attached_to = STANDBY.to_owned(); }),
     ("VolumeLeftFenced", |it| {
         volume(it).attached_to = STANDBY.to_owned();
         copy(it, "Standby 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1");
@@ -89,10 +91,10 @@ const FAULTS: &[(&str, Change)] = &[
         copy(it, "Primary 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1");
     }),
     ("CopyIncomplete", |it| copy(it, "Primary 1 1 1000 900 2")),
-    ("CopyFenced", |it| { label(it, COPY_LEASE, "30,1"); volume(it).attached_to = STANDBY.to_owned(); }),
+    ("CopyFenced", |it| { label(it, COPY_LEASE.key(), "30,1"); volume(it).attached_to = STANDBY.to_owned(); }),
     ("CopyFenced", |it| { copy(it, "Primary 1 1 1000 900 1"); volume(it).attached_to = STANDBY.to_owned(); }),
     ("CopyIncomplete", |it| {
-        label(it, COPY, "shop@1"); it.cluster.volumes.extend_from_within(..); copy(it, "Primary 1 1 1000 900 1");
+        label(it, COPY.key(), "shop@1"); it.cluster.volumes.extend_from_within(..); copy(it, "Primary 1 1 1000 900 1");
     }),
     ("FailoverUnfinished", |it| copy(it, "Demoting 1 1 999 900 1")),
     ("FailoverUnfinished", |it| copy(it, "Demoted 1 1 999 900 1")),
@@ -101,7 +103,7 @@ const FAULTS: &[(&str, Change)] = &[
     ("SleepUnwatched", |it| { sleep(it); it.unix_s += 3 * DAY_S + 1; }),
     ("VerificationOverdue", |it| { label(it, "cairn.storage/backups-scrubbed-1", "999"); it.unix_s += 35 * DAY_S; }),
     ("RestoreStalled", restore),
-    ("RestoreStalled", |it| { restore(it); label(it, RESTORE_DUE, "999"); }),
+    ("RestoreStalled", |it| { restore(it); label(it, RESTORE_DUE.key(), "999"); }),
     ("RevertStalled", obstruct_revert),
     ("CopyOverdue", |it| report(it, "CopyOverdue")),
     ("OperatorDown", |it| report(it, "OperatorDown")),
@@ -117,8 +119,8 @@ const HARMLESS: &[Change] = &[
     |it| measured(it).lost_s_ago = Some(1),
     |it| it.engines[0].certificate_ends_in_s = Some(7 * 86_400),
     |it| label(it, "cairn.storage/backup-due-1", "1000"),
-    |it| label(it, ORIGIN_DAMAGED, "0"),
-    |it| { sleep(it); label(it, ORIGIN_DAMAGED, "7"); label(it, "cairn.storage/failed-backup-1", "snapshot"); },
+    |it| label(it, ORIGIN_DAMAGED.key(), "0"),
+    |it| { sleep(it); label(it, ORIGIN_DAMAGED.key(), "7"); label(it, "cairn.storage/failed-backup-1", "snapshot"); },
     |it| portal(it, Some("10.0.0.1:3260")),
     |it| portal(it, None),
     |it| witness(it, 300_000),
@@ -128,11 +130,11 @@ const HARMLESS: &[Change] = &[
     |it| copy(it, "Demoted 1 1 1000 900 1"),
     |it| copy(it, "Standby 1 1 1000 900 2"),
     |it| copy(it, "Primary soon"),
-    |it| { copy(it, "Primary 1 1 999 0 1"); label(it, COPY_LEFT, "shop@1"); },
+    |it| { copy(it, "Primary 1 1 999 0 1"); label(it, COPY_LEFT.key(), "shop@1"); },
     |it| { copy(it, "Standby 1 1 2 1 2"); it.cluster.volumes.extend_from_within(..); copy(it, "Standby 1 900 1000 900 1"); },
-    |it| { restore(it); label(it, RESTORE_DUE, "1000"); },
+    |it| { restore(it); label(it, RESTORE_DUE.key(), "1000"); },
     |it| { restore(it); sleep(it); it.unix_s += 3 * DAY_S; },
-    |it| { label(it, ORIGIN_CONFIRMED, "1"); label(it, "cairn.storage/backups-scrubbed-1", "1000"); it.unix_s += 35 * DAY_S; },
+    |it| { label(it, ORIGIN_CONFIRMED.key(), "1"); label(it, "cairn.storage/backups-scrubbed-1", "1000"); it.unix_s += 35 * DAY_S; },
 ];
 
 /// The cluster at the Unix time 1000.
@@ -227,8 +229,8 @@ fn label(seen: &mut Observation, key: &str, value: &str) {
 }
 
 fn copy(seen: &mut Observation, report: &str) {
-    label(seen, COPY, "shop@1");
-    label(seen, COPY_REPORT, report);
+    label(seen, COPY.key(), "shop@1");
+    label(seen, COPY_REPORT.key(), report);
 }
 
 fn report(seen: &mut Observation, id: &str) {
@@ -241,7 +243,7 @@ fn report(seen: &mut Observation, id: &str) {
 
 fn sleep(seen: &mut Observation) {
     volume(seen).asleep = true;
-    label(seen, ORIGIN_CONFIRMED, "1000");
+    label(seen, ORIGIN_CONFIRMED.key(), "1000");
 }
 
 fn restore(seen: &mut Observation) {
@@ -372,11 +374,11 @@ fn without_a_report_the_fence_tells_the_role() {
     let mut seen: Observation = healthy();
     let role = |seen: &Observation| Replication::of(&seen.cluster.volumes[0]).map(|own| own.role);
     assert_eq!(role(&seen), None);
-    label(&mut seen, COPY, "shop@1");
+    label(&mut seen, COPY.key(), "shop@1");
     assert_eq!(role(&seen), Some(CopyRole::Primary));
     volume(&mut seen).attached_to = STANDBY.to_owned();
     assert_eq!(role(&seen), Some(CopyRole::Standby));
-    label(&mut seen, COPY_LEASE, "30,1");
+    label(&mut seen, COPY_LEASE.key(), "30,1");
     assert_eq!(role(&seen), Some(CopyRole::Primary));
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::holder::HolderKind;
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_api::limits::BIN_S_DEFAULT;
+use cairn_api::notes::{self, COPY, COPY_LEASE};
 use cairn_api::reason::Reason;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::state::Operation;
@@ -15,7 +15,6 @@ use cairn_catalogue::limits::check_new_name;
 use cairn_catalogue::{
     Binned, Catalogue, Command, Item, Protection, UndoCommand, Update, VolumeKey, VolumeRecord, decide,
 };
-use cairn_client::copies;
 use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
@@ -205,13 +204,13 @@ pub(super) async fn undelete(
         command = Command::Exempt(command.into());
     }
     if let Some(volume) = found.filter(|own| own.binned.is_some() && item.snapshot.is_none())
-        && let Some(copy) = volume.policy.labels.get(COPY)
+        && let Some(copy) = COPY.text(&volume.policy.labels)
     {
         decide(&catalogue, &command).map_err(route::refuse)?;
         if volume.name != request.name {
             // A copy knows its members by name, and would take a renamed one for another member.
-            label(engine, volume, copies::leaving(copy)).await?;
-        } else if let Some(lease) = volume.policy.labels.get(COPY_LEASE) {
+            label(engine, volume, notes::leaving(copy)).await?;
+        } else if let Some(lease) = COPY_LEASE.text(&volume.policy.labels) {
             return undelete_leased(engine, &catalogue, volume, &command, lease).await;
         }
     }
@@ -236,7 +235,7 @@ async fn undelete_leased(
     }
     engine.meta.execute(command).await?;
     engine.signals.wake();
-    label(engine, volume, [(COPY_LEASE.to_owned(), lease.to_owned())].into()).await?;
+    label(engine, volume, [(COPY_LEASE.key().to_owned(), lease.to_owned())].into()).await?;
     Ok(api::UndeleteReply {})
 }
 
@@ -244,9 +243,10 @@ async fn undelete_leased(
 pub(super) async fn leave_copy(engine: &Engine, request: api::LeaveCopyRequest) -> Result<api::LeaveCopyReply, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let named = catalogue.volumes.with(VolumeKey::Named(request.name.as_str().into()));
-    let is_member = |own: &&VolumeRecord| own.binned.is_some() && own.policy.labels.get(COPY) == Some(&request.copy);
+    let is_member =
+        |own: &&VolumeRecord| own.binned.is_some() && COPY.text(&own.policy.labels) == Some(request.copy.as_str());
     for volume in Vec::from_iter(named.filter(is_member)) {
-        label(engine, volume, copies::leaving(&request.copy)).await?;
+        label(engine, volume, notes::leaving(&request.copy)).await?;
     }
     Ok(api::LeaveCopyReply {})
 }

@@ -6,7 +6,7 @@ use cairn_api::control as api;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
 use cairn_api::holder::Holder;
 use cairn_api::ids::{LogIndex, SnapshotId};
-use cairn_api::labels::ROLLOUT;
+use cairn_api::notes::ROLLOUT;
 use cairn_api::reserved::Owner;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotCommand, SnapshotRecord, UndoCommand, VolumeRecord};
@@ -178,14 +178,13 @@ fn is_user(volume: &VolumeRecord, holder: &str, node: &str) -> bool {
 async fn before_pod(engine: &Arc<Engine>, leader: &Leader, tag: u64) -> Result<(), Status> {
     let is_own = |(_, own): &Moment| Point::named(&own.name).is_some_and(|point| point.tag == tag);
     if leader.ask(take(&leader.volume, tag)).await? == CommandReply::Done
-        && leader.volume.policy.labels.contains_key(ROLLOUT)
+        && ROLLOUT.is_set(&leader.volume.policy.labels)
         && !moments(leader).await?.iter().any(is_own)
     {
-        let request: Request<api::UpdateVolumeRequest> = Request::new(api::UpdateVolumeRequest {
-            name: leader.volume.name.clone(),
-            labels: [(ROLLOUT.to_owned(), String::new())].into(),
-            ..Default::default()
-        });
+        let request: Request<api::UpdateVolumeRequest> = Request::new(api::UpdateVolumeRequest::labelling(
+            &leader.volume.name,
+            [ROLLOUT.clear()],
+        ));
         on_leader!(engine, request, update_volume, |engine, request| update::serve(
             &engine, request
         ))?;

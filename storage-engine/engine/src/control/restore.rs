@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::GroupId;
+use cairn_api::notes::RESTORE_DUE;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_catalogue::{Catalogue, Source, VolumeRecord};
-use cairn_client::reports::{RESTORE_DUE, RESTORE_STALLED_AFTER_S};
+use cairn_client::reports::RESTORE_STALLED_AFTER_S;
 use cairn_core::event::{Command, CommandError, CommandReply, Member, RestoreStep, Supplied};
 use cairn_core::membership::generation_of;
 use cairn_crypto::VolumeCipher;
@@ -43,8 +44,7 @@ pub(super) type Replies = Pin<Box<dyn Stream<Item = Result<api::RestoreReply, St
 
 /// The label that gives workers time to begin a restore or wake, before the diagnosis calls it stalled.
 pub(super) fn first_deadline() -> BTreeMap<String, String> {
-    let due_s: u64 = now_unix_s() + RESTORE_STALLED_AFTER_S;
-    [(RESTORE_DUE.to_owned(), due_s.to_string())].into()
+    [RESTORE_DUE.set(&(now_unix_s() + RESTORE_STALLED_AFTER_S))].into()
 }
 
 /// What a volume is restored from.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cairn_api::control::Actor;
 use cairn_api::holder::{Holder, HolderKind};
 use cairn_api::ids::GroupId;
-use cairn_api::labels::{COPY, COPY_LEFT, COPY_SALVAGED, copy_salvaged};
+use cairn_api::notes::{COPY, COPY_LEFT, COPY_SALVAGED, UNCHECKED};
 use cairn_catalogue::{Catalogue, Update, VolumeRecord};
 use cairn_core::event::Member;
 use tonic::{Code, Status};
@@ -19,15 +19,12 @@ use crate::peers::survey::{self, Survey};
 use crate::state::Engine;
 
 fn was_copied(volume: &VolumeRecord) -> bool {
-    [COPY, COPY_LEFT]
-        .iter()
-        .any(|key| volume.policy.labels.contains_key(*key))
+    COPY.is_set(&volume.policy.labels) || COPY_LEFT.is_set(&volume.policy.labels)
 }
 
 /// The change that removes the labels of earlier salvages.
 fn clearing(volume: &VolumeRecord) -> BTreeMap<String, String> {
-    let keys = volume.policy.labels.keys().filter(|key| key.starts_with(COPY_SALVAGED));
-    keys.map(|key| (key.clone(), String::new())).collect()
+    COPY_SALVAGED.clear(&volume.policy.labels, |_, _| true)
 }
 
 /// Labels a volume that is in a copy, or has been, with the generation that its salvage begins.
@@ -38,7 +35,7 @@ pub(super) async fn suspect(engine: &Engine, group: GroupId) -> Result<(), Statu
     };
     let mut labels: BTreeMap<String, String> = clearing(volume);
     let generation: u8 = volume.member_changes.generation();
-    labels.insert(copy_salvaged(generation.into()), "unchecked".to_owned());
+    labels.extend([COPY_SALVAGED.of(generation).set(UNCHECKED)]);
     label(engine, group, labels).await
 }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use cairn_api::control::Actor;
 use cairn_api::ids::GroupId;
-use cairn_api::labels::SECTOR_SIZE;
+use cairn_api::notes::SECTOR_SIZE;
 use cairn_api::reason::Reason;
 use cairn_catalogue::{Update, VolumeRecord};
 use cairn_client::nbd;
@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// What is read at each place. It reaches the superblock of Btrfs, which has the latest among common filesystems.
 const WINDOW_BYTES: u64 = 68 << 10;
 /// The setting `sector-size` that matches a target's.
-const SERVED: &str = "512";
+const SERVED: u32 = 512;
 const FLAG: &str = "--ignore-sector-size (iscsi.ignoreSectorSize in a Volume)";
 
 /// What a volume's first bytes say about its sectors.
@@ -56,7 +56,7 @@ enum Layout {
 
 /// Refuses a new export of content for larger sectors. Returns whether to [`record`] the size once the export has succeeded.
 pub(super) async fn admit(listener: &mpsc::Sender<Tunnelled>, volume: &VolumeRecord) -> Result<bool, Status> {
-    let is_recorded: bool = volume.policy.labels.get(SECTOR_SIZE).is_some_and(|size| size == SERVED);
+    let is_recorded: bool = SECTOR_SIZE.has(&volume.policy.labels, &SERVED);
     if volume.sharing.iscsi.is_none() {
         return Ok(check(listener, &volume.name).await? == Layout::Small && !is_recorded);
     }
@@ -68,7 +68,7 @@ pub(super) async fn admit(listener: &mpsc::Sender<Tunnelled>, volume: &VolumeRec
 pub(super) async fn record(engine: &Engine, group: GroupId) -> Result<(), Status> {
     let change: Update = Update {
         group,
-        labels: [(SECTOR_SIZE.to_owned(), SERVED.to_owned())].into(),
+        labels: [SECTOR_SIZE.set(&SERVED)].into(),
         ..Update::default()
     };
     update::commit(engine, &change, Actor::Cairn).await

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::labels::{CLAIM, ORPHANED};
+use cairn_api::notes::{CLAIM, ORPHANED};
 use cairn_api::reason::Reason;
 use cairn_api::state::{Operation, Role, Verdict};
 use cairn_catalogue::VolumeKey;
@@ -157,9 +157,9 @@ pub(super) async fn delete(
 /// A PVC does not lose its volume, unless the request says so.
 fn refuse_bound(volume: &VolumeRecord, request: &api::DeleteVolumeRequest) -> Result<(), Status> {
     let (name, labels) = (&volume.name, &volume.policy.labels);
-    if let Some(claim) = labels
-        .get(CLAIM)
-        .filter(|_| !request.force && !labels.contains_key(ORPHANED))
+    if let Some(claim) = CLAIM
+        .text(labels)
+        .filter(|_| !request.force && !ORPHANED.is_set(labels))
     {
         return Err(Reason::NeedsForce.refusal(format!(
             "volume '{name}' is bound to the PVC {}, whose pods could not start without it: delete the PVC, or the volume with --force",

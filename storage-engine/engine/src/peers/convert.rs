@@ -6,6 +6,7 @@ use cairn_api::control as api;
 use cairn_api::features::require_supported;
 use cairn_api::ids::{DiskId, NodeId, REGIONS_MAX, ReplicaId};
 use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
+use cairn_api::notes::SECTOR_SIZE;
 use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_catalogue::Terms;
 use cairn_catalogue::names::pool_or_default;
@@ -514,11 +515,8 @@ pub(crate) fn snapshot(
         index: snapshot.index.get(),
         of_revert: snapshot.kind != SnapshotKind::Plain,
         frozen: snapshot.frozen,
-        sector_size: volume
-            .policy
-            .labels
-            .get(cairn_api::labels::SECTOR_SIZE)
-            .and_then(|bytes| bytes.parse().ok())
+        sector_size: SECTOR_SIZE
+            .read(&volume.policy.labels)
             .unwrap_or(cairn_api::units::BLOCK_SIZE),
         kept_bytes: space.map(|space| space.kept_bytes),
         exclusive_bytes: space.map(|space| space.exclusive_bytes),

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId, SnapshotId};
-use cairn_api::{control as api, labels};
+use cairn_api::notes::CLAIM;
 use cairn_catalogue::bin::holding_up;
 use cairn_catalogue::planner::displacement::displaced;
 use cairn_catalogue::{Binned, Catalogue, Command, Item, Refusal, SnapshotRecord, UndoCommand, VolumeRecord};
@@ -47,7 +48,7 @@ pub(crate) fn entry(catalogue: &Catalogue, (binned, item): (Binned, Item)) -> Op
         warning: String::new(),
         snapshot: snapshot.map(|own| own.name.clone()).unwrap_or_default(),
         size_bytes: snapshot.map_or(volume.size_bytes, |own| own.size_bytes),
-        claim: volume.policy.labels.get(labels::CLAIM).cloned().unwrap_or_default(),
+        claim: CLAIM.text(&volume.policy.labels).unwrap_or_default().to_owned(),
         claim_manifest: volume
             .policy
             .protection

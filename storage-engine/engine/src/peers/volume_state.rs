@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::labels::COPY;
+use cairn_api::notes::COPY;
 use cairn_api::reserved::Owner;
 use cairn_api::state::{Access, Content, Life, Operation, State};
 use cairn_catalogue::{Catalogue, Rewrite, SnapshotPhase, VolumeRecord};
@@ -19,7 +19,7 @@ use crate::state::Engine;
 
 /// Whether a volume is in a copy, or is being released from one.
 fn is_copied(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
-    volume.policy.labels.contains_key(COPY) || catalogue.last_round(volume.group).is_some()
+    COPY.is_set(&volume.policy.labels) || catalogue.last_round(volume.group).is_some()
 }
 
 /// The content of a volume whose last rewrite has not ended with a round, or that waits for its first, provided that it is still fenced.
@@ -174,7 +174,7 @@ mod tests {
         }
         let mut volume: VolumeRecord = catalogue.volumes.get(&group).unwrap().clone();
         assert!(check_reserve(&catalogue, &volume, 2).is_ok());
-        volume.policy.labels.insert(COPY.to_owned(), "shop@1".to_owned());
+        volume.policy.labels.extend([COPY.set("shop@1")]);
         assert!(check_reserve(&catalogue, &volume, 1).is_ok());
         assert!(check_reserve(&catalogue, &volume, 2).is_err());
     }

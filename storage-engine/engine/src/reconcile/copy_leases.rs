@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::holder::{Holder, HolderKind};
 use cairn_api::ids::{DiskId, GroupId};
-use cairn_api::labels::{COPY, COPY_LEASE};
+use cairn_api::notes::{COPY, COPY_LEASE, CopyLease, Decode as _};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{AttachmentChange, Command, GroupStatus, Role};
@@ -31,11 +31,11 @@ struct Lease {
 #[derive(Default)]
 pub(super) struct CopyLeases(BTreeMap<GroupId, Lease>);
 
-fn label(volume: &VolumeRecord) -> Option<&String> {
+fn label(volume: &VolumeRecord) -> Option<&str> {
     let labels: &BTreeMap<String, String> = &volume.policy.labels;
-    labels
-        .get(COPY_LEASE)
-        .filter(|_| labels.contains_key(COPY) && !volume.deleting && !volume.hidden)
+    COPY_LEASE
+        .text(labels)
+        .filter(|_| COPY.is_set(labels) && !volume.deleting && !volume.hidden)
 }
 
 impl Lease {
@@ -43,16 +43,16 @@ impl Lease {
         if before.as_ref().is_some_and(|before| before.label == label) {
             return before;
         }
-        let (seconds, written): (&str, &str) = label.split_once(',')?;
+        let lease: CopyLease = CopyLease::decode(label)?;
         let age_s: u64 = if before.is_some() {
             0
         } else {
-            now_unix_s.saturating_sub(written.parse().ok()?)
+            now_unix_s.saturating_sub(lease.written_unix_s?)
         };
         Some(Self {
             label: label.to_owned(),
             seen: Instant::now(),
-            length: Duration::from_secs(seconds.parse::<u64>().ok()?.saturating_sub(age_s)),
+            length: Duration::from_secs(lease.seconds.saturating_sub(age_s)),
         })
     }
 }

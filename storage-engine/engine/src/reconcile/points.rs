@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::history::{Point, Rollout};
+use cairn_api::history::Point;
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_api::labels::ROLLOUT;
+use cairn_api::notes::ROLLOUT;
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Command, HistoryStep};
@@ -27,12 +27,8 @@ pub(super) struct PointDriver {
 
 /// The command for a point of this moment.
 pub(crate) fn take(volume: &VolumeRecord, tag: u64) -> Command {
-    let rollout: Option<Rollout> = volume
-        .policy
-        .labels
-        .get(ROLLOUT)
-        .and_then(|label| Rollout::of_label(label));
-    let rollout: Option<Point> = rollout
+    let rollout: Option<Point> = ROLLOUT
+        .read(&volume.policy.labels)
         .filter(|own| !own.previous.is_empty())
         .and_then(|own| Point::of(own.point));
     let changes = volume

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control::Volume;
-use cairn_api::labels::SECTOR_SIZE;
 use cairn_api::units::ByteSize;
 use cairn_backup_core::Result;
 use cairn_backup_core::replication::{Member, Round};
@@ -19,8 +18,7 @@ use super::status::Status;
 fn difference(volume: &Volume, round: &Round) -> Option<String> {
     let member: &Member = round.members.get(&volume.name)?;
     let size_bytes: u64 = member.id().ok()?.size_bytes;
-    let [own, primary]: [&str; 2] =
-        [volume.labels.get(SECTOR_SIZE), member.shape.notes.get(SECTOR_SIZE)].map(sector_size);
+    let [own, primary]: [&str; 2] = [sector_size(&volume.labels), sector_size(&member.shape.notes)];
     let (own, primary): (String, String) = if volume.size_bytes > size_bytes {
         (
             ByteSize(volume.size_bytes).to_string(),

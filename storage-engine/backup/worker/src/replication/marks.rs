@@ -1,40 +1,31 @@
 //! Marks as labels. Each version has its own key, so a late update cannot replace a newer mark. The key also names the copy, since
 //! another copy's epochs start again at 1.
 
-use std::collections::BTreeMap;
-
 use cairn_api::control::Volume;
-use cairn_api::labels::{COPY, COPY_LEFT};
+use cairn_api::notes::{COPY_MARKS, LabelMap, MARK_NO_ROUND, MARK_OWN, short};
 use cairn_backup_core::replication::{Holding, Mark};
-use cairn_client::copies::{MARK_OWN, MARK_PREFIX};
 
-const NO_ROUND: &str = "no-round";
-
-pub(super) type Labels = BTreeMap<String, String>;
-
-/// The copy that a volume is in, or was in last.
-pub(super) fn copy_of(labels: &Labels) -> Option<&String> {
-    labels.get(COPY_LEFT).or_else(|| labels.get(COPY))
-}
+use crate::latest::Labels;
 
 /// Whether a worker has created the volume, and it has no round yet.
 pub(super) fn is_empty(volume: &Volume) -> bool {
-    let mut labels = volume.labels.iter();
-    labels.any(|(key, value)| key.starts_with(MARK_PREFIX) && value == NO_ROUND)
+    COPY_MARKS
+        .members(&volume.labels)
+        .any(|(_, mark)| mark == MARK_NO_ROUND)
 }
 
 fn prefix(copy: &str) -> String {
-    format!("{MARK_PREFIX}{:.8}.", blake3::hash(copy.as_bytes()).to_hex().as_str())
+    short(blake3::hash(copy.as_bytes())) + "."
 }
 
-pub(super) fn newest(labels: &Labels, copy: &str) -> Option<Mark> {
+pub(super) fn newest<'a>(labels: impl LabelMap<'a>, copy: &str) -> Option<Mark> {
     let prefix: String = prefix(copy);
-    let marks = labels.iter().filter_map(|(key, value)| {
-        let (epoch, sequence): (&str, &str) = key.strip_prefix(&prefix)?.split_once('.')?;
-        let holding: Holding = match value.as_str() {
+    let marks = COPY_MARKS.members(labels).filter_map(|(suffix, value)| {
+        let (epoch, sequence): (&str, &str) = suffix.strip_prefix(&prefix)?.split_once('.')?;
+        let holding: Holding = match value {
             MARK_OWN => Holding::Own,
-            NO_ROUND => Holding::Standby(None),
-            _ => Holding::Standby(Some(value.clone())),
+            MARK_NO_ROUND => Holding::Standby(None),
+            _ => Holding::Standby(Some(value.to_owned())),
         };
         Some(Mark {
             version: (epoch.parse().ok()?, sequence.parse().ok()?),
@@ -44,24 +35,15 @@ pub(super) fn newest(labels: &Labels, copy: &str) -> Option<Mark> {
     marks.max_by_key(|mark| mark.version)
 }
 
-/// The update that removes the marks among these labels.
-pub(super) fn clearing(labels: &Labels) -> Labels {
-    labels
-        .keys()
-        .filter(|key| key.starts_with(MARK_PREFIX))
-        .map(|key| (key.clone(), String::new()))
-        .collect()
-}
-
 /// The update that adds a mark and removes older ones, unless it is not the newest.
-pub(super) fn adding(labels: &Labels, copy: &str, mark: &Mark) -> Option<Labels> {
+pub(super) fn adding<'a>(labels: impl LabelMap<'a>, copy: &str, mark: &Mark) -> Option<Labels> {
     let (epoch, sequence): (u64, u64) = mark.version;
     let value: &str = match &mark.holding {
         Holding::Own => MARK_OWN,
-        Holding::Standby(name) => name.as_deref().unwrap_or(NO_ROUND),
+        Holding::Standby(name) => name.as_deref().unwrap_or(MARK_NO_ROUND),
     };
-    let mut update: Labels = clearing(labels);
-    update.insert(format!("{}{epoch}.{sequence}", prefix(copy)), value.to_owned());
+    let mut update: Labels = COPY_MARKS.clear(labels, |_, _| true);
+    update.extend([COPY_MARKS.of(format!("{}{epoch}.{sequence}", prefix(copy))).set(value)]);
     newest(labels, copy)
         .is_none_or(|known| known.version < mark.version)
         .then_some(update)

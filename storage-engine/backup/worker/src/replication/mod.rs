@@ -18,15 +18,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_api::control::Volume;
+use cairn_api::notes::{CopyRole, copy_id, copy_of};
 use cairn_api::state::Operation;
 pub use cairn_backup_core::replication::{
     Journal, Member, Phase, Promotion, Replicator, Role, Rollback, Round, Settings, VolumeState, is_for_copy,
 };
 use cairn_backup_core::{Error, Repository, Result};
 use cairn_backup_store::random;
-use cairn_client::reports::{CopyRole, copy_of};
 use site::ClusterSite;
-pub use site::MANIFEST_NOTE;
 pub use standby::Placement;
 pub use status::{INTERVAL_METRIC, STANDBY_METRIC, Status};
 
@@ -62,10 +61,10 @@ pub fn diverged(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
 
 /// The names of the copies in a target that have volumes in this cluster. It does not need the store.
 pub fn copies_in(cluster: &Cluster, target: &Target) -> Result<BTreeSet<String>> {
-    let (suffix, mut names): (String, BTreeSet<String>) = (label_of("", &target.id()), BTreeSet::new());
+    let (suffix, mut names): (String, BTreeSet<String>) = (copy_id("", target.id()), BTreeSet::new());
     cluster.each_volume(|volume| {
         names.extend(
-            copy_of(volume)
+            copy_of(&volume.labels)
                 .and_then(|label| label.strip_suffix(&suffix))
                 .map(str::to_owned),
         );
@@ -83,11 +82,6 @@ fn check_standby(volume: &Volume, rounds: &BTreeMap<String, Round>) -> Result<()
         "volume '{}' is encrypted, and its standby is not: delete that one and wait for a round, or add --force",
         volume.name
     )))
-}
-
-/// The value of the label by which a volume is in a copy.
-fn label_of(copy: &str, repository_id: &str) -> String {
-    format!("{copy}@{repository_id:.8}")
 }
 
 /// One cluster's side of a copy.
@@ -109,7 +103,7 @@ impl CopyWorker {
         placement: Placement,
         folder: &Path,
     ) -> Result<Self> {
-        let mark: String = label_of(name, &repository.key().id().to_string());
+        let mark: String = copy_id(name, repository.key().id());
         Ok(Self {
             journal: Journal::new(repository, name)?,
             lock: folder.join(format!("{mark}-{}.lock", cluster.id())),

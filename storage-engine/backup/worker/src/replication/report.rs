@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use cairn_api::control::{ReportProblemsRequest, Volume};
+use cairn_api::notes::{COPY_REPORT, CopyReport, CopyRole, copy_id};
 use cairn_backup_core::Result;
 use cairn_backup_store::now_unix_s;
-use cairn_client::reports::{COPY_REPORT, CopyReport, CopyRole};
+use cairn_client::reports::newest_report;
 
 use super::status::{GRACE_S, Status};
-use super::{CopyWorker, Role, label_of};
+use super::{CopyWorker, Role};
 
 /// Clients are stopped during a failover, so a long interval must not delay its deadline.
 const FAILOVER_S_MAX: u64 = 300;
@@ -48,10 +49,10 @@ impl CopyWorker {
             };
             self.report_problem(Some(problem), status.settings.interval_s + GRACE_S);
         }
-        let report: CopyReport = next(&status, CopyReport::newest(&members), now_unix_s());
-        members.retain(|volume| CopyReport::of(volume) != Some(report));
+        let report: CopyReport = next(&status, newest_report(&members), now_unix_s());
+        members.retain(|volume| COPY_REPORT.read(&volume.labels) != Some(report));
         for volume in members {
-            self.cluster.report(&volume.name, COPY_REPORT, &report.to_label());
+            self.cluster.report(&volume.name, COPY_REPORT.set(&report));
         }
         Ok(status)
     }
@@ -61,7 +62,7 @@ impl CopyWorker {
         let role: Role = self.journal.role()?;
         let names = role.settings.volumes.iter().filter(|_| role.site != self.cluster.id());
         let members: Vec<Volume> = names.filter_map(|name| self.cluster.volume_once(name).ok()).collect();
-        if CopyReport::newest(&members).is_some_and(|report| report.role == CopyRole::Primary) {
+        if newest_report(&members).is_some_and(|report| report.role == CopyRole::Primary) {
             self.report()?;
         }
         Ok(())
@@ -77,7 +78,7 @@ impl CopyWorker {
     /// For a copy that has no volume to carry its report.
     fn report_problem(&self, problem: Option<(&str, String)>, valid_s: u64) {
         let request: ReportProblemsRequest = ReportProblemsRequest {
-            source: label_of(&self.journal.name, &self.journal.repository.key().id().to_string()),
+            source: copy_id(&self.journal.name, self.journal.repository.key().id()),
             problems: problem.into_iter().map(|(id, text)| (id.to_owned(), text)).collect(),
             valid_s: valid_s.try_into().unwrap_or(u32::MAX),
         };

@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
-use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, SECTOR_SIZE, copy_salvaged};
+use cairn_api::notes::{
+    self, CLAIM, CLAIM_MANIFEST, COPY, COPY_LEASE, COPY_LEASE_OVER, COPY_LEFT, COPY_MARKS, COPY_SALVAGED, CopyLease,
+    SECTOR_SIZE,
+};
 use cairn_api::spec::VolumeSpec;
 use cairn_api::state::{Access, Operation, State, Verdict};
 use cairn_backup_core::backup::Source;
@@ -19,17 +22,15 @@ use cairn_client::copies;
 use tonic::{Code, Status};
 
 use super::changes::{Change, Changes};
-use super::marks::{self, Labels};
+use super::marks;
 use super::standby::{self, Placement};
 use super::writer::Writer;
-use crate::cluster::{Cluster, if_found, labelling};
+use crate::cluster::{Cluster, if_found};
 use crate::create::replicas_of;
+use crate::latest::Labels;
 use crate::settings;
 use crate::source::Snapshots;
 use crate::space::tenant_of;
-
-/// The note with what [`crate::claims::objects`] needs.
-pub const MANIFEST_NOTE: &str = "cairn.storage/claim-manifest";
 
 /// A renewal that takes longer is abandoned, since a lease counts from its arrival.
 const RENEWAL_TIME_MAX: Duration = Duration::from_secs(10);
@@ -60,7 +61,7 @@ impl ClusterSite {
     }
 
     fn is_member(&self, volume: &api::Volume) -> bool {
-        volume.labels.get(COPY) == self.copy.as_ref() && !volume.labels.contains_key(COPY_LEFT)
+        COPY.text(&volume.labels) == self.copy.as_deref() && !COPY_LEFT.is_set(&volume.labels)
     }
 
     /// The volume of this name, if it is in the copy.
@@ -77,17 +78,19 @@ impl ClusterSite {
         })
     }
 
-    /// A volume's labels, and the copy that they name if this site stands for it.
+    /// A volume's labels, and the copy that it is in or was in last, if this site stands for that.
     fn labels(&self, volume: &str) -> Result<(Labels, Option<String>)> {
         let labels: Labels = self.cluster.volume(volume)?.labels.into_iter().collect();
-        let copy: Option<String> = marks::copy_of(&labels)
-            .filter(|&named| self.copy.as_ref().is_none_or(|own| own == named))
-            .cloned();
+        let copy: Option<String> = COPY_LEFT
+            .text(&labels)
+            .or_else(|| COPY.text(&labels))
+            .filter(|&named| self.copy.as_deref().is_none_or(|own| own == named))
+            .map(str::to_owned);
         Ok((labels, copy))
     }
 
     fn label_as_member(&self, volume: &str, mut update: Labels) -> Result<()> {
-        update.extend(self.copy.clone().map(|copy| (COPY.to_owned(), copy)));
+        update.extend(self.copy.as_deref().map(|copy| COPY.set(copy)));
         self.cluster.label(volume, update)?;
         self.changes.note(Change::Enrolled, volume);
         Ok(())
@@ -145,14 +148,14 @@ fn is_spare(found: &api::Volume, shape: &Shape, size_bytes: u64, placement: &Pla
     let key: Option<String> = placement.key_for(shape).filter(|name| !name.is_empty());
     found.origin.is_none()
         && key.is_none_or(|key| found.encryption.as_ref().is_some_and(|own| own.key_name == key))
-        && (found.labels.get(SECTOR_SIZE)).is_none_or(|own| own == standby::sector_size(shape.notes.get(SECTOR_SIZE)))
+        && SECTOR_SIZE
+            .text(&found.labels)
+            .is_none_or(|own| own == standby::sector_size(&shape.notes))
         && found.size_bytes <= size_bytes
         && (found.encryption.is_some() || !shape.encrypted)
         && tenant_of(found).is_none_or(|own| primary.is_none_or(|primary| primary == own))
         && states.all(|status| status.epoch == 0)
-        && [COPY, COPY_LEFT, CLAIM]
-            .iter()
-            .all(|label| !found.labels.contains_key(*label))
+        && [COPY, COPY_LEFT, CLAIM].iter().all(|note| !note.is_set(&found.labels))
 }
 
 impl Site for ClusterSite {
@@ -201,7 +204,7 @@ impl Site for ClusterSite {
     fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()> {
         let (labels, copy): (Labels, Option<String>) = self.labels(volume)?;
         // A worker may have enrolled the volume again since it was dismissed, and no later mark could replace this one.
-        copy.filter(|_| *mark != Mark::RELEASED || labels.contains_key(COPY_LEFT))
+        copy.filter(|_| *mark != Mark::RELEASED || COPY_LEFT.is_set(&labels))
             .and_then(|copy| marks::adding(&labels, &copy, mark))
             .map_or(Ok(()), |update| self.cluster.label(volume, update))
     }
@@ -213,12 +216,12 @@ impl Site for ClusterSite {
 
     fn unchecked_salvage(&self, volume: &str) -> Result<Option<u32>> {
         let found: api::Volume = self.cluster.volume(volume)?;
-        let key: String = copy_salvaged(found.generation);
-        Ok(found.labels.contains_key(&key).then_some(found.generation))
+        let is_unchecked: bool = COPY_SALVAGED.of(found.generation).is_set(&found.labels);
+        Ok(is_unchecked.then_some(found.generation))
     }
 
     fn note_whole(&self, volume: &str, generation: u32) -> Result<()> {
-        self.cluster.label(volume, [(copy_salvaged(generation), "")])
+        self.cluster.label(volume, [COPY_SALVAGED.of(generation).clear()])
     }
 
     fn shape(&self, volume: &str) -> Result<Shape> {
@@ -228,9 +231,9 @@ impl Site for ClusterSite {
         let labels = volume
             .labels
             .into_iter()
-            .filter(|(key, _)| key == CLAIM || key == SECTOR_SIZE);
+            .filter(|(key, _)| key == CLAIM.key() || key == SECTOR_SIZE.key());
         let notes = labels
-            .chain([(MANIFEST_NOTE.to_owned(), volume.claim_manifest), settings])
+            .chain([CLAIM_MANIFEST.set(&volume.claim_manifest), settings])
             .filter(|(_, value)| !value.is_empty());
         Ok(Shape {
             replicas,
@@ -250,8 +253,8 @@ impl Site for ClusterSite {
             self.check_reserve(&volume.name)?;
         }
         new.into_iter().try_for_each(|volume| {
-            let mut update: Labels = marks::clearing(&volume.labels.into_iter().collect());
-            update.extend([COPY_LEFT, COPY_LEASE].map(|key| (key.to_owned(), String::new())));
+            let mut update: Labels = COPY_MARKS.clear(&volume.labels, |_, _| true);
+            update.extend([COPY_LEFT.clear(), COPY_LEASE.clear()]);
             self.label_as_member(&volume.name, update)?;
             // Only from now on does its label keep it awake.
             self.cluster
@@ -267,8 +270,8 @@ impl Site for ClusterSite {
         let (labels, Some(copy)) = self.labels(volume)? else {
             return Ok(());
         };
-        self.cluster.label(volume, copies::leaving(&copy))?;
-        if !labels.contains_key(COPY_LEFT) {
+        self.cluster.label(volume, notes::leaving(&copy))?;
+        if !COPY_LEFT.is_set(&labels) {
             self.changes.note(Change::Dismissed, volume);
         }
         Ok(())
@@ -385,15 +388,18 @@ impl Site for ClusterSite {
     fn lease(&self, volume: &str, seconds: u64) -> Result<()> {
         let deadline: Instant = Instant::now() + RENEWAL_TIME_MAX;
         let member: Option<api::Volume> = self.member(volume)?;
-        if member.is_none_or(|found| seconds == 0 && !found.labels.contains_key(COPY_LEASE)) {
+        if member.is_none_or(|found| seconds == 0 && !COPY_LEASE.is_set(&found.labels)) {
             return Ok(());
         }
-        let value: String = if seconds == 0 {
-            String::new()
-        } else {
-            format!("{seconds},{}", now_unix_s())
+        let lease: CopyLease = CopyLease {
+            seconds,
+            written_unix_s: Some(now_unix_s()),
         };
-        let request: api::UpdateVolumeRequest = labelling(volume, [(COPY_LEASE, &value)]);
+        let change: notes::Change = match seconds {
+            0 => COPY_LEASE.clear(),
+            _ => COPY_LEASE.set(&lease),
+        };
+        let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest::labelling(volume, [change]);
         let renewed: Result<api::Volume> = self.cluster.call_once(
             &format!("cannot renew the lease of volume '{volume}'"),
             async |client| {
@@ -409,12 +415,10 @@ impl Site for ClusterSite {
 
     fn give_up_lease(&self, volume: &str) -> Result<()> {
         let (labels, _): (Labels, Option<String>) = self.labels(volume)?;
-        labels
-            .get(COPY_LEASE)
-            .filter(|lease| labels.get(COPY_LEASE_OVER) != Some(lease))
-            .map_or(Ok(()), |lease| {
-                self.cluster.label(volume, [(COPY_LEASE_OVER, lease.as_str())])
-            })
+        COPY_LEASE
+            .text(&labels)
+            .and_then(|lease| COPY_LEASE_OVER.update(&labels, Some(lease)))
+            .map_or(Ok(()), |change| self.cluster.label(volume, [change]))
     }
 
     fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()> {

@@ -13,7 +13,7 @@
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
-use cairn_api::labels::{COPY_CONFIGURED, COPY_UNMET};
+use cairn_api::notes::{COPY_CONFIGURED, COPY_UNMET, LabelMap, SECTOR_SIZE, short};
 use cairn_api::reason::Reason;
 use cairn_api::spec::{Mutability, PLACEMENTS, SETTINGS, Setting, VolumeSpec};
 use cairn_backup_core::replication::Shape;
@@ -51,9 +51,9 @@ impl Placement {
     }
 }
 
-/// By the value of its label.
-pub(super) fn sector_size(label: Option<&String>) -> &str {
-    label.map_or("4096", String::as_str)
+/// Of a volume or a round, as text.
+pub(super) fn sector_size<'a>(labels: impl LabelMap<'a>) -> &'a str {
+    SECTOR_SIZE.text(labels).unwrap_or("4096")
 }
 
 /// The settings that a new standby must have, apart from its size, and those that it inherits. The tenant comes later, with
@@ -127,7 +127,7 @@ pub(super) fn configure(
         return Ok(());
     };
     let (present, was_configured): (VolumeSpec, bool) =
-        (VolumeSpec::from(&volume), volume.labels.contains_key(COPY_CONFIGURED));
+        (VolumeSpec::from(&volume), COPY_CONFIGURED.is_set(&volume.labels));
     let (always, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();
     let mut wanted: VolumeSpec = always.only(Setting::is_metadata);
     for key in present.labels.keys() {
@@ -149,7 +149,7 @@ pub(super) fn configure(
         chosen(&all, earlier.as_ref())
     };
     let becomes_configured: bool = !was_configured && change == all;
-    let is_placed: bool = owed.is_empty() && !volume.labels.contains_key(COPY_UNMET);
+    let is_placed: bool = owed.is_empty() && !COPY_UNMET.is_set(&volume.labels);
     if change.is_empty() && is_placed && !becomes_configured {
         return Ok(());
     }
@@ -160,7 +160,7 @@ pub(super) fn configure(
         updated = update(cluster, name, token, &change);
     }
     match updated {
-        Ok(()) if becomes_configured => cluster.label(name, [(COPY_CONFIGURED, "true")])?,
+        Ok(()) if becomes_configured => cluster.label(name, [COPY_CONFIGURED.set(&true)])?,
         Err(Error::Unavailable(_) | Error::Conflict(_)) => return updated,
         // A refused setting must not cost a round.
         Err(error) => tracing::warn!(volume = name, %error, "a standby volume lacks a setting of its primary"),
@@ -172,11 +172,7 @@ pub(super) fn configure(
 /// A word of the label [`COPY_UNMET`]. It holds only while the volume keeps its `present` value.
 fn unmet_word(setting: &Setting, present: &VolumeSpec) -> String {
     let value: String = (setting.get)(present).unwrap_or_default();
-    format!(
-        "{}:{:.8}",
-        setting.name,
-        blake3::hash(value.as_bytes()).to_hex().as_str()
-    )
+    format!("{}:{}", setting.name, short(blake3::hash(value.as_bytes())))
 }
 
 /// The label [`COPY_UNMET`] of a volume that was refused these settings.
@@ -190,7 +186,7 @@ fn unmet_label(volume: &api::Volume, refused: &VolumeSpec) -> String {
 fn owed(volume: &api::Volume, placement: &VolumeSpec, earlier: Option<&VolumeSpec>) -> VolumeSpec {
     let (present, plain): (VolumeSpec, VolumeSpec) =
         (VolumeSpec::from(volume), VolumeSpec::from(&api::Volume::default()));
-    let noted: &str = volume.labels.get(COPY_UNMET).map_or("", String::as_str);
+    let noted: &str = COPY_UNMET.text(&volume.labels).unwrap_or_default();
     let is_owed = |setting: &Setting| {
         let has_moved: bool = earlier.is_some_and(|earlier| (setting.get)(earlier) != (setting.get)(placement));
         let is_inherited: bool = matches!(setting.name, "zones" | "spread")
@@ -257,10 +253,10 @@ fn follow_placement(cluster: &Cluster, volume: &api::Volume, token: u64, owed: &
         }
     }
     let label: String = unmet_label(volume, &refused);
-    if volume.labels.get(COPY_UNMET).map_or("", String::as_str) == label {
+    if COPY_UNMET.text(&volume.labels).unwrap_or_default() == label {
         return Ok(());
     }
-    match cluster.label(name, [(COPY_UNMET, label)]) {
+    match cluster.label(name, [COPY_UNMET.set(&label)]) {
         Err(error @ Error::Unavailable(_)) => return Err(error),
         Err(error) => {
             tracing::warn!(volume = name, %error, %refused, "cannot note the placement that a standby volume lacks");
@@ -339,7 +335,7 @@ mod tests {
         assert!(owed(&volume, &after, None).is_empty(), "a failover imposes no count");
         assert_eq!(owed(&volume, &after, Some(&before)), three);
         let label: String = unmet_label(&volume, &three);
-        volume.labels.insert(COPY_UNMET.to_owned(), label);
+        volume.labels.extend([COPY_UNMET.set(&label)]);
         assert_eq!(owed(&volume, &after, Some(&after)), three);
         assert!(owed(&volume, &before, Some(&after)).is_empty());
         volume.replicas_wanted = 2;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use cairn_api::notes::CopyRole;
 use cairn_backup_core::Result;
 use cairn_backup_core::replication::{
     DIVERGED_PREFIX, Holding, Mark, Phase, Replicator, Role, Round, Settings, Site, VolumeState,
 };
-use cairn_client::reports::CopyRole;
 use serde::Serialize;
 
 /// The metric for [`Status::standby_unix_s`], and its help text.

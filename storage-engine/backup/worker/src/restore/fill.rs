@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_api::control as api;
+use cairn_api::notes::{RESTORE_DUE, RESTORING};
 use cairn_backup_core::format::{BLOCK_BYTES, Id, Manifest, Run};
 use cairn_backup_core::restore::{Checkpoint, Sink};
 use cairn_backup_core::{Error, Index, Pin, Repository, Result};
 use cairn_backup_store::now_unix_s;
-use cairn_client::reports::{RESTORE_DUE, RESTORE_STALLED_AFTER_S};
+use cairn_client::reports::RESTORE_STALLED_AFTER_S;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -24,8 +25,6 @@ use super::link::Link;
 use super::{is_whole, origin_of, release};
 use crate::cluster::{Cluster, Progress, if_found};
 
-/// The label.
-const PROGRESS: &str = "cairn.storage/restoring";
 /// What is written while as much is fetched.
 const BATCH_BYTES: usize = 4 << 20;
 /// Between two looks at what another thread or an engine does.
@@ -44,7 +43,7 @@ static COPYING: Mutex<()> = Mutex::new(());
 static FETCHING: Semaphore = Semaphore::const_new(3);
 static INDEX: LazyLock<Index> = LazyLock::new(Index::default);
 
-/// The label's value: the pin, the volume's id, the checkpoint, and the volume's generation. A stored label without the last is of generation 0.
+/// The value of [`RESTORING`]: the pin, the volume's id, the checkpoint, and the volume's generation. A stored label without the last is of generation 0.
 #[derive(Serialize, Deserialize)]
 struct Noted(
     Id,
@@ -60,7 +59,8 @@ const fn is_zero(generation: &u32) -> bool {
 impl Noted {
     /// The checkpoint that is valid for this volume. A late worker may have labelled the successor of its own.
     fn read(volume: &api::Volume, pin: Id) -> Option<Checkpoint> {
-        let Self(held, volume_id, checkpoint, generation) = serde_json::from_str(volume.labels.get(PROGRESS)?).ok()?;
+        let Self(held, volume_id, checkpoint, generation) =
+            serde_json::from_str(RESTORING.text(&volume.labels)?).ok()?;
         ((held, volume_id, generation) == (pin, volume.volume_id, volume.generation)).then_some(checkpoint)
     }
 }
@@ -181,8 +181,8 @@ impl Job<'_> {
     fn report_progress(&self) {
         let now_s: u64 = now_unix_s();
         if now_s.abs_diff(self.reported_unix_s.load(Ordering::Relaxed)) >= REPORT_PAUSE_S {
-            let due: String = (now_s + RESTORE_STALLED_AFTER_S).to_string();
-            self.cluster.report(&self.volume.name, RESTORE_DUE, &due);
+            let due_s: u64 = now_s + RESTORE_STALLED_AFTER_S;
+            self.cluster.report(&self.volume.name, RESTORE_DUE.set(&due_s));
             self.reported_unix_s.store(now_unix_s(), Ordering::Relaxed);
         }
     }
@@ -197,7 +197,7 @@ impl Job<'_> {
             ))),
             None => self
                 .cluster
-                .label(&self.volume.name, [(PROGRESS, ""), (RESTORE_DUE, "")]),
+                .label(&self.volume.name, [RESTORING.clear(), RESTORE_DUE.clear()]),
         })
     }
 
@@ -362,7 +362,7 @@ impl Sink for Writer<'_> {
                 .min((pin.backup.size_bytes / BLOCK_BYTES).saturating_sub(1)),
         )?;
         let noted: String = serde_json::json!(Noted(pin.id, volume.volume_id, checkpoint, self.generation)).to_string();
-        match self.job.cluster.label(&volume.name, [(PROGRESS, noted)]) {
+        match self.job.cluster.label(&volume.name, [RESTORING.set(&noted)]) {
             // The volume has too many labels. Only a restore that is interrupted misses this one, and begins again.
             Err(Error::Invalid(_)) => Ok(()),
             noted => noted,
@@ -384,7 +384,7 @@ mod tests {
                 let volume: api::Volume = api::Volume {
                     volume_id: 7,
                     generation,
-                    labels: [(PROGRESS.to_owned(), label.to_string())].into(),
+                    labels: [RESTORING.set(&label.to_string())].into(),
                     ..Default::default()
                 };
                 Noted::read(&volume, pin).is_some()

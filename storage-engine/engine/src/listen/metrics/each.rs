@@ -2,7 +2,7 @@
 //! stalls and corrupt blocks.
 
 use cairn_api::control::Tenant;
-use cairn_api::labels;
+use cairn_api::notes::{CLAIM, CLASS};
 use cairn_catalogue::{Catalogue, VolumePhase, VolumeRecord};
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -78,12 +78,11 @@ fn owners(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
             .filter(|zone| !zone.is_empty())
             .collect();
         let zone: String = Vec::from_iter(zones).join(",");
-        let label = |key: &str| volume.policy.labels.get(key).map_or("", String::as_str);
         gauge(
             family.encode_family(&[
                 ("volume", volume.name.as_str()),
-                ("claim", label(labels::CLAIM)),
-                ("class", label(labels::CLASS)),
+                ("claim", CLAIM.text(&volume.policy.labels).unwrap_or_default()),
+                ("class", CLASS.text(&volume.policy.labels).unwrap_or_default()),
                 ("tenant", &volume.policy.terms.tenant),
                 ("zone", &zone),
             ])?,
