@@ -46,7 +46,7 @@ use crate::map::BlockMap;
 use crate::membership::Membership;
 use crate::memory::{Heap, Memory};
 use crate::mutation::{Seeded, mutated};
-use crate::recovery::{Ready, Recovering};
+use crate::recovery::{Ready, Recovering, Refusal};
 use crate::time::Timestamp;
 
 /// Messages that the gateways and groups of one core may exchange in one turn: some for each group, and all that clients can
@@ -233,8 +233,9 @@ impl Core {
     /// on. They go again with the next turn.
     pub fn load_maps(&mut self, read: &mut dyn FnMut(u64, u32) -> bytes::Bytes) {
         if let Phase::Running(running) = &mut self.phase {
-            for group in running.groups.values_mut() {
-                group.load_all(&mut running.context, read);
+            for (number, group) in &mut running.groups {
+                running.context.pager.load_all(*number, group.map_mut(), read);
+                group.account(&mut running.context);
             }
         }
     }
@@ -349,7 +350,7 @@ impl Core {
         &mut self,
         now: Timestamp,
         reads: Vec<LogRead>,
-        outcome: Option<Result<LogOutcome, String>>,
+        outcome: Option<Result<LogOutcome, Refusal>>,
         effects: &mut Vec<Effect>,
     ) {
         effects.extend(
@@ -375,7 +376,10 @@ impl Core {
                 }
                 self.phase = Phase::Running(Box::new(running));
             }
-            Err(reason) => effects.extend([Report::RecoveryRefused(rows).into(), Report::DiskFailed(reason).into()]),
+            Err(refusal) => {
+                let failure: Report = Report::DiskFailed(refusal.to_string());
+                effects.extend([Report::RecoveryRefused(rows).into(), failure.into()]);
+            }
         }
     }
 }

@@ -49,6 +49,36 @@ pub(crate) enum Effect {
     Changes,
 }
 
+/// Why a change makes no sense for the members at hand.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum InvalidChange {
+    #[error("replica {0} is no member of the group; members are {known}", known = listed(.1))]
+    Unknown(ReplicaId, Vec<ReplicaId>),
+    #[error("replica {0} was removed and cannot be promoted: add a new one under a number above {1}")]
+    Removed(ReplicaId, ReplicaId),
+    #[error("replica {0} is the last voter of the group: promote another one first")]
+    LastVoter(ReplicaId),
+    #[error("replica {0} is the last voter with the volume's data: promote another one first")]
+    LastDataVoter(ReplicaId),
+    #[error("replica {0} cannot be demoted: the group has no witness")]
+    NoWitness(ReplicaId),
+    #[error("replica {0} cannot be promoted: a group has at most {VOTERS_WITH_WITNESS_MAX} voters if one is a witness")]
+    TooManyVoters(ReplicaId),
+    #[error("replica {0} is on disk {1}, not {2}")]
+    OnOtherDisk(ReplicaId, DiskId, DiskId),
+    #[error("replica number {0} was used before and is never used again: choose one above {1}")]
+    NumberUsed(ReplicaId, ReplicaId),
+    #[error("disk {0} holds replica {1} of the group already")]
+    DiskTaken(DiskId, ReplicaId),
+    #[error("the group has {MEMBERS_MAX} members already: remove one first")]
+    TooManyMembers,
+}
+
+/// Replicas as a message lists them.
+pub(crate) fn listed(replicas: &[ReplicaId]) -> String {
+    Vec::from_iter(replicas.iter().map(ToString::to_string)).join(", ")
+}
+
 /// The highest number among these.
 pub(crate) fn replica_last(members: &[Member]) -> ReplicaId {
     let numbers = members.iter().map(|member| member.replica);
@@ -112,83 +142,63 @@ impl Membership {
     }
 
     /// What the change would do; an error if it makes no sense.
-    pub(crate) fn check(&self, change: &MemberChange) -> Result<Effect, String> {
+    pub(crate) fn check(&self, change: &MemberChange) -> Result<Effect, InvalidChange> {
         match *change {
             MemberChange::AddLearner(member) => self.check_addition(&member),
             MemberChange::Salvage(salvage) if salvage.generation > self.generation() => Ok(Effect::Changes),
             MemberChange::Salvage(_) => Ok(Effect::Nothing),
             MemberChange::Promote(replica) if self.is_voter(replica) => Ok(Effect::Nothing),
             MemberChange::Promote(replica) if self.member(replica).is_some() => self.check_promotion(replica),
-            MemberChange::Promote(replica) if self.was_removed(replica) => Err(format!(
-                "replica {replica} was removed and cannot be promoted: add a new one under a number above {}",
-                self.replica_last
-            )),
+            MemberChange::Promote(replica) if self.was_removed(replica) => {
+                Err(InvalidChange::Removed(replica, self.replica_last))
+            }
             MemberChange::Promote(replica) => Err(self.unknown(replica)),
-            MemberChange::Remove(replica) if self.is_voter(replica) && self.voters.len() == 1 => Err(format!(
-                "replica {replica} is the last voter of the group: promote another one first"
-            )),
+            MemberChange::Remove(replica) if self.is_voter(replica) && self.voters.len() == 1 => {
+                Err(InvalidChange::LastVoter(replica))
+            }
             MemberChange::Remove(replica) | MemberChange::Demote(replica)
                 if self.data_voters().all(|voter| voter.replica == replica) =>
             {
-                Err(format!(
-                    "replica {replica} is the last voter with the volume's data: promote another one first"
-                ))
+                Err(InvalidChange::LastDataVoter(replica))
             }
             MemberChange::Remove(replica) if self.member(replica).is_some() => Ok(Effect::Changes),
             MemberChange::Remove(replica) if self.was_removed(replica) => Ok(Effect::Nothing),
             MemberChange::Demote(replica) if self.is_voter(replica) && has_witness(self.all()) => Ok(Effect::Changes),
-            MemberChange::Demote(replica) if self.is_voter(replica) => {
-                Err(format!("replica {replica} cannot be demoted: the group has no witness"))
-            }
+            MemberChange::Demote(replica) if self.is_voter(replica) => Err(InvalidChange::NoWitness(replica)),
             MemberChange::Demote(replica) if self.member(replica).is_some() => Ok(Effect::Nothing),
             MemberChange::Remove(replica) | MemberChange::Demote(replica) => Err(self.unknown(replica)),
         }
     }
 
-    fn check_promotion(&self, replica: ReplicaId) -> Result<Effect, String> {
+    fn check_promotion(&self, replica: ReplicaId) -> Result<Effect, InvalidChange> {
         if self.voters.len() >= VOTERS_WITH_WITNESS_MAX && (self.has_voting_witness() || self.is_witness(replica)) {
-            return Err(format!(
-                "replica {replica} cannot be promoted: a group has at most {VOTERS_WITH_WITNESS_MAX} voters if one is a witness"
-            ));
+            return Err(InvalidChange::TooManyVoters(replica));
         }
         Ok(Effect::Changes)
     }
 
-    fn check_addition(&self, new: &Member) -> Result<Effect, String> {
+    fn check_addition(&self, new: &Member) -> Result<Effect, InvalidChange> {
         if let Some(present) = self.member(new.replica) {
             return if present == new {
                 Ok(Effect::Nothing)
             } else {
-                Err(format!(
-                    "replica {} is on disk {}, not {}",
-                    new.replica, present.disk, new.disk
-                ))
+                Err(InvalidChange::OnOtherDisk(new.replica, present.disk, new.disk))
             };
         }
         if new.replica <= self.replica_last {
-            return Err(format!(
-                "replica number {} was used before and is never used again: choose one above {}",
-                new.replica, self.replica_last
-            ));
+            return Err(InvalidChange::NumberUsed(new.replica, self.replica_last));
         }
         if let Some(present) = self.on_disk(new.disk) {
-            return Err(format!(
-                "disk {} holds replica {} of the group already",
-                new.disk, present.replica
-            ));
+            return Err(InvalidChange::DiskTaken(new.disk, present.replica));
         }
         if self.all().count() >= MEMBERS_MAX {
-            return Err(format!("the group has {MEMBERS_MAX} members already: remove one first"));
+            return Err(InvalidChange::TooManyMembers);
         }
         Ok(Effect::Changes)
     }
 
-    fn unknown(&self, replica: ReplicaId) -> String {
-        let known: Vec<String> = self.all().map(|member| member.replica.to_string()).collect();
-        format!(
-            "replica {replica} is no member of the group; members are {}",
-            known.join(", ")
-        )
+    fn unknown(&self, replica: ReplicaId) -> InvalidChange {
+        InvalidChange::Unknown(replica, self.all().map(|member| member.replica).collect())
     }
 
     /// Makes the change that stands at `index`; false if it makes no sense or changes nothing, on every replica alike.
@@ -283,7 +293,11 @@ mod tests {
             disk: DiskId::from_bytes([9; 16]),
             ..member(3)
         });
-        assert!(members.check(&again).is_err_and(|why| why.contains("above 3")));
+        assert!(
+            members
+                .check(&again)
+                .is_err_and(|why| why.to_string().contains("above 3"))
+        );
         assert!(members.check(&MemberChange::Promote(ReplicaId(3))).is_err());
     }
 
@@ -293,12 +307,12 @@ mod tests {
         assert!(
             members
                 .check(&MemberChange::Remove(ReplicaId(1)))
-                .is_err_and(|why| why.contains("last voter"))
+                .is_err_and(|why| why.to_string().contains("last voter"))
         );
         assert!(
             members
                 .check(&MemberChange::Remove(ReplicaId(7)))
-                .is_err_and(|why| why.contains("members are 1"))
+                .is_err_and(|why| why.to_string().contains("members are 1"))
         );
         assert!(members.check(&MemberChange::Promote(ReplicaId(7))).is_err());
         let same_disk = MemberChange::AddLearner(Member {
@@ -308,7 +322,7 @@ mod tests {
         assert!(
             members
                 .check(&same_disk)
-                .is_err_and(|why| why.contains("holds replica 1"))
+                .is_err_and(|why| why.to_string().contains("holds replica 1"))
         );
     }
 }

@@ -427,6 +427,11 @@ impl DiskContext {
         self.io.emit(Effect::CommandReply { id, result });
     }
 
+    /// Ends a command with [`CommandError::Refused`].
+    pub(crate) fn refuse(&mut self, id: CommandId, reason: impl std::fmt::Display) {
+        self.end_command(id, Err(CommandError::Refused(reason.to_string())));
+    }
+
     /// Tells whoever watches the disk.
     pub(crate) fn report(&mut self, report: Report) {
         self.io.emit(Effect::Report(report));

@@ -18,7 +18,7 @@
 //! it is told that the receiver is a learner in it. This is harmless: a learner is in no quorum, and adding it again changes nothing.
 
 use cairn_api::holder::Holder;
-use cairn_api::ids::{Epoch, LogIndex, SnapshotId, Term};
+use cairn_api::ids::{Epoch, GroupId, LogIndex, SnapshotId, Term};
 use cairn_format::entry::EntryHeader;
 use cairn_format::volume_state::VolumeState;
 
@@ -27,6 +27,15 @@ use crate::disk::DiskContext;
 use crate::membership::Membership;
 use crate::mutation::mutated;
 
+/// Why a log is not cut.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CutRefusal {
+    #[error("entry {1} of group {0} cannot hold the state of entry {2}")]
+    Invalid(GroupId, LogIndex, LogIndex),
+    #[error("entry {1} of group {0} is not applied here: ask again")]
+    NotApplied(GroupId, LogIndex),
+}
+
 impl Group {
     /// Forgets the entries up to `behind`; the commands up to `complete` hold what came of them.
     pub(crate) fn cut_commands(
@@ -34,12 +43,10 @@ impl Group {
         context: &mut DiskContext,
         behind: LogIndex,
         complete: LogIndex,
-    ) -> Result<(), String> {
+    ) -> Result<(), CutRefusal> {
         let group = self.spec.group;
         if !self.is_external() || behind >= complete {
-            return Err(format!(
-                "entry {complete} of group {group} cannot hold the state of entry {behind}"
-            ));
+            return Err(CutRefusal::Invalid(group, complete, behind));
         }
         if behind.get() <= self.node.store().truncated() {
             return Ok(());
@@ -51,9 +58,7 @@ impl Group {
             .term_at(index)
             .filter(|_| complete.get() <= self.applied.index())
         else {
-            return Err(format!(
-                "entry {complete} of group {group} is not applied here: ask again"
-            ));
+            return Err(CutRefusal::NotApplied(group, complete));
         };
         let members: Membership = self.members_at(if mutated!(context.seeded, CutForgetsMembers) {
             0

@@ -11,7 +11,7 @@ use super::storage::{FetchedEntry, GroupLog};
 use crate::disk::joint_read::PiecePlace;
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
-use crate::log::{FrameEntry, FrameRead, parse_frame_entries};
+use crate::log::{FrameEntry, FrameFault, FrameRead, parse_frame_entries};
 use crate::map::DiskRun;
 
 /// Frames read ahead when old headers are wanted; more of them within so many bytes of the log.
@@ -104,7 +104,7 @@ impl Fetches {
         }
         let disk = context.config.disk;
         let entries = result
-            .map_err(|fault| fault.to_string())
+            .map_err(FrameFault::Disk)
             .and_then(|bytes| parse_frame_entries(disk, &bytes, group));
         let Some(waiting) = self.waiting.get_mut(&fetch) else {
             return false;

@@ -12,7 +12,7 @@ use cairn_format::standing::Standing;
 
 use super::{ApplyOutcome, Group};
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandError, CommandId, CommandReply, HistoryStep};
+use crate::event::{CommandId, CommandReply, HistoryStep};
 use crate::map::BlockMap;
 
 /// Whether a revert delays an entry: a new snapshot would be of half a revert, and it needs two existing ones.
@@ -86,9 +86,7 @@ impl Group {
             HistoryStep::Keep { snapshot, point } => EntryHeader::Keep { snapshot, point },
             HistoryStep::Revert { snapshot, target } => EntryHeader::Revert { snapshot, target },
             HistoryStep::Cancel => match self.revert() {
-                None => {
-                    return context.end_command(id, Err(CommandError::Refused("it is not being reverted".to_owned())));
-                }
+                None => return context.refuse(id, "it is not being reverted"),
                 Some(cancelled) if self.map.snapshot_at(cancelled.begun).is_none() => {
                     return context.end_command(id, Ok(CommandReply::Committed(cancelled.target)));
                 }

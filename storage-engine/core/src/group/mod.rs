@@ -28,7 +28,6 @@ mod members;
 mod message;
 mod moving;
 mod outbox;
-mod paging;
 mod payload_sums;
 mod points;
 mod proposals;

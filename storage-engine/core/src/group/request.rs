@@ -14,7 +14,7 @@ use super::Group;
 use crate::disk::base::Query;
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandError, CommandId, CommandReply};
+use crate::event::{CommandId, CommandReply};
 use crate::mutation::mutated;
 
 /// Blocks of one status request, so that its answer and the time it takes are bounded: 32 GiB.
@@ -273,7 +273,7 @@ impl Group {
         let present = self.map.size_blocks();
         if self.is_external() || size_blocks > LBA_END_MAX {
             let reason = format!("a volume has 1 to 2^51 blocks, and the meta group none: {size_blocks} is no size");
-            return context.end_command(id, Err(CommandError::Refused(reason)));
+            return context.refuse(id, reason);
         }
         if size_blocks <= present {
             return context.end_command(id, Ok(CommandReply::Done));

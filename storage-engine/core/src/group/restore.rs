@@ -37,7 +37,7 @@ use super::message::header_of;
 use crate::disk::base::{Shown, ShownContent};
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CHUNK_BLOCKS, Command, CommandError, CommandId, CommandReply, RestoreStep, Supplied};
+use crate::event::{CHUNK_BLOCKS, Command, CommandId, CommandReply, RestoreStep, Supplied};
 use crate::map::{MapRun, Missing};
 use crate::time::Timestamp;
 
@@ -127,7 +127,7 @@ impl Group {
             }
             RestoreStep::Complete { generation, .. } if *generation != self.members.applied().generation() => {
                 let reason: String = format!("group {group} was salvaged during its restore");
-                return context.end_command(id, Err(CommandError::Refused(reason)));
+                return context.refuse(id, reason);
             }
             RestoreStep::Complete { below, .. } => Ok(self.complete(context, origin, *below)),
             RestoreStep::Supply(pieces)
@@ -141,7 +141,7 @@ impl Group {
                 let reason: String = format!(
                     "a replica of group {group} is missing, and the witness keeps its space for clients: start that replica's node"
                 );
-                return context.end_command(id, Err(CommandError::Refused(reason)));
+                return context.refuse(id, reason);
             }
             RestoreStep::Supply(pieces) => self.supply(context, origin, pieces, block_crcs),
             RestoreStep::MarkLost { blocks, standby } => self.mark_lost(context, origin, blocks, *standby),

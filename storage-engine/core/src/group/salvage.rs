@@ -64,7 +64,7 @@ impl Group {
     pub(super) fn salvage(&mut self, context: &mut DiskContext, id: CommandId, mut salvage: Salvage) {
         self.salvaging.waiting.take_if(|waiting| *waiting == id);
         if let Some(reason) = self.refuse_salvage(context, &salvage) {
-            return context.end_command(id, Err(CommandError::Refused(reason)));
+            return context.refuse(id, reason);
         }
         self.carrying.lift_fence();
         if self.members.applied().generation() == salvage.generation {
@@ -78,7 +78,7 @@ impl Group {
                     "replica {} is rolling an unfinished rebuild back: ask again",
                     self.replica
                 );
-                return context.end_command(id, Err(CommandError::Refused(reason)));
+                return context.refuse(id, reason);
             }
             let (group, change): (GroupId, MemberChange) = (self.spec.group, MemberChange::Salvage(salvage));
             return context.postpone(

@@ -46,7 +46,7 @@ impl Group {
     pub(crate) fn create_snapshot(&mut self, context: &mut DiskContext, id: CommandId, snapshot: SnapshotId) {
         let origin = Origin::Command(id);
         if let Some(problem) = self.refuse_snapshot(snapshot) {
-            return context.end_command(id, Err(CommandError::Refused(problem)));
+            return context.refuse(id, problem);
         }
         if !self.may_propose(context, origin) {
             return;
@@ -89,10 +89,7 @@ impl Group {
 
     fn propose_after_revert(&mut self, context: &mut DiskContext, id: CommandId, header: &EntryHeader) {
         if super::history::must_wait(header, &self.map, self.attachment.holder()) {
-            return context.end_command(
-                id,
-                Err(CommandError::Refused("the volume is being reverted".to_owned())),
-            );
+            return context.refuse(id, "the volume is being reverted");
         }
         self.propose(context, Origin::Command(id), header, bytes::Bytes::new());
     }

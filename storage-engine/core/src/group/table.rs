@@ -153,7 +153,7 @@ impl Group {
     }
 
     /// What became garbage is no longer counted.
-    pub(super) fn account(&mut self, context: &mut DiskContext) {
+    pub(crate) fn account(&mut self, context: &mut DiskContext) {
         count_garbage(context, &mut self.map);
         if self.map.transfer().is_some() || self.catch_up.has_mark() || context.ledger.has_surplus() {
             self.transfers().settle_space(context);

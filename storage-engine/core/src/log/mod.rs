@@ -27,7 +27,7 @@ use cairn_format::volume_state::VolumeState;
 
 use crate::event::{GroupSpec, IoId};
 
-pub use parse::{FrameEntry, FrameRead, HeaderRead, parse_frame_entries};
+pub use parse::{FrameEntry, FrameFault, FrameRead, HeaderRead, parse_frame_entries};
 pub use space::{FreeSegments, SegmentEpoch};
 pub use writer::LogWriter;
 

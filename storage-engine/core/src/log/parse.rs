@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, Term};
 use cairn_api::units::BLOCK_SIZE;
+use cairn_format::error::FormatError;
 use cairn_format::frame::{self, Frame, FrameRecord};
 
 use super::LogWriter;
@@ -21,16 +22,27 @@ pub struct FrameEntry {
     pub payload_block: u64,
 }
 
+/// Why the entries of a frame cannot be read back.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum FrameFault {
+    /// The read failed.
+    #[error(transparent)]
+    Disk(DiskFault),
+    /// The bytes are not a valid frame.
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    /// The frame is of the first disk, and was read from the second.
+    #[error("the frame belongs to disk {0}, this is disk {1}")]
+    Foreign(DiskId, DiskId),
+}
+
 /// The entries of `group` in the frame that `bytes` starts with; [`HeaderRead`] says how much of it.
 ///
 /// The headers are copied out, so that keeping one does not keep the whole buffer.
-pub fn parse_frame_entries(disk: DiskId, bytes: &Bytes, group: GroupId) -> Result<Vec<FrameEntry>, String> {
-    let frame = frame::decode(bytes).map_err(|error| error.to_string())?;
+pub fn parse_frame_entries(disk: DiskId, bytes: &Bytes, group: GroupId) -> Result<Vec<FrameEntry>, FrameFault> {
+    let frame = frame::decode(bytes)?;
     if frame.info.disk != disk {
-        return Err(format!(
-            "the frame belongs to disk {}, this is disk {disk}",
-            frame.info.disk
-        ));
+        return Err(FrameFault::Foreign(frame.info.disk, disk));
     }
     let place = PayloadPlace::of(&frame);
     Ok(frame

@@ -168,8 +168,8 @@ impl Running {
 
     fn set_map_memory(&mut self, id: CommandId, bytes: u64) {
         if bytes == 0 || self.context.config.limits.map_bytes_max == 0 {
-            let reason: String = "a limit on block maps can be changed, but not added or removed".to_owned();
-            return self.context.end_command(id, Err(CommandError::Refused(reason)));
+            let reason: &str = "a limit on block maps can be changed, but not added or removed";
+            return self.context.refuse(id, reason);
         }
         self.context.config.limits.map_bytes_max = bytes;
         self.context.pager.set_bytes_max(bytes);
@@ -178,8 +178,10 @@ impl Running {
 
     fn cut_log(&mut self, id: CommandId, group: GroupId, behind: LogIndex, complete: LogIndex) {
         self.for_group(id, group, |group, context| {
-            let result: Result<(), String> = group.cut_commands(context, behind, complete);
-            context.end_command(id, result.map(|()| CommandReply::Done).map_err(CommandError::Refused));
+            match group.cut_commands(context, behind, complete) {
+                Ok(()) => context.end_command(id, Ok(CommandReply::Done)),
+                Err(refusal) => context.refuse(id, refusal),
+            }
         });
     }
 
@@ -305,9 +307,7 @@ impl Running {
                 CommandReply::Done
             }
             other => {
-                return self
-                    .context
-                    .end_command(id, Err(CommandError::Refused(format!("{other:?} is not for a disk"))));
+                return self.context.refuse(id, format!("{other:?} is not for a disk"));
             }
         };
         self.context.end_command(id, Ok(reply));
@@ -327,7 +327,7 @@ impl Running {
     fn create_group(&mut self, id: CommandId, spec: GroupSpec, replica: ReplicaId) {
         let number = spec.group;
         if let Some(problem) = self.refuse_group(&spec, replica) {
-            return self.context.end_command(id, Err(CommandError::Refused(problem)));
+            return self.context.refuse(id, problem);
         }
         if self.groups.contains_key(&number) {
             return self.end_repeated(id, number);

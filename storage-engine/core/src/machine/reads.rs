@@ -4,8 +4,9 @@ use cairn_api::ids::GroupId;
 
 use super::Running;
 use crate::disk::lookups::Lookup;
+use crate::disk::pager::Arrival;
 use crate::disk::{DiskContext, ReadPurpose};
-use crate::event::{DiskFault, IoId};
+use crate::event::{DiskFault, IoId, ReadRange};
 
 impl Running {
     pub(super) fn read(&mut self, io: IoId, result: Result<bytes::Bytes, DiskFault>) {
@@ -77,11 +78,14 @@ impl Running {
             | ReadPurpose::Lookup {
                 lookup: Lookup { page, .. },
                 ..
-            } => {
-                if let Err(what) = group.page_read(context, page, result) {
-                    self.lose(number, &what);
+            } => match context.pager.arrived(group.map_mut(), page, result) {
+                Arrival::Done => group.account(context),
+                Arrival::Again(page) => {
+                    let ReadRange { offset, length } = page.range();
+                    context.read(offset, length, ReadPurpose::Page(page));
                 }
-            }
+                Arrival::Lost(what, _) => self.lose(number, &what),
+            },
             ReadPurpose::BlockRead { read, places, .. } => {
                 for (piece, loss) in group.block_read(context, read, places, &result) {
                     self.find_lost(&loss, number, read, piece);

@@ -16,7 +16,7 @@ use cairn_format::superblock::{Geometry, Superblock, second_copy_offset};
 
 use super::scrub::superblocks::SuperblockScrub;
 use crate::disk::{DiskContext, ReadPurpose};
-use crate::event::{CommandError, CommandId, CommandReply, DiskFault, IoId};
+use crate::event::{CommandId, CommandReply, DiskFault, IoId};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -45,17 +45,13 @@ impl Growth {
         device_bytes: u64,
     ) {
         let Some(before) = scrub.suspend() else {
-            return refuse(
-                context,
-                command,
-                "its superblocks are being checked or written".to_owned(),
-            );
+            return context.refuse(command, "its superblocks are being checked or written");
         };
         let Some(grown) = before.grown(device_bytes) else {
             scrub.resume(before);
             return match before.device_size == device_bytes {
                 true => context.end_command(command, Ok(CommandReply::Done)),
-                false => refuse(context, command, format!("it cannot have {device_bytes} bytes")),
+                false => context.refuse(command, format!("it cannot have {device_bytes} bytes")),
             };
         };
         context.read(second_copy_offset(device_bytes), BLOCK_SIZE, ReadPurpose::DeviceEnd);
@@ -76,7 +72,7 @@ impl Growth {
         let Some(mut attempt) = self.0.take() else { return };
         if let Err(fault) = result {
             scrub.resume(attempt.before);
-            return refuse(context, attempt.command, format!("its new end cannot be read: {fault}"));
+            return context.refuse(attempt.command, format!("its new end cannot be read: {fault}"));
         }
         attempt.step = Step::SecondCopy(attempt.write(context, second_copy_offset(attempt.grown.device_size)));
         self.0 = Some(attempt);
@@ -102,10 +98,6 @@ impl Attempt {
     fn write(&self, context: &mut DiskContext, offset: u64) -> IoId {
         context.io.write(offset, vec![self.grown.encode()])
     }
-}
-
-fn refuse(context: &mut DiskContext, command: CommandId, reason: String) {
-    context.end_command(command, Err(CommandError::Refused(reason)));
 }
 
 fn take_segments(context: &mut DiskContext, geometry: Geometry) {

@@ -21,7 +21,7 @@ use super::layer::{Layer, LeafId, Owner};
 use super::leaf::{Content, LEAF_SLOTS, Leaf};
 use super::leaves::{Dismantled, Eviction};
 use super::volume::{BaseState, leaves_of, slots_of};
-use super::{BlockMap, DiskBlock, DiskRun, IndexSize};
+use super::{BlockMap, DiskBlock, DiskRun, IndexSize, Misfit};
 use crate::mutation::mutated;
 
 /// Marks of one map.
@@ -176,11 +176,11 @@ impl BlockMap {
     }
 
     /// Counts the slots of a leaf of a checkpoint from its runs. Says what is wrong if they cannot be this map's.
-    pub(crate) fn count_runs(&mut self, key: LeafKey, runs: &[PageRun<'_>]) -> Result<(), String> {
+    pub(crate) fn count_runs(&mut self, key: LeafKey, runs: &[PageRun<'_>]) -> Result<(), Misfit> {
         for run in runs {
             if let PageSlots::Data { block, crcs } = run.slots {
                 if block > DiskBlock::MAX.0 - crcs.len() as u64 {
-                    return Err(format!("{:?} is not a place on a disk", DiskBlock(block)));
+                    return Err(Misfit::OutsideDisk(DiskBlock(block)));
                 }
                 self.put_count(key.owner, run.birth, crcs.len() as u64)?;
             }
@@ -190,17 +190,17 @@ impl BlockMap {
 
     /// Takes a leaf of a checkpoint, which is evicted until [`Self::load`] has it. Its slots are not counted. Returns `false`, and
     /// changes nothing, if the map has that leaf already.
-    pub(crate) fn put_evicted(&mut self, key: LeafKey, stored: StoredLeaf) -> Result<bool, String> {
+    pub(crate) fn put_evicted(&mut self, key: LeafKey, stored: StoredLeaf) -> Result<bool, Misfit> {
         let (LeafId { owner, number }, size): (LeafId, u64) = (LeafId::of_page(key), self.extent_blocks());
         if number >= size.div_ceil(LEAF_SLOTS) {
-            return Err(format!("leaf {number} is not in a volume of {size} blocks"));
+            return Err(Misfit::LeafOutsideVolume { number, size });
         }
         match owner {
             Owner::Head => Ok(self.head.leaves.put_evicted(number, stored, &mut self.marks)),
             Owner::Delta(at) if self.deltas.layers.contains_key(&at) => {
                 Ok(self.deltas.put_evicted(at, number, stored, &mut self.marks))
             }
-            Owner::Delta(at) => Err(no_snapshot(at)),
+            Owner::Delta(at) => Err(Misfit::NoSnapshot(at)),
         }
     }
 
@@ -222,10 +222,10 @@ impl BlockMap {
     }
 
     /// Counts data slots of a checkpoint, which were born in the same interval between snapshots as `birth`.
-    pub(crate) fn put_count(&mut self, owner: u64, birth: u64, slots: u64) -> Result<(), String> {
+    pub(crate) fn put_count(&mut self, owner: u64, birth: u64, slots: u64) -> Result<(), Misfit> {
         let layer: &mut Layer = match owner {
             0 => &mut self.head,
-            at => self.deltas.layers.get_mut(&at).ok_or_else(|| no_snapshot(at))?,
+            at => self.deltas.layers.get_mut(&at).ok_or(Misfit::NoSnapshot(at))?,
         };
         layer.counts.add(self.chain.interval(birth), slots);
         Ok(())
@@ -425,10 +425,6 @@ impl BlockMap {
             .dismantle(Owner::Head)
             .or_else(|| self.deltas.dismantle())
     }
-}
-
-fn no_snapshot(at: u64) -> String {
-    format!("the volume has no snapshot of index {at}")
 }
 
 impl super::chain::Chain {

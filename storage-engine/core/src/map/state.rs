@@ -18,7 +18,7 @@ use super::layer::{LeafId, Owner};
 use super::leaf::{Content, LEAF_SLOTS, Leaf, Piece};
 use super::relocate::{block_in, relocate_in};
 use super::volume::{BaseState, leaves_of, place, slots_of};
-use super::{BlockMap, DiskBlock};
+use super::{BlockMap, DiskBlock, Misfit};
 use crate::mutation::mutated;
 
 /// What keeps the state at an index.
@@ -235,7 +235,7 @@ impl StagedMap {
         base: BaseState,
         spent: SnapshotId,
         snapshots: &[StateSnapshot],
-    ) -> Result<BlockMap, String> {
+    ) -> Result<BlockMap, Misfit> {
         let mut map = BlockMap::new(size_blocks);
         map.set_base(base.base, base.filled_blocks);
         map.chain.spend(spent);
@@ -251,7 +251,7 @@ impl StagedMap {
 }
 
 impl BlockMap {
-    fn adopt(&mut self, owner: Owner, number: u64, leaf: Leaf) -> Result<(), String> {
+    fn adopt(&mut self, owner: Owner, number: u64, leaf: Leaf) -> Result<(), Misfit> {
         let counted: Vec<(u64, u64)> = leaf
             .filled()
             .map(|piece| (self.chain.interval(piece.birth), piece.data_slots()))
@@ -267,7 +267,7 @@ impl BlockMap {
             }
             Owner::Delta(at) => {
                 let Some((_, link)) = self.chain.living().find(|(known, _)| *known == at) else {
-                    return Err(format!("there is no snapshot of index {at}"));
+                    return Err(Misfit::NoSnapshotInState(at));
                 };
                 (
                     link.size_blocks,
@@ -279,7 +279,7 @@ impl BlockMap {
             counts.add(interval, slots);
         }
         if end > size_blocks {
-            return Err(format!("block {end} is not in a volume of {size_blocks} blocks"));
+            return Err(Misfit::BlockOutsideVolume { end, size_blocks });
         }
         Ok(())
     }

@@ -20,6 +20,7 @@
 //!   bad page may mean that the checkpoint is an old one, whose space was reused.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::ids::{DiskId, GroupId};
@@ -33,6 +34,7 @@ use cairn_format::page::{LeafKey, LeafPage};
 use cairn_format::superblock::Geometry;
 use cairn_format::table::{PagePlace, Table};
 
+use super::Refusal;
 use super::directory::DirectoryReader;
 use crate::disk::pager::Pager;
 use crate::disk::space::anchors::Anchors;
@@ -43,7 +45,7 @@ use crate::event::{DiskFault, IoId, ReadRange};
 use crate::group::Recovered;
 use crate::log::recovery::{EndedRead, LogRead, RetriedReads, Row, Rows};
 use crate::maintenance::checkpoint::Sweep;
-use crate::map::{BlockMap, DiskRun, LeafId};
+use crate::map::{BlockMap, DiskRun, LeafId, Misfit};
 
 /// Reads of pages under way at once.
 const READS_MAX: usize = 16;
@@ -105,8 +107,28 @@ impl Loaded {
 pub(crate) enum LoadOutcome {
     /// Well.
     Loaded(Box<Loaded>),
-    /// Not at all: why, and what to do, as a sentence.
-    Refused(String),
+    /// Not at all.
+    Refused(Refusal),
+}
+
+/// Why a read gave nothing to decode.
+#[derive(Debug, thiserror::Error)]
+enum ReadFailure {
+    #[error("it ended after {0} of {1} bytes")]
+    Short(usize, u32),
+    #[error(transparent)]
+    Disk(DiskFault),
+}
+
+/// Why a leaf that a checkpoint lists cannot be taken.
+#[derive(Debug, thiserror::Error)]
+enum BadLeaf {
+    #[error("a page cannot be at byte {0}")]
+    OutsideSegments(u64),
+    #[error("a leaf of a group that the table does not have")]
+    OfNoGroup,
+    #[error(transparent)]
+    Misfit(#[from] Misfit),
 }
 
 enum CheckpointRead {
@@ -196,19 +218,19 @@ impl Loading {
         let EndedRead { read, purpose, result } = self.reads.ended(io, result, io_ids, out)?;
         let result = match result {
             Ok(bytes) if bytes.len() == read.length as usize => Ok(bytes),
-            Ok(bytes) => Err(format!("it ended after {} of {} bytes", bytes.len(), read.length)),
-            Err(fault) => Err(fault.to_string()),
+            Ok(bytes) => Err(ReadFailure::Short(bytes.len(), read.length)),
+            Err(fault) => Err(ReadFailure::Disk(fault)),
         };
         self.loaded.bytes_read += u64::from(read.length);
         let taken = match purpose {
             CheckpointRead::Anchor(place) => self.anchor(place, result, io_ids, out),
             CheckpointRead::Chunk { block } => match result {
                 Ok(bytes) => self.chunk(block, &bytes, io_ids, out),
-                Err(words) => Err(self.unreadable(read.offset, &words)),
+                Err(failure) => Err(self.unreadable(read.offset, &failure)),
             },
             CheckpointRead::Directory(number) => match result {
                 Ok(bytes) => self.entries(number, read.offset, &bytes),
-                Err(words) => Err(self.unreadable(read.offset, &words)),
+                Err(failure) => Err(self.unreadable(read.offset, &failure)),
             },
             CheckpointRead::Pages(stretch) => self.pages(&stretch, &result, false),
             CheckpointRead::PageAlone(stretch) => self.pages(&stretch, &result, true),
@@ -230,19 +252,19 @@ impl Loading {
     fn anchor(
         &mut self,
         place: usize,
-        result: Result<Bytes, String>,
+        result: Result<Bytes, ReadFailure>,
         io_ids: &mut impl FnMut() -> IoId,
         out: &mut Vec<LogRead>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let offset = ANCHOR_OFFSETS[place];
         let found = match result {
-            Err(words) => FoundAnchor::Unreadable(words),
+            Err(failure) => FoundAnchor::Unreadable(failure.to_string()),
             Ok(bytes) => match Anchor::decode(&bytes[..ANCHOR_BYTES]) {
                 Ok(anchor) if anchor.disk != self.disk => {
                     FoundAnchor::Damaged(format!("it is of disk {}", anchor.disk))
                 }
                 Ok(anchor) => FoundAnchor::Anchor(anchor),
-                Err(error) if error.is_newer() => return Err(self.not_decoded(offset, &error)),
+                Err(error) if error.is_newer() => return Err(self.not_decoded(offset, error)),
                 Err(error) => FoundAnchor::Damaged(error.to_string()),
             },
         };
@@ -288,7 +310,7 @@ impl Loading {
     }
 
     /// Neither anchor can be believed; `may_come_back` says that one could not be read.
-    fn no_anchor(&mut self, first: &str, second: &str, may_come_back: bool) -> String {
+    fn no_anchor(&mut self, first: &str, second: &str, may_come_back: bool) -> Refusal {
         let disk = self.disk;
         let places = format!(
             "at byte {}: {first}; at byte {}: {second}",
@@ -296,46 +318,32 @@ impl Loading {
         );
         if may_come_back {
             self.rows.insert(Row::CheckpointUnreadable);
-            format!(
-                "disk {disk} cannot be read where it says at what place its log begins: {places}. Start the engine again to \
-                 try once more; if it stays so, {}",
-                replace(disk)
-            )
+            Refusal::AnchorsUnreadable { disk, places }
         } else {
             self.rows.insert(Row::CheckpointDamaged);
-            format!(
-                "disk {disk} has no anchor left, so that nobody knows where its log begins: {places}. {}",
-                lost(disk)
-            )
+            Refusal::AnchorsDamaged { disk, places }
         }
     }
 
-    fn unreadable(&mut self, offset: u64, words: &str) -> String {
+    fn unreadable(&mut self, offset: u64, failure: &ReadFailure) -> Refusal {
         self.rows.insert(Row::CheckpointUnreadable);
-        let disk = self.disk;
-        format!(
-            "disk {disk} cannot be read at byte {offset}, where its last checkpoint is: {words}. Start the engine again to \
-             try once more; if it stays so, {}",
-            replace(disk)
-        )
+        let (disk, words): (DiskId, String) = (self.disk, failure.to_string());
+        Refusal::CheckpointUnreadable { disk, offset, words }
     }
 
-    fn damaged(&mut self, offset: u64, words: &str) -> String {
+    fn damaged(&mut self, offset: u64, damage: impl Display) -> Refusal {
         self.rows.insert(Row::CheckpointDamaged);
-        let disk = self.disk;
-        format!(
-            "disk {disk} has lost a part of its last checkpoint, at byte {offset}: {words}. {}",
-            lost(disk)
-        )
+        let (disk, words): (DiskId, String) = (self.disk, damage.to_string());
+        Refusal::CheckpointDamaged { disk, offset, words }
     }
 
-    fn not_decoded(&mut self, offset: u64, error: &FormatError) -> String {
+    fn not_decoded(&mut self, offset: u64, error: FormatError) -> Refusal {
         if !error.is_newer() {
-            return self.damaged(offset, &error.to_string());
+            return self.damaged(offset, error);
         }
         self.rows.insert(Row::NewerBuild);
         let disk = self.disk;
-        format!("disk {disk} at byte {offset}: {error}; use the version that wrote it")
+        Refusal::NewerBuild { disk, offset, error }
     }
 
     fn read_chunk(
@@ -345,7 +353,7 @@ impl Loading {
         purpose: CheckpointRead,
         io_ids: &mut impl FnMut() -> IoId,
         out: &mut Vec<LogRead>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let offset = block.saturating_mul(BLOCK_BYTES);
         let length = blocks.saturating_mul(BLOCK_SIZE);
         let end = offset.saturating_add(u64::from(length));
@@ -354,7 +362,7 @@ impl Loading {
             || offset < self.geometry.segments_start
             || end > self.geometry.end()
         {
-            return Err(self.damaged(offset, &format!("a chunk of {blocks} blocks cannot be there")));
+            return Err(self.damaged(offset, format!("a chunk of {blocks} blocks cannot be there")));
         }
         self.reads.begin(ReadRange { offset, length }, purpose, io_ids, out);
         Ok(())
@@ -366,9 +374,9 @@ impl Loading {
         bytes: &Bytes,
         io_ids: &mut impl FnMut() -> IoId,
         out: &mut Vec<LogRead>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let offset = block * BLOCK_BYTES;
-        let (info, body) = chunk::decode(bytes).map_err(|error| self.not_decoded(offset, &error))?;
+        let (info, body) = chunk::decode(bytes).map_err(|error| self.not_decoded(offset, error))?;
         let is_ours = info.disk == self.disk
             && info.block == block
             && info.kind == ChunkKind::Table
@@ -382,7 +390,7 @@ impl Loading {
         let wanted = self.loaded.place.map_or(0, |place| place.table.chunks) as usize;
         match (info.previous_block, self.chunks.len()) {
             (0, have) if have == wanted => self.table(offset),
-            (0, have) => Err(self.damaged(offset, &format!("the table has {have} chunks of {wanted}"))),
+            (0, have) => Err(self.damaged(offset, format!("the table has {have} chunks of {wanted}"))),
             (_, have) if have >= wanted => Err(self.damaged(offset, "the table has more chunks than the anchor says")),
             (block, _) => self.read_chunk(
                 block,
@@ -395,12 +403,12 @@ impl Loading {
     }
 
     /// All chunks of the table are here.
-    fn table(&mut self, offset: u64) -> Result<(), String> {
+    fn table(&mut self, offset: u64) -> Result<(), Refusal> {
         let mut bytes = BytesMut::with_capacity(self.chunks.iter().map(Bytes::len).sum());
         for chunk in self.chunks.drain(..).rev() {
             bytes.extend_from_slice(&chunk);
         }
-        let mut table = Table::decode(&bytes.freeze()).map_err(|error| self.not_decoded(offset, &error))?;
+        let mut table = Table::decode(&bytes.freeze()).map_err(|error| self.not_decoded(offset, error))?;
         for group in &table.groups {
             self.loaded.groups.insert(
                 group.group,
@@ -408,10 +416,10 @@ impl Loading {
             );
         }
         for leaf in std::mem::take(&mut table.leaves) {
-            let put: Result<(), String> =
+            let put: Result<(), BadLeaf> =
                 self.loaded
                     .put_leaf(&self.geometry, leaf.key, leaf.page.into(), self.loaded.generation);
-            put.map_err(|words| self.damaged(offset, &words))?;
+            put.map_err(|bad| self.damaged(offset, bad))?;
         }
         self.directory = table.directory.take().map(DirectoryReader::new);
         self.loaded.table = table;
@@ -422,7 +430,7 @@ impl Loading {
     }
 
     /// Reads what is next of the directory, or ends it.
-    fn read_directory(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogRead>) -> Result<(), String> {
+    fn read_directory(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogRead>) -> Result<(), Refusal> {
         while let Some((number, chunk)) = self.directory.as_mut().and_then(DirectoryReader::next_wanted) {
             self.read_chunk(
                 chunk.block,
@@ -451,24 +459,24 @@ impl Loading {
     }
 
     /// A chunk of the directory has come.
-    fn entries(&mut self, number: usize, offset: u64, bytes: &Bytes) -> Result<(), String> {
+    fn entries(&mut self, number: usize, offset: u64, bytes: &Bytes) -> Result<(), Refusal> {
         let Some(reader) = &mut self.directory else {
             return Ok(());
         };
         let entries: Vec<Entry> = match reader.directory.entries(&reader.directory.chunks[number], bytes) {
             Ok(entries) => entries,
-            Err(error) => return Err(self.not_decoded(offset, &error)),
+            Err(error) => return Err(self.not_decoded(offset, error)),
         };
         let put = |key: LeafKey, stored: StoredLeaf, generation: u64| {
             self.loaded.put_leaf(&self.geometry, key, stored, generation)
         };
         reader
             .arrived(number, entries, put)
-            .map_err(|words| self.damaged(offset, &words))
+            .map_err(|bad| self.damaged(offset, bad))
     }
 
     /// All leaves are known, and evicted. Takes the table's counts, or plans to read the pages.
-    fn count(&mut self) -> Result<(), String> {
+    fn count(&mut self) -> Result<(), Refusal> {
         let (has_both_anchors, loaded): (bool, &mut Loaded) = (self.has_both_anchors(), &mut self.loaded);
         loaded
             .groups
@@ -490,7 +498,7 @@ impl Loading {
             loaded.uses = std::mem::take(&mut counts.uses);
             if !is_small {
                 let offset: u64 = loaded.place.map_or(0, |place| place.table.block * BLOCK_BYTES);
-                return loaded.put_counts(counts).map_err(|words| self.damaged(offset, &words));
+                return loaded.put_counts(counts).map_err(|bad| self.damaged(offset, bad));
             }
         }
         if loaded.lacks_counts {
@@ -537,26 +545,26 @@ impl Loading {
         }
     }
 
-    fn pages(&mut self, stretch: &Stretch, read: &Result<Bytes, String>, is_alone: bool) -> Result<(), String> {
+    fn pages(&mut self, stretch: &Stretch, read: &Result<Bytes, ReadFailure>, is_alone: bool) -> Result<(), Refusal> {
         let has_both_anchors: bool = self.has_both_anchors();
         for leaf in &stretch.leaves {
             let offset = leaf.page.block * BLOCK_BYTES + u64::from(leaf.page.at);
             let what: String = match read.as_ref().map(|bytes| stretch.page(leaf, bytes)) {
                 Ok(Ok(page)) => {
                     let put = self.loaded.put(&page, leaf);
-                    put.map_err(|words| self.damaged(offset, &words))?;
+                    put.map_err(|bad| self.damaged(offset, bad))?;
                     continue;
                 }
                 _ if !is_alone => {
                     self.flawed.extend(stretch::plan(vec![leaf.clone()]));
                     continue;
                 }
-                Ok(Err(Flaw::Format(error))) if error.is_newer() => return Err(self.not_decoded(offset, &error)),
+                Ok(Err(Flaw::Format(error))) if error.is_newer() => return Err(self.not_decoded(offset, error)),
                 Ok(Err(_)) if has_both_anchors => format!("has lost what was at byte {offset}"),
-                Err(words) if has_both_anchors => format!("cannot be read at byte {offset}: {words}"),
-                Ok(Err(Flaw::Format(error))) => return Err(self.damaged(offset, &error.to_string())),
+                Err(failure) if has_both_anchors => format!("cannot be read at byte {offset}: {failure}"),
+                Ok(Err(Flaw::Format(error))) => return Err(self.damaged(offset, error)),
                 Ok(Err(Flaw::Foreign(words))) => return Err(self.damaged(offset, words)),
-                Err(words) => return Err(self.unreadable(offset, words)),
+                Err(failure) => return Err(self.unreadable(offset, failure)),
             };
             self.loaded.lost.entry(leaf.key.group).or_insert(what);
             self.loaded.leave_out(leaf.key);
@@ -573,11 +581,11 @@ impl Loaded {
         key: LeafKey,
         stored: StoredLeaf,
         generation: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), BadLeaf> {
         let page: PagePlace = stored.page;
         let bytes: std::ops::Range<u64> = stretch::bytes_of(&page);
         let segment: Option<u32> = geometry.segment_of(bytes.start).filter(|_| bytes.end <= geometry.end());
-        let segment: u32 = segment.ok_or_else(|| format!("a page cannot be at byte {}", bytes.start))?;
+        let segment: u32 = segment.ok_or(BadLeaf::OutsideSegments(bytes.start))?;
         if map_of(&mut self.groups, key.group)?.put_evicted(key, stored)? {
             self.sweep.note_listed(segment, generation);
             self.sweep.note_pages(segment, page.bytes.into());
@@ -586,7 +594,7 @@ impl Loaded {
     }
 
     /// Counts what a leaf names, and keeps it in memory if there is room.
-    fn put(&mut self, page: &LeafPage, leaf: &PagedLeaf) -> Result<(), String> {
+    fn put(&mut self, page: &LeafPage, leaf: &PagedLeaf) -> Result<(), BadLeaf> {
         let map: &mut BlockMap = map_of(&mut self.groups, leaf.key.group)?;
         map.count_runs(leaf.key, &leaf.patch.runs(page))?;
         leaf.counted(page).for_each(|run| self.segments.born(run));
@@ -607,7 +615,7 @@ impl Loaded {
     }
 
     /// Takes the table's counts in place of the pages'.
-    fn put_counts(&mut self, counts: &Counts) -> Result<(), String> {
+    fn put_counts(&mut self, counts: &Counts) -> Result<(), BadLeaf> {
         for count in &counts.slots {
             map_of(&mut self.groups, count.group)?.put_count(count.owner, count.interval, count.slots)?;
         }
@@ -619,18 +627,7 @@ impl Loaded {
     }
 }
 
-fn map_of(groups: &mut BTreeMap<GroupId, Recovered>, group: GroupId) -> Result<&mut BlockMap, String> {
+fn map_of(groups: &mut BTreeMap<GroupId, Recovered>, group: GroupId) -> Result<&mut BlockMap, BadLeaf> {
     let map: Option<&mut BlockMap> = groups.get_mut(&group).map(|found| &mut found.map);
-    map.ok_or_else(|| "a leaf of a group that the table does not have".to_owned())
-}
-
-fn replace(disk: DiskId) -> String {
-    format!("let its peers rebuild its replicas on another disk: `cairn disk replace {disk} NEW`")
-}
-
-fn lost(disk: DiskId) -> String {
-    format!(
-        "Its replicas never vote again; {}. The same device can be used after formatting it again",
-        replace(disk)
-    )
+    map.ok_or(BadLeaf::OfNoGroup)
 }

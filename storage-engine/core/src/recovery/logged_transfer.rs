@@ -10,10 +10,21 @@ use cairn_api::units::Lba;
 use cairn_format::portion::{Portion, Row, RowContent};
 use cairn_format::volume_state::VolumeState;
 
-use crate::map::{BaseState, BlockMap, Content, DiskBlock, LEAF_SLOTS, LocatedBlock, Owner, StagedMap};
+use crate::map::{BaseState, BlockMap, Content, DiskBlock, LEAF_SLOTS, LocatedBlock, Misfit, Owner, StagedMap};
 
 /// So many states that were begun before are remembered: leaders change seldom, and each costs the memory of its slots.
 const EARLIER_MAX: usize = 4;
+
+/// Why a staged state cannot be installed.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum StagingFlaw {
+    #[error("the state of entry {0} was staged, not of {1}")]
+    OtherState(LogIndex, LogIndex),
+    #[error("what entry {0} wrote to block {1} is not here")]
+    NotKept(LogIndex, Lba),
+    #[error(transparent)]
+    Misfit(#[from] Misfit),
+}
 
 /// What was staged of the state at a mark.
 pub(super) struct Staging {
@@ -24,8 +35,7 @@ pub(super) struct Staging {
     map: StagedMap,
     /// What was staged of other states before, since the last one was installed: data that is there need not come twice.
     earlier: VecDeque<StagedMap>,
-    /// Why it cannot be installed.
-    flaw: Option<String>,
+    flaw: Option<StagingFlaw>,
 }
 
 impl Staging {
@@ -88,11 +98,7 @@ impl Staging {
                 }
                 RowContent::Kept => match self.find(own, row) {
                     Some(found) => self.keep(owner, &found, row.birth),
-                    None => {
-                        let (lba, birth) = (row.lba, row.birth);
-                        let flaw = || format!("what entry {birth} wrote to block {lba} is not here");
-                        self.flaw.get_or_insert_with(flaw);
-                    }
+                    None => _ = self.flaw.get_or_insert(StagingFlaw::NotKept(row.birth, row.lba)),
                 },
                 RowContent::Zero => self.put(owner, row.lba, u64::from(row.slots), Content::Zero, row.birth),
                 RowContent::Trimmed => self.put(owner, row.lba, u64::from(row.slots), Content::Trimmed, row.birth),
@@ -138,12 +144,9 @@ impl Staging {
     }
 
     /// The map of the state; the reason if it is not that of `state`, or has a flaw.
-    pub(super) fn finish(self, state: &VolumeState) -> Result<BlockMap, String> {
+    pub(super) fn finish(self, state: &VolumeState) -> Result<BlockMap, StagingFlaw> {
         if (self.mark, self.term) != (state.index, state.term) {
-            return Err(format!(
-                "the state of entry {} was staged, not of {}",
-                self.mark, state.index
-            ));
+            return Err(StagingFlaw::OtherState(self.mark, state.index));
         }
         if let Some(flaw) = self.flaw {
             return Err(flaw);
@@ -152,8 +155,9 @@ impl Staging {
             base: state.base,
             filled_blocks: state.filled_blocks,
         };
-        self.map
-            .into_map(state.size_blocks, base, state.snapshot_last, &state.snapshots)
+        Ok(self
+            .map
+            .into_map(state.size_blocks, base, state.snapshot_last, &state.snapshots)?)
     }
 }
 

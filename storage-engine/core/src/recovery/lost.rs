@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::ids::{GroupId, ReplicaId, Term};
 
 use crate::disk::DiskContext;
-use crate::event::{GroupSpec, GroupStatus};
+use crate::event::{CommandError, GroupSpec, GroupStatus};
 use crate::group::{Group, Recovered};
 use crate::membership::Membership;
 
@@ -66,7 +66,7 @@ impl LostReplicas {
     }
 
     /// Each as a replica that has nothing, with what is wrong with the disk.
-    pub(super) fn statuses(self, context: &DiskContext) -> Result<Vec<(GroupStatus, String)>, String> {
+    pub(super) fn statuses(self, context: &DiskContext) -> Result<Vec<(GroupStatus, String)>, CommandError> {
         let status = |Lost {
                           spec,
                           replica,
@@ -75,8 +75,7 @@ impl LostReplicas {
                           what,
                           ..
                       }: Lost| {
-            let empty: Group =
-                Group::start(Recovered::empty(spec, replica), false, context).map_err(|error| error.to_string())?;
+            let empty: Group = Group::start(Recovered::empty(spec, replica), false, context)?;
             Ok((
                 GroupStatus {
                     term,

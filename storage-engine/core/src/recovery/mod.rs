@@ -4,6 +4,7 @@ mod checkpoint;
 mod directory;
 mod logged_transfer;
 mod lost;
+mod refusal;
 mod replay;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,13 +17,14 @@ use cairn_format::segment::HeadKind;
 
 use self::checkpoint::{Loaded, Loading};
 use self::lost::LostReplicas;
+pub(crate) use self::refusal::Refusal;
 use self::replay::Replay;
 use crate::config::CoreConfig;
 use crate::disk::page_read::PageRead;
 use crate::disk::pager::Arrival;
 use crate::disk::repair::lost::LostList;
 use crate::disk::space::checkpointed::{CheckpointChunks, LogOrigin};
-use crate::event::{DiskFault, Event, GroupStatus, IoId, ReadRange, RecoverySummary};
+use crate::event::{CommandError, DiskFault, Event, GroupStatus, IoId, ReadRange, RecoverySummary};
 use crate::group::{Group, Recovered};
 use crate::log::recovery::{LogOutcome, LogRead, LogStart, LogSummary, Recovery, Rows};
 use crate::log::{LogSettings, LogTail, LogWriter, SegmentEpoch};
@@ -109,7 +111,7 @@ impl Recovering {
         io: IoId,
         result: Result<Bytes, DiskFault>,
         reads: &mut Vec<LogRead>,
-    ) -> Option<Result<LogOutcome, String>> {
+    ) -> Option<Result<LogOutcome, Refusal>> {
         let numbers = &mut self.io;
         if let Some(reading) = &mut self.reading {
             return reading.read(io, result, numbers, reads).map(Ok);
@@ -140,22 +142,22 @@ impl Recovering {
         seeded: Seeded,
         now: Timestamp,
         outcome: LogOutcome,
-    ) -> Result<Ready, String> {
+    ) -> Result<Ready, Refusal> {
         let rows = self.rows();
         let UsableLog {
             mut tail,
             summary: found,
             is_torn: torn_tail,
-        } = usable(config, outcome)?;
+        } = usable(config.disk, outcome)?;
         let (Some(reading), Some(anchors)) = (self.reading, self.loading.anchors()) else {
-            return Err(format!("the log of disk {} was not read", config.disk));
+            return Err(Refusal::LogNotRead(config.disk));
         };
         let (recovery, mut replay) = (reading.recovery, reading.replay);
         if let Some(problem) = replay.problem {
-            return Err(format!("the log of disk {} contradicts itself: {problem}", config.disk));
+            return Err(Refusal::Contradiction(config.disk, problem));
         }
-        if let Some(shortfall) = replay.shortfall() {
-            return Err(lost(config.disk, &shortfall));
+        if let Some(what) = replay.shortfall() {
+            return Err(Refusal::LostAcknowledged(config.disk, what));
         }
         let incarnation = tail.incarnation;
         let dropped = replay.dropped().clone();
@@ -314,10 +316,10 @@ fn recall_suspects(context: &mut DiskContext, checkpoints: &mut Checkpoints, seg
 fn start_all(
     recovered: BTreeMap<GroupId, Recovered>,
     context: &DiskContext,
-) -> Result<(BTreeMap<GroupId, Group>, Merger), String> {
+) -> Result<(BTreeMap<GroupId, Group>, Merger), CommandError> {
     let (mut groups, mut merger): (BTreeMap<GroupId, Group>, Merger) = (BTreeMap::new(), Merger::new(context.now));
     for (number, found) in recovered {
-        let group: Group = Group::start(found, false, context).map_err(|error| error.to_string())?;
+        let group: Group = Group::start(found, false, context)?;
         merger.note(number, &group);
         groups.insert(number, group);
     }
@@ -383,7 +385,7 @@ struct UsableLog {
 }
 
 /// What recovery found, if the disk may be used; else why not.
-fn usable(config: &CoreConfig, outcome: LogOutcome) -> Result<UsableLog, String> {
+fn usable(disk: DiskId, outcome: LogOutcome) -> Result<UsableLog, Refusal> {
     match outcome {
         LogOutcome::Clean { tail, summary } => Ok(UsableLog {
             tail,
@@ -396,7 +398,7 @@ fn usable(config: &CoreConfig, outcome: LogOutcome) -> Result<UsableLog, String>
             sequence,
             reason,
         } => {
-            tracing::warn!(disk = %config.disk, sequence, reason, "a torn tail was cut off: it was never acknowledged");
+            tracing::warn!(%disk, sequence, reason, "a torn tail was cut off: it was never acknowledged");
             Ok(UsableLog {
                 tail,
                 summary,
@@ -407,48 +409,28 @@ fn usable(config: &CoreConfig, outcome: LogOutcome) -> Result<UsableLog, String>
             segment,
             sequence,
             evidence,
-        } => Err(lost(
-            config.disk,
-            &format!("frame {sequence} in segment {segment}: {evidence}"),
+        } => Err(Refusal::LostAcknowledged(
+            disk,
+            format!("frame {sequence} in segment {segment}: {evidence}"),
         )),
         LogOutcome::Unreadable {
             offset,
             words,
             sequence,
             evidence,
-        } => Err(unreadable(config.disk, offset, &words, sequence, evidence.as_deref())),
-        LogOutcome::Unsupported { offset, error } => Err(format!(
-            "disk {} at byte {offset}: {error}; use the version that wrote it",
-            config.disk
-        )),
-        LogOutcome::DiskTooShort { offset, asked, done } => Err(format!(
-            "disk {} is shorter than its superblock says: a read of {asked} bytes at {offset} gave {done}",
-            config.disk
-        )),
-    }
-}
-
-/// What to do about a disk that has lost `what`.
-fn lost(disk: DiskId, what: &str) -> String {
-    format!(
-        "disk {disk} has lost data that it had acknowledged: {what}. Its replicas never vote again; let their peers rebuild them \
-         on another disk: `cairn disk replace {disk} NEW`. The same device can be used after formatting it again"
-    )
-}
-
-/// What to do about a place of the log that cannot be read.
-fn unreadable(disk: DiskId, offset: u64, words: &str, sequence: u64, evidence: Option<&str>) -> String {
-    let what =
-        format!("disk {disk} cannot be read at byte {offset}, where its log may go on with frame {sequence}: {words}.");
-    let replace = format!("let its peers rebuild its replicas on another disk: `cairn disk replace {disk} NEW`");
-    match evidence {
-        Some(evidence) => format!(
-            "{what} {evidence}, so that acknowledged data is lost unless it can be read. Start the engine again to try \
-             once more; if it stays so, {replace}"
-        ),
-        None => format!(
-            "{what} Nothing is decided, for it may hold acknowledged data. Start the engine again to try once more; if \
-             it stays so, {replace}, or see `cairn disk clear --help` if the power failed while it was written"
-        ),
+        } => Err(Refusal::LogUnreadable {
+            disk,
+            offset,
+            words,
+            sequence,
+            evidence,
+        }),
+        LogOutcome::Unsupported { offset, error } => Err(Refusal::NewerBuild { disk, offset, error }),
+        LogOutcome::DiskTooShort { offset, asked, done } => Err(Refusal::TooShort {
+            disk,
+            offset,
+            asked,
+            done,
+        }),
     }
 }

@@ -24,6 +24,7 @@ use raft::eraftpb::HardState;
 
 use super::logged_transfer::Staging;
 use super::lost::LostReplicas;
+use super::refusal::Contradiction;
 use crate::disk::MapFootprint;
 use crate::disk::page_read::PageRead;
 use crate::disk::pager::Arrival;
@@ -74,7 +75,7 @@ pub(crate) struct Replay {
     stagings: BTreeMap<GroupId, Staging>,
     pub(super) lost: LostReplicas,
     /// The first record that made no sense.
-    pub(crate) problem: Option<String>,
+    pub(crate) problem: Option<Contradiction>,
     /// What is to be done next, in order.
     steps: VecDeque<ReplayStep>,
     /// The leaves that the first of them needs, and others that it will.
@@ -316,7 +317,7 @@ impl Replay {
             return;
         }
         let Some(found) = self.groups.get_mut(&group) else {
-            return self.complain(format!("entry {index} of group {group}, which was never created"));
+            return self.complain(Contradiction::EntryOfNoGroup(group, index));
         };
         if let Some(begins) = found.begins.map(|begins| begins.index.get())
             && (index <= begins || (index > found.log.last() + 1 && found.log.last() == begins))
@@ -329,9 +330,12 @@ impl Replay {
         let is_repeated = found.begins.is_some() && found.applied == found.checkpointed;
         if index > found.log.last() + 1 || (index <= found.applied && !is_repeated) {
             let (last, applied) = (found.log.last(), found.applied);
-            return self.complain(format!(
-                "entry {index} of group {group} does not follow: the log ends at {last}, applied is {applied}"
-            ));
+            return self.complain(Contradiction::EntryOutOfOrder {
+                group,
+                index,
+                last,
+                applied,
+            });
         }
         let is_change = EntryHeader::is_members(&entry.header);
         let is_salvage: bool = is_change
@@ -370,7 +374,7 @@ impl Replay {
             return;
         }
         if !self.groups.contains_key(&group) {
-            return self.complain(format!("a state of group {group}, which was never created"));
+            return self.complain(Contradiction::RecordOfNoGroup(group, "a state"));
         }
         // What is staged is compared with the map when portions come, and those come after what is committed is applied.
         self.committed(group, staging.have.get());
@@ -389,7 +393,7 @@ impl Replay {
         self.changes.remove(&group);
         let staging: Option<Staging> = self.stagings.remove(&group);
         let Some(found) = self.groups.get_mut(&group) else {
-            return self.complain(format!("the end of a state of group {group}, which was never created"));
+            return self.complain(Contradiction::RecordOfNoGroup(group, "the end of a state"));
         };
         if let Some(begins) = found.begins.filter(|_| state.index.get() <= found.checkpointed) {
             // The checkpoint contains it.
@@ -403,18 +407,12 @@ impl Replay {
                 self.footprint
                     .discard(group, &mut std::mem::replace(&mut found.map, map));
             }
-            Some(Err(problem)) => {
-                return self.complain(format!("the state of group {group} at {}: {problem}", state.index));
-            }
+            Some(Err(flaw)) => return self.complain(Contradiction::StateFlawed(group, state.index, flaw)),
             None if state.is_witness(found.replica) => found.map.install_mirrored(LogIndex(found.applied), state),
             None if found.map.transfer().and_then(Transfer::completed) == Some(state.last()) => {
                 found.map.install_transfer(state);
             }
-            None => {
-                return self.complain(format!(
-                    "the end of a state of group {group}, which its checkpoint does not have"
-                ));
-            }
+            None => return self.complain(Contradiction::StateMissing(group)),
         }
         let (index, term) = (state.index.get(), state.term.get());
         found.membership = membership_of(state);
@@ -462,14 +460,12 @@ impl Replay {
             return;
         }
         let Some(found) = self.groups.get_mut(&group) else {
-            return self.complain(format!("a hard state of group {group}, which was never created"));
+            return self.complain(Contradiction::RecordOfNoGroup(group, "a hard state"));
         };
         let commit = hard_state.commit;
         if commit > found.log.last() {
             let last = found.log.last();
-            return self.complain(format!(
-                "group {group} is committed to {commit} but its log ends at {last}"
-            ));
+            return self.complain(Contradiction::CommitBeyondLog { group, commit, last });
         }
         let before = found.log.hard_state();
         let known = before.commit;
@@ -523,7 +519,7 @@ impl Replay {
         }
     }
 
-    fn complain(&mut self, problem: String) {
+    fn complain(&mut self, problem: Contradiction) {
         tracing::error!(%problem, "the log contradicts itself");
         self.problem.get_or_insert(problem);
     }
@@ -535,7 +531,7 @@ fn apply_to(
     commit: u64,
     footprint: &mut MapFootprint,
     seeded: Seeded,
-) -> Result<Missing, String> {
+) -> Result<Missing, Contradiction> {
     while found.applied < commit && found.map.transfer().is_some() {
         found.map.begin_rollback();
         let missing: Missing = found.map.roll_back(ROLLBACK_SLOTS);
@@ -548,11 +544,11 @@ fn apply_to(
         let index = found.applied + 1;
         let group = found.spec.group;
         let Some(entry) = found.log.get(index) else {
-            return Err(format!("group {group} has no entry {index}, though it is committed"));
+            return Err(Contradiction::EntryMissing(group, index));
         };
         if !entry.header.is_empty() {
             let mut header = EntryHeader::decode(&entry.header)
-                .map_err(|error| format!("entry {index} of group {group}: {error}"))?;
+                .map_err(|error| Contradiction::EntryUndecodable(group, index, error))?;
             if let EntryHeader::Resize { size_blocks } = &mut header
                 && mutated!(seeded, ResizeNotReplayed)
             {

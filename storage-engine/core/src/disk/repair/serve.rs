@@ -16,7 +16,7 @@ use cairn_format::peer::{
 use super::findings::{Verdict, address};
 use crate::disk::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
-use crate::log::{FrameRead, parse_frame_entries};
+use crate::log::{FrameFault, FrameRead, parse_frame_entries};
 use crate::mutation::mutated;
 
 /// Answers under way at once, each of at most 1 MiB.
@@ -248,7 +248,7 @@ impl DiskContext {
         let disk = self.config.disk;
         let (to, request) = (search.to, search.request);
         let entries = result
-            .map_err(|fault| fault.to_string())
+            .map_err(FrameFault::Disk)
             .and_then(|bytes| parse_frame_entries(disk, &bytes, request.group));
         let entry = match entries {
             Ok(entries) => entries

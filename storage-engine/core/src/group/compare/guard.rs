@@ -29,15 +29,15 @@ use cairn_format::member::MemberChange;
 use super::Leading;
 use crate::config::ComparisonMode;
 use crate::disk::DiskContext;
-use crate::event::{CommandError, CommandId, Comparison, ComparisonPace, Difference};
+use crate::event::{CommandId, Comparison, ComparisonPace, Difference};
 use crate::group::Group;
+use crate::group::members::ChangeRefusal;
 use crate::time::Timestamp;
 
 /// Election timeouts for which a pass allows changes of members. The running digest covers that time.
 const CLEARED_TIMEOUTS: u32 = 30;
 /// Election timeouts for which a transfer of leadership waits for its round.
 const SUCCESSOR_TIMEOUTS: u32 = 5;
-const BEING_COMPARED: &str = "the replicas are being compared: ask again";
 
 /// What a pass allows.
 pub(super) struct Cleared {
@@ -127,7 +127,7 @@ impl Group {
             .successor
             .take_if(|own| matches!(own, Successor::Awaited { until, .. } if now >= *until));
         if let Some(Deferred { id, .. }) = leading.deferred.take_if(|own| now >= own.until) {
-            context.end_command(id, Err(CommandError::Refused(BEING_COMPARED.to_owned())));
+            context.refuse(id, ChangeRefusal::BeingCompared);
         }
     }
 
@@ -232,17 +232,15 @@ impl Group {
         &mut self,
         context: &mut DiskContext,
         change: &MemberChange,
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeRefusal> {
         if self.is_external() || !matches!(change, MemberChange::Promote(_) | MemberChange::Remove(_)) {
             return Ok(());
         }
         if !self.comparing.set_aside(&self.members).is_empty() {
-            return Err(
-                "the replicas differ: no member changes until the volume is salvaged from one of them".to_owned(),
-            );
+            return Err(ChangeRefusal::ReplicasDiffer);
         }
         match context.config.limits.comparison {
-            ComparisonMode::Unknown => Err("the disk has only just started: ask again".to_owned()),
+            ComparisonMode::Unknown => Err(ChangeRefusal::JustStarted),
             ComparisonMode::On if self.lacks_pass(context, change) => {
                 if let MemberChange::Promote(replica) = change {
                     self.check_caught_up(context, *replica)?;
@@ -250,7 +248,7 @@ impl Group {
                 if self.compares(context) {
                     self.begin_pass_for(context, change.replica());
                 }
-                Err(BEING_COMPARED.to_owned())
+                Err(ChangeRefusal::BeingCompared)
             }
             ComparisonMode::On | ComparisonMode::Off => Ok(()),
         }

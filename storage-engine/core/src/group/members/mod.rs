@@ -61,6 +61,7 @@
 //! restores the entry's type from a header that came from a peer or the disk.
 
 mod congestion;
+mod refusal;
 mod swap;
 
 use std::collections::BTreeMap;
@@ -71,9 +72,10 @@ use cairn_format::member::{Member, MemberChange};
 use raft::RawNode;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
+pub(super) use self::refusal::ChangeRefusal;
 use super::{Group, GroupLog};
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandError, CommandId, CommandReply};
+use crate::event::{CommandId, CommandReply};
 use crate::log::Ticket;
 use crate::membership::{Effect, Membership, first_revision};
 use crate::time::Timestamp;
@@ -280,7 +282,7 @@ impl Group {
         match self.propose_change(context, change) {
             Ok(Effect::Changes) => _ = self.note_proposal(context, origin, 0, None),
             Ok(Effect::Nothing) => context.end_command(id, Ok(CommandReply::Done)),
-            Err(reason) => context.end_command(id, Err(CommandError::Refused(reason))),
+            Err(reason) => context.refuse(id, reason),
         }
     }
 
@@ -289,12 +291,12 @@ impl Group {
         &mut self,
         context: &mut DiskContext,
         change: &MemberChange,
-    ) -> Result<Effect, String> {
+    ) -> Result<Effect, ChangeRefusal> {
         if !self.leads_with_all_applied() {
-            return Err("the leader is new and has not committed an entry of its own yet: ask again".to_owned());
+            return Err(ChangeRefusal::NewLeader);
         }
         if self.node.raft.has_pending_conf() {
-            return Err("another change of the members is under way: ask again".to_owned());
+            return Err(ChangeRefusal::OtherChange);
         }
         if self.members.applied.check(change)? == Effect::Nothing {
             return Ok(Effect::Nothing);
@@ -305,13 +307,13 @@ impl Group {
         let header = EntryHeader::Members { change: *change }.encode().to_vec();
         if let Err(error) = self.node.propose_conf_change(header, conf_change_of(change)) {
             tracing::debug!(group = %self.spec.group, %error, "change of members dropped");
-            return Err("the leader is busy: ask again".to_owned());
+            return Err(ChangeRefusal::Busy);
         }
         Ok(Effect::Changes)
     }
 
     /// Whether the group would still be able to commit with those of its members who answer now.
-    fn check_live(&mut self, context: &mut DiskContext, change: &MemberChange) -> Result<(), String> {
+    fn check_live(&mut self, context: &mut DiskContext, change: &MemberChange) -> Result<(), ChangeRefusal> {
         match *change {
             MemberChange::AddLearner(_) | MemberChange::Salvage(_) => Ok(()),
             MemberChange::Promote(replica) => self.check_caught_up(context, replica),
@@ -321,17 +323,12 @@ impl Group {
             MemberChange::Remove(replica) | MemberChange::Demote(replica) => {
                 let left = self.members.applied.voters.iter().map(|member| member.replica);
                 let left: Vec<ReplicaId> = left.filter(|voter| *voter != replica).collect();
-                let silent = left.iter().filter(|voter| !self.is_live(context, **voter));
-                let silent: Vec<String> = silent.map(ToString::to_string).collect();
-                let live = left.len() - silent.len();
-                if live > left.len() / 2 {
+                let silent = Vec::from_iter(left.iter().copied().filter(|voter| !self.is_live(context, *voter)));
+                if left.len() - silent.len() > left.len() / 2 {
                     return self.check_answered_since_asked(context, replica, &left);
                 }
-                Err(format!(
-                    "without replica {replica} only {live} of {} voters would answer (silent: {}): bring those back first",
-                    left.len(),
-                    silent.join(", ")
-                ))
+                let left: usize = left.len();
+                Err(ChangeRefusal::NoQuorum { replica, left, silent })
             }
         }
     }
@@ -342,7 +339,7 @@ impl Group {
         context: &DiskContext,
         replica: ReplicaId,
         left: &[ReplicaId],
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeRefusal> {
         if !left.len().is_multiple_of(2) || !self.members.applied.is_voter(replica) || !self.is_live(context, replica) {
             return Ok(());
         }
@@ -353,14 +350,12 @@ impl Group {
         if left.iter().filter(has_answered).count() > left.len() / 2 {
             return Ok(());
         }
-        Err(format!(
-            "the voters that remain without replica {replica} are being probed: ask again"
-        ))
+        Err(ChangeRefusal::Probing(replica))
     }
 
-    pub(super) fn check_caught_up(&self, context: &DiskContext, replica: ReplicaId) -> Result<(), String> {
+    pub(super) fn check_caught_up(&self, context: &DiskContext, replica: ReplicaId) -> Result<(), ChangeRefusal> {
         if !self.is_live(context, replica) {
-            return Err(format!("replica {replica} does not answer: it cannot be promoted"));
+            return Err(ChangeRefusal::Unreachable(replica));
         }
         let matched = self.matched(replica);
         let last = self.node.raft.raft_log.last_index();
@@ -368,9 +363,7 @@ impl Group {
         let changed_at: u64 =
             self.members.applied.revision.get() - first_revision(self.members.applied.generation()).get();
         if !self.is_close(replica) || matched < changed_at {
-            return Err(format!(
-                "replica {replica} has not caught up: it holds entries up to {matched} of {last}; ask again"
-            ));
+            return Err(ChangeRefusal::Lagging(replica, matched, last));
         }
         Ok(())
     }
@@ -405,13 +398,11 @@ impl Group {
     }
 
     /// A leader does not remove itself: its followers could not tell that from its death, and would wait for as long.
-    pub(super) fn hand_over(&mut self, context: &mut DiskContext) -> String {
+    pub(super) fn hand_over(&mut self, context: &mut DiskContext) -> ChangeRefusal {
         let own = self.replica;
         match self.successor(context) {
-            Some(successor) if self.transfer(context, successor) => {
-                format!("replica {own} leads the group: it hands leadership to replica {successor} now; ask again")
-            }
-            _ => format!("replica {own} leads the group and no other voter can take over now: ask again"),
+            Some(successor) if self.transfer(context, successor) => ChangeRefusal::HandsOver(own, successor),
+            _ => ChangeRefusal::NoSuccessor(own),
         }
     }
 

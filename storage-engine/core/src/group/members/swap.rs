@@ -11,8 +11,9 @@ use cairn_api::ids::ReplicaId;
 use cairn_format::member::MemberChange;
 
 use super::super::Group;
+use super::ChangeRefusal;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandError, CommandId};
+use crate::event::CommandId;
 
 /// What is to follow a promotion.
 pub(super) struct Swap {
@@ -34,7 +35,7 @@ impl Group {
             return;
         }
         if let Err(reason) = self.check_swap(context, promote, remove) {
-            return context.end_command(id, Err(CommandError::Refused(reason)));
+            return context.refuse(id, reason);
         }
         if self.members.applied.is_voter(promote) {
             return self.change_members(context, id, &MemberChange::Remove(remove));
@@ -51,12 +52,18 @@ impl Group {
     }
 
     /// Whether the removal could follow.
-    fn check_swap(&mut self, context: &mut DiskContext, promote: ReplicaId, remove: ReplicaId) -> Result<(), String> {
+    fn check_swap(
+        &mut self,
+        context: &mut DiskContext,
+        promote: ReplicaId,
+        remove: ReplicaId,
+    ) -> Result<(), ChangeRefusal> {
         if promote == remove {
-            return Err(format!("replica {promote} cannot take its own place"));
+            return Err(ChangeRefusal::SwapWithItself(promote));
         }
         if remove != self.replica {
-            return self.members.applied.check(&MemberChange::Remove(remove)).map(drop);
+            self.members.applied.check(&MemberChange::Remove(remove))?;
+            return Ok(());
         }
         // The only voter has nobody to hand over to before the promotion.
         if self.members.applied.voters.len() == 1 || self.members.applied.is_voter(promote) {

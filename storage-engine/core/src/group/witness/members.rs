@@ -21,12 +21,17 @@ use cairn_format::member::{Member, MemberChange, has_witness};
 
 use crate::disk::DiskContext;
 use crate::group::Group;
+use crate::group::members::ChangeRefusal;
 use crate::membership::Membership;
 use crate::mutation::mutated;
 
 impl Group {
     /// Refuses a change that would leave the witness beside a data voter that lacks elided entries.
-    pub(in crate::group) fn check_mirrored(&self, context: &DiskContext, change: &MemberChange) -> Result<(), String> {
+    pub(in crate::group) fn check_mirrored(
+        &self,
+        context: &DiskContext,
+        change: &MemberChange,
+    ) -> Result<(), ChangeRefusal> {
         let Some(mirroring) = &self.witnessing.mirroring else {
             return Ok(());
         };
@@ -43,10 +48,7 @@ impl Group {
             .data_voters()
             .map(|voter| (voter.replica, self.matched(voter.replica)));
         match matched.find(|(_, matched)| *matched < mirroring.settled) {
-            Some((replica, matched)) => Err(format!(
-                "replica {replica} holds entries up to {matched}, and the witness relies on those up to {}: ask again",
-                mirroring.settled
-            )),
+            Some((replica, matched)) => Err(ChangeRefusal::NotMirrored(replica, matched, mirroring.settled)),
             None => Ok(()),
         }
     }

@@ -216,8 +216,9 @@ impl Evidence {
                 SearchResult::Proof(row, evidence) => Some(self.lost(row, &evidence)),
                 SearchResult::Unsupported { offset, error } => Some(LogOutcome::Unsupported { offset, error }),
             },
-            Err(words) => {
+            Err(fault) => {
                 if let Some(offset) = stretch.failed() {
+                    let words: String = fault.to_string();
                     self.trail.cannot_read(&Unreadable { offset, words });
                 }
                 None

@@ -8,6 +8,7 @@ use cairn_format::error::FormatError;
 use cairn_format::segment::{HeadKind, SegmentHeader};
 
 use super::{Row, Rows};
+use crate::event::DiskFault;
 use crate::log::FreeSegments;
 
 /// Bytes to read of each segment.
@@ -80,12 +81,17 @@ impl Headers {
 
     /// Takes what was read of a segment's header. What is no header of this disk's segment is no error: it may be of
     /// before the disk was formatted.
-    pub(super) fn take(&mut self, disk: DiskId, segment: u32, read: Result<&[u8], &String>) -> Result<(), FormatError> {
+    pub(super) fn take(
+        &mut self,
+        disk: DiskId,
+        segment: u32,
+        read: Result<&[u8], &DiskFault>,
+    ) -> Result<(), FormatError> {
         self.answered += 1;
         let bytes = match read {
             Ok(bytes) => bytes,
-            Err(words) => {
-                let words = words.clone();
+            Err(fault) => {
+                let words: String = fault.to_string();
                 self.unreadable.get_or_insert(UnreadableHeader { segment, words });
                 return Ok(());
             }

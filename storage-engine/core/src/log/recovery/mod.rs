@@ -286,7 +286,7 @@ impl ScanStep {
 /// The result of a read: the bytes, or why the disk could not read them.
 struct Input {
     offset: u64,
-    result: Result<Bytes, String>,
+    result: Result<Bytes, DiskFault>,
 }
 
 enum ScanPhase {
@@ -383,8 +383,7 @@ impl Recovery {
                     done,
                 });
             }
-            Ok(bytes) => Ok(bytes),
-            Err(DiskFault::Os(words)) => Err(words),
+            result => result,
         };
         if self.phase.is_none() {
             if let Some(outcome) = self.header_read(&read, &result) {
@@ -435,7 +434,7 @@ impl Recovery {
         self.reads.begin(header, (), io_ids, out);
     }
 
-    fn header_read(&mut self, read: &LogRead, result: &Result<Bytes, String>) -> Option<LogOutcome> {
+    fn header_read(&mut self, read: &LogRead, result: &Result<Bytes, DiskFault>) -> Option<LogOutcome> {
         let segment = self.geometry.segment_of(read.offset)?;
         match self.headers.take(self.disk, segment, result.as_deref()) {
             Ok(()) => None,

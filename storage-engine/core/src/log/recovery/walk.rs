@@ -123,8 +123,8 @@ impl Walk {
     fn take(&mut self, input: Input) {
         match input.result {
             Ok(bytes) => (self.buffer, self.buffer_offset) = (bytes, input.offset),
-            Err(words) if self.is_careful => {
-                let offset = input.offset;
+            Err(fault) if self.is_careful => {
+                let (offset, words): (u64, String) = (input.offset, fault.to_string());
                 self.failed = Some(Unreadable { offset, words });
             }
             Err(_) => self.is_careful = true,
