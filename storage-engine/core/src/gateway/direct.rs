@@ -47,7 +47,7 @@ impl Device {
     /// The normal path reads snapshots, and refuses a connection of an earlier history.
     #[inline]
     fn may_read_directly(&self, group: &Group) -> bool {
-        self.info.snapshot.is_none() && !group.supersedes(self.opened())
+        self.info.snapshot.is_none() && !group.attachment.supersedes(self.opened())
     }
 }
 

@@ -313,7 +313,7 @@ impl Group {
         }
         proposal.measure_commit(context, &self.spec);
         if matches!(outcome, ApplyOutcome::Attached(_)) && !self.attachment.holder().is_nobody() {
-            if let Some(cancelled) = self.revert() {
+            if let Some(cancelled) = self.attachment.revert() {
                 return super::snapshot::reply(context, self.spec.group, proposal.origin, cancelled.target);
             }
             self.attachment.locate_holder(proposal.origin);
@@ -371,7 +371,16 @@ impl Group {
         }
         match outcome {
             ApplyOutcome::Attached(epoch) => {
-                self.attached(context, holder_before, epoch);
+                tracing::info!(group = %self.spec.group, %epoch, holder = %self.attachment.holder(), "attached");
+                if let Some(gateway) = self.attachment.attached(context, self.members.applied(), holder_before)
+                    && self.is_leader()
+                {
+                    context.reply(
+                        self.spec.group,
+                        gateway,
+                        GatewayResult::Failed(self.attachment.fenced()),
+                    );
+                }
                 outcome
             }
             ApplyOutcome::Members(change) => {

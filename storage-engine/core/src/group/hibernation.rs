@@ -123,7 +123,7 @@ impl Group {
         self.leads_with_all_applied()
             && self.members.applied().learners.is_empty()
             && self.map.base().is_none_or(|base| base.is_backup())
-            && self.revert().is_none()
+            && self.attachment.revert().is_none()
             && !self.members.is_swapping()
             && !self.catch_up.has_mark()
             && !self.comparing.is_busy()

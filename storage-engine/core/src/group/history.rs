@@ -85,19 +85,15 @@ impl Group {
             }
             HistoryStep::Keep { snapshot, point } => EntryHeader::Keep { snapshot, point },
             HistoryStep::Revert { snapshot, target } => EntryHeader::Revert { snapshot, target },
-            HistoryStep::Cancel => match self.revert() {
+            HistoryStep::Cancel => match self.attachment.revert() {
                 None => return context.refuse(id, "it is not being reverted"),
                 Some(cancelled) if self.map.snapshot_at(cancelled.begun).is_none() => {
                     return context.end_command(id, Ok(CommandReply::Committed(cancelled.target)));
                 }
-                Some(revert) => EntryHeader::Attach {
-                    epoch: self.attachment.epoch().next(),
-                    holder: Revert {
-                        target: revert.begun,
-                        begun: self.last_proposed().index.next(),
-                    }
-                    .into(),
-                },
+                Some(revert) => {
+                    let (target, begun): (LogIndex, LogIndex) = (revert.begun, self.last_proposed().index.next());
+                    self.attachment.pass_to(Revert { target, begun }.into())
+                }
             },
         };
         self.propose(context, origin, &header, Bytes::new());

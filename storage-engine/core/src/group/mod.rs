@@ -115,7 +115,7 @@ pub(crate) struct Group {
 
     // The volume, or the external state machine.
     map: BlockMap,
-    attachment: attachment::Attachment,
+    pub(crate) attachment: attachment::Attachment,
     admission: admission::Admission,
     reads: read::Reads,
     /// Writes are held back for a snapshot of several volumes.

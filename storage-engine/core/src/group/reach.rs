@@ -226,7 +226,8 @@ impl Group {
         self.reach.answers += 1;
         let is_due: bool = self.reach.answers >= ANSWERS_MIN && context.now >= self.reach.next_transfer;
         // Each new leader restarts the timeout of a holder that is gone, so these transfers could keep its successor out.
-        if !is_due || self.answers_in_time(context, sake) || self.waits_for_holder(context) {
+        let is_holder_awaited: bool = self.attachment.waits_for_holder(context, self.catch_up.leading_since());
+        if !is_due || self.answers_in_time(context, sake) || is_holder_awaited {
             return;
         }
         if context.now < self.reach.blocked_until {
@@ -246,7 +247,7 @@ impl Group {
             .other_voters()
             .filter(is_data)
             .any(|voter| self.answers_in_time(context, voter));
-        if has_successor || context.now < self.reach.next_transfer || self.is_holder_heard(context) {
+        if has_successor || context.now < self.reach.next_transfer || self.attachment.is_holder_heard(context) {
             return;
         }
         tracing::warn!(group = %self.spec.group, "this leader reaches neither a gateway nor the other replica: stepping down");

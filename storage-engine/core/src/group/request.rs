@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::BlockError;
-use cairn_api::ids::{Epoch, LogIndex, ReplicaId};
+use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::block_crcs;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader, LBA_END_MAX};
@@ -104,6 +104,14 @@ impl Group {
     }
 
     fn request_without_blocks(&mut self, context: &mut DiskContext, origin: Origin, op: GatewayOp) {
+        let group: GroupId = self.spec.group;
+        let is_proposal: bool = matches!(
+            op,
+            GatewayOp::Attach { .. } | GatewayOp::Detach { .. } | GatewayOp::Record(_)
+        );
+        if is_proposal && !self.may_propose(context, origin) {
+            return;
+        }
         match op {
             GatewayOp::ReadReservations => self.query(context, origin, Query::Reservations),
             GatewayOp::WriteReservations { epoch, table } => {
@@ -114,16 +122,32 @@ impl Group {
                     Bytes::new(),
                 );
             }
+            GatewayOp::KeepAlive { epoch } if self.is_leader() => {
+                self.attachment.keep_alive(context.now, origin, epoch)
+            }
+            GatewayOp::KeepAlive { .. } => {}
+            GatewayOp::TransferLeader { to } => self.prefer(context, origin, to),
+            GatewayOp::Consult { snapshot } => self.query(context, origin, Query::Account(snapshot)),
+            // Only a leader that has applied all knows the holder that rules.
+            GatewayOp::Attach { .. } if !self.leads_with_all_applied() => {
+                context.reply(group, origin, GatewayResult::Retry)
+            }
             GatewayOp::Attach {
                 holder,
                 mode,
                 requester,
-            } => self.attach(context, origin, holder, mode, requester),
-            GatewayOp::Detach { epoch } => self.detach(context, origin, epoch),
-            GatewayOp::KeepAlive { epoch } => self.keep_alive(context, origin, epoch),
-            GatewayOp::TransferLeader { to } => self.prefer(context, origin, to),
-            GatewayOp::Consult { snapshot } => self.query(context, origin, Query::Account(snapshot)),
-            GatewayOp::Record(bounds) => self.record(context, origin, bounds),
+            } => match self.attachment.attach(context, holder, mode, requester) {
+                Ok(header) => self.propose(context, origin, &header, Bytes::new()),
+                Err(error) => context.reply(group, origin, GatewayResult::Failed(error)),
+            },
+            GatewayOp::Detach { epoch } => match self.attachment.detach(epoch) {
+                Some(header) => self.propose(context, origin, &header, Bytes::new()),
+                None => context.reply(group, origin, GatewayResult::Done),
+            },
+            GatewayOp::Record(bounds) if self.attachment.has_recorded(bounds) => {
+                context.reply(group, origin, GatewayResult::Done)
+            }
+            GatewayOp::Record(bounds) => self.propose(context, origin, &EntryHeader::Standing(bounds), Bytes::new()),
             GatewayOp::Read { .. } | GatewayOp::Status { .. } | GatewayOp::Write { .. } | GatewayOp::Zero { .. } => {
                 unreachable!("the caller serves requests for blocks")
             }
@@ -137,6 +161,19 @@ impl Group {
             (Err(error), _) => Some(GatewayResult::Failed(error)),
             (Ok(()), GatewayOp::Read { .. } | GatewayOp::Status { .. }) => None,
             (Ok(()), _) => self.refuse_connection(opened),
+        }
+    }
+
+    /// Why a leader does not propose a connection's write or attachment, if so ([`super::standing`]).
+    #[inline]
+    fn refuse_connection(&self, opened: Option<Opened>) -> Option<GatewayResult> {
+        if opened.is_none() || !self.is_leader() {
+            None
+        } else if self.leads_with_all_applied() {
+            let is_superseded: bool = self.attachment.supersedes(opened);
+            is_superseded.then_some(GatewayResult::Failed(BlockError::Superseded))
+        } else {
+            Some(GatewayResult::Retry)
         }
     }
 
@@ -161,7 +198,8 @@ impl Group {
         // Nor does it know whether its disk can read a clone's base.
         let lacks_base: bool = self.map.base().is_some() && self.succession.avoids(to);
         let is_able: bool = (is_own_disk && !lacks_base) || self.would_lead(context, to);
-        if is_able && self.may_attract_leader(context, origin, to) && !self.reach.is_pinned(context.now) {
+        let may_attract: bool = self.attachment.may_attract_leader(context, origin, self.member(to));
+        if is_able && may_attract && !self.reach.is_pinned(context.now) {
             self.transfer(context, to);
         }
         context.reply(self.spec.group, origin, GatewayResult::Done);
@@ -221,10 +259,7 @@ impl Group {
         }
         if epoch < self.attachment.epoch() && !mutated!(context.seeded, EpochUnchecked) {
             // Epochs only rise: it would be refused when applied.
-            let error = BlockError::Fenced {
-                current: self.attachment.epoch().get(),
-            };
-            return context.reply(self.spec.group, origin, GatewayResult::Failed(error));
+            return context.reply(self.spec.group, origin, GatewayResult::Failed(self.attachment.fenced()));
         }
         if self.write_barrier.token(self.term(), context.now).is_some() && !mutated!(context.seeded, HoldForgotten) {
             return context.reply(self.spec.group, origin, GatewayResult::Retry);

@@ -191,9 +191,9 @@ impl Group {
         match standby {
             None => self.supply(context, origin, &[piece], crcs),
             Some(_) if !self.leads_with_all_applied() => Ok(Some(GatewayResult::Retry)),
-            Some(holder) if holder != self.attachment.holder() => Ok(Some(GatewayResult::Failed(BlockError::Fenced {
-                current: self.attachment.epoch().get(),
-            }))),
+            Some(holder) if holder != self.attachment.holder() => {
+                Ok(Some(GatewayResult::Failed(self.attachment.fenced())))
+            }
             Some(_) => {
                 self.write(context, origin, &self.header_for(&piece, crcs), piece.data);
                 Ok(None)

@@ -79,10 +79,6 @@ pub(super) struct WriteBack {
 }
 
 impl Group {
-    pub(super) fn revert(&self) -> Option<Revert> {
-        self.attachment.holder().revert()
-    }
-
     fn attempt(&self) -> (u64, Epoch) {
         (self.term(), self.attachment.epoch())
     }
@@ -109,7 +105,7 @@ impl Group {
     }
 
     pub(crate) fn is_to_revert(&self, context: &DiskContext) -> bool {
-        self.revert().is_some()
+        self.attachment.revert().is_some()
             && self.leads_with_all_applied()
             && !self.is_transferring()
             && !context.directives.is_draining()
@@ -127,8 +123,8 @@ impl Group {
             .filter(|state| state.attempt == self.attempt());
         let mut state: Box<Reverting> = resumed.unwrap_or_else(|| {
             let is_successor = |revert: Revert| !self.node.raft.raft_log.match_term(revert.begun.get(), self.term());
-            let skips: bool =
-                mutated!(context.seeded, RevertSkipsAfterFailover) && self.revert().is_some_and(is_successor);
+            let skips: bool = mutated!(context.seeded, RevertSkipsAfterFailover)
+                && self.attachment.revert().is_some_and(is_successor);
             Box::new(Reverting {
                 attempt: self.attempt(),
                 next: u64::from(skips) * self.map.size_blocks() / 2,
@@ -139,14 +135,7 @@ impl Group {
             .propose_ready(context, &mut state)
             .and_then(|()| self.read_more(context, &mut state));
         if state.next == self.map.size_blocks() && state.reading == 0 && state.ready.is_empty() {
-            state.is_ending = self.append(
-                context,
-                &EntryHeader::Attach {
-                    epoch: self.attachment.epoch().next(),
-                    holder: Holder::NOBODY,
-                },
-                Bytes::new(),
-            );
+            state.is_ending = self.append(context, &self.attachment.pass_to(Holder::NOBODY), Bytes::new());
         }
         self.history.reverting = Some(state);
         result
@@ -181,7 +170,7 @@ impl Group {
     }
 
     fn target(&self) -> Option<(Revert, View<'_>)> {
-        let revert: Revert = self.revert()?;
+        let revert: Revert = self.attachment.revert()?;
         Some((revert, self.map.snapshot(self.map.snapshot_at(revert.target)?)?))
     }
 

@@ -20,56 +20,33 @@
 //! encoding of earlier releases. A salvage needs no record, since the epoch tells its generation. No bound depends on a write, which a
 //! witness may never see.
 
-use bytes::Bytes;
-use cairn_api::block::BlockError;
 use cairn_api::ids::SnapshotId;
-use cairn_format::entry::EntryHeader;
-use cairn_format::peer::GatewayResult;
 use cairn_format::standing::{Account, Opened, Standing};
 
-use super::Group;
-use crate::disk::{DiskContext, Origin};
+use super::attachment::Attachment;
 use crate::event::is_superseded;
+use crate::map::BlockMap;
 
-impl Group {
+impl Attachment {
     /// Whether a connection is older than a deletion or than the present history, as far as the log is applied.
     #[inline]
     pub(crate) fn supersedes(&self, opened: Option<Opened>) -> bool {
-        opened.is_some_and(|opened| is_superseded(opened, self.attachment.epoch(), self.attachment.standing()))
-    }
-
-    /// Why a leader does not propose a connection's write or attachment, if so.
-    #[inline]
-    pub(super) fn refuse_connection(&self, opened: Option<Opened>) -> Option<GatewayResult> {
-        if opened.is_none() || !self.is_leader() {
-            None
-        } else if self.leads_with_all_applied() {
-            self.supersedes(opened)
-                .then_some(GatewayResult::Failed(BlockError::Superseded))
-        } else {
-            Some(GatewayResult::Retry)
-        }
+        opened.is_some_and(|opened| is_superseded(opened, self.epoch(), self.standing()))
     }
 
     /// What is applied here. The caller has made sure that this is all that anybody was told of.
-    pub(super) fn account_for(&self, snapshot: Option<SnapshotId>) -> Account {
+    pub(super) fn account_for(&self, map: &BlockMap, snapshot: Option<SnapshotId>) -> Account {
         Account {
-            standing: self.attachment.standing(),
-            epoch: self.attachment.epoch(),
-            size_blocks: self.map.size_blocks(),
-            is_rewriting: self.attachment.holder().may_rewrite(),
-            has_snapshot: snapshot.is_some_and(|snapshot| self.map.snapshot(snapshot).is_some()),
+            standing: self.standing(),
+            epoch: self.epoch(),
+            size_blocks: map.size_blocks(),
+            is_rewriting: self.holder().may_rewrite(),
+            has_snapshot: snapshot.is_some_and(|snapshot| map.snapshot(snapshot).is_some()),
         }
     }
 
-    /// Raises the bounds. Replies when that is applied; done already is done.
-    pub(super) fn record(&mut self, context: &mut DiskContext, origin: Origin, bounds: Standing) {
-        if !self.may_propose(context, origin) {
-            return;
-        }
-        match self.attachment.standing() {
-            Some(own) if own.raised_to(bounds) == own => context.reply(self.spec.group, origin, GatewayResult::Done),
-            _ => self.propose(context, origin, &EntryHeader::Standing(bounds), Bytes::new()),
-        }
+    /// Whether the bounds are at least these already.
+    pub(super) fn has_recorded(&self, bounds: Standing) -> bool {
+        self.standing().is_some_and(|own| own.raised_to(bounds) == own)
     }
 }

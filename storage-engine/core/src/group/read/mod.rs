@@ -188,8 +188,8 @@ impl Group {
                 context.reply(self.spec.group, origin, GatewayResult::Reservations(table));
             }
             Query::Account(snapshot) => {
-                let account: GatewayResult = GatewayResult::Account(self.account_for(snapshot).into());
-                context.reply(self.spec.group, origin, account);
+                let account = self.attachment.account_for(&self.map, snapshot);
+                context.reply(self.spec.group, origin, GatewayResult::Account(account.into()));
             }
             // A gateway that waits in vain asks again: its answers would pile up before a link that is slow.
             Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if context.is_link_full(disk)) => {
@@ -229,7 +229,7 @@ impl Group {
         let refused = |error| Unseen::Refused(GatewayResult::Failed(error));
         match query {
             Query::Barrier | Query::Reservations | Query::Account(_) => Err(Unseen::Refused(GatewayResult::Retry)),
-            Query::Blocks { opened, .. } | Query::Status { opened, .. } if self.supersedes(opened) => {
+            Query::Blocks { opened, .. } | Query::Status { opened, .. } if self.attachment.supersedes(opened) => {
                 Err(refused(BlockError::Superseded))
             }
             Query::Blocks {
@@ -372,7 +372,7 @@ impl Group {
     /// of, so that a snapshot which is not there was deleted, or was never made.
     pub(super) fn view(&self, snapshot: Option<SnapshotId>, lba: Lba, blocks: u64) -> Result<View<'_>, BlockError> {
         let Some(snapshot) = snapshot else {
-            return match self.revert() {
+            return match self.attachment.revert() {
                 None if self.attachment.holder().is_fence() => {
                     Err(BlockError::Io("the volume is a standby: read a snapshot".to_owned()))
                 }
