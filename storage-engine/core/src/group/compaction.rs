@@ -22,51 +22,42 @@ use cairn_api::ids::{Epoch, GroupId, LogIndex, SnapshotId, Term};
 use cairn_format::entry::EntryHeader;
 use cairn_format::volume_state::VolumeState;
 
-use super::{Group, GroupLog, membership_of};
-use crate::disk::DiskContext;
+use super::{GroupLog, membership_of};
+use crate::event::GroupSpec;
 use crate::membership::Membership;
-use crate::mutation::mutated;
+use crate::mutation::{Seeded, mutated};
 
 /// Why a log is not cut.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CutRefusal {
+pub(super) enum CutRefusal {
     #[error("entry {1} of group {0} cannot hold the state of entry {2}")]
     Invalid(GroupId, LogIndex, LogIndex),
     #[error("entry {1} of group {0} is not applied here: ask again")]
     NotApplied(GroupId, LogIndex),
 }
 
-impl Group {
-    /// Forgets the entries up to `behind`; the commands up to `complete` hold what came of them.
-    pub(crate) fn cut_commands(
-        &mut self,
-        context: &mut DiskContext,
+impl GroupLog {
+    /// The cut behind the entry `behind`, of which the commands up to `complete` hold what came. `None` if the log is cut there already.
+    pub(super) fn plan_cut(
+        &self,
+        spec: &GroupSpec,
+        applied: u64,
         behind: LogIndex,
         complete: LogIndex,
-    ) -> Result<(), CutRefusal> {
-        let group = self.spec.group;
-        if !self.is_external() || behind >= complete {
-            return Err(CutRefusal::Invalid(group, complete, behind));
+        seeded: Seeded,
+    ) -> Result<Option<VolumeState>, CutRefusal> {
+        if !spec.is_external() || behind >= complete {
+            return Err(CutRefusal::Invalid(spec.group, complete, behind));
         }
-        if behind.get() <= self.node.store().truncated() {
-            return Ok(());
+        if behind.get() <= self.truncated() {
+            return Ok(None);
         }
-        let index: u64 = behind.get() + u64::from(mutated!(context.seeded, CutOneTooFar));
-        let Some(term) = self
-            .node
-            .store()
-            .term_at(index)
-            .filter(|_| complete.get() <= self.applied.index())
-        else {
-            return Err(CutRefusal::NotApplied(group, complete));
+        let index: u64 = behind.get() + u64::from(mutated!(seeded, CutOneTooFar));
+        let Some(term) = self.term_at(index).filter(|_| complete.get() <= applied) else {
+            return Err(CutRefusal::NotApplied(spec.group, complete));
         };
-        let members: Membership = self.members_at(if mutated!(context.seeded, CutForgetsMembers) {
-            0
-        } else {
-            index
-        });
-        self.uncount_kept(context, index);
-        self.node.mut_store().cut_at(VolumeState {
+        let members: Membership = self.members_at(spec, index * u64::from(!mutated!(seeded, CutForgetsMembers)));
+        Ok(Some(VolumeState {
             index: LogIndex(index),
             term: Term(term),
             revision: members.revision,
@@ -82,19 +73,14 @@ impl Group {
             filled_blocks: 0,
             snapshot_last: SnapshotId(0),
             snapshots: Vec::new(),
-        });
-        tracing::info!(%group, %behind, "the log is cut");
-        Ok(())
+        }))
     }
 
     /// The members when the entry at `upto` was applied. All headers of this group are in memory.
-    fn members_at(&self, upto: u64) -> Membership {
-        let log: &GroupLog = self.node.store();
-        let mut members: Membership = log
-            .cut()
-            .map_or_else(|| Membership::of(&self.spec.members), membership_of);
-        for index in log.truncated() + 1..=upto {
-            let entry = log.get(index).filter(|entry| EntryHeader::is_members(&entry.header));
+    fn members_at(&self, spec: &GroupSpec, upto: u64) -> Membership {
+        let mut members: Membership = self.cut().map_or_else(|| Membership::of(&spec.members), membership_of);
+        for index in self.truncated() + 1..=upto {
+            let entry = self.get(index).filter(|entry| EntryHeader::is_members(&entry.header));
             if let Some(Ok(EntryHeader::Members { change })) = entry.map(|entry| EntryHeader::decode(&entry.header)) {
                 members.apply(LogIndex(index), &change);
             }

@@ -12,7 +12,7 @@ use super::storage::{GroupLog, Location, LogEntry};
 use super::{BASE, BASE_ENTRY, Group, Recovered};
 use crate::disk::DiskContext;
 use crate::disk::space::live::LiveBlocks;
-use crate::event::GroupSpec;
+use crate::event::{CommandId, CommandReply, GroupSpec};
 use crate::map::{BaseState, BlockMap, DiskRun, Missing};
 use crate::membership::Membership;
 use crate::mutation::mutated;
@@ -123,6 +123,27 @@ impl Group {
             return;
         }
         self.node.mut_store().truncate_front(index);
+    }
+
+    /// Serves [`crate::event::Command::CutLog`], which the next checkpoint makes durable ([`super::compaction`]).
+    pub(crate) fn cut_commands(
+        &mut self,
+        context: &mut DiskContext,
+        id: CommandId,
+        behind: LogIndex,
+        complete: LogIndex,
+    ) {
+        let log: &GroupLog = self.node.store();
+        match log.plan_cut(&self.spec, self.applied.index(), behind, complete, context.seeded) {
+            Ok(Some(cut)) => {
+                self.uncount_kept(context, cut.index.get());
+                self.node.mut_store().cut_at(cut);
+                tracing::info!(group = %self.spec.group, %behind, "the log is cut");
+            }
+            Ok(None) => {}
+            Err(refusal) => return context.refuse(id, refusal),
+        }
+        context.end_command(id, Ok(CommandReply::Done));
     }
 
     pub(crate) fn map_mut(&mut self) -> &mut BlockMap {

@@ -137,7 +137,9 @@ impl Running {
                 group,
                 behind,
                 complete,
-            } => self.cut_log(id, group, behind, complete),
+            } => self.for_group(id, group, |own, context| {
+                own.cut_commands(context, id, behind, complete)
+            }),
             Command::Detach { spec, force } => self.hand(id, spec, AttachmentChange::detach(force)),
             Command::Attach { spec, change } => self.hand(id, spec, change),
             Command::Inquire { spec, inquiry, timeout } => self.inquire(id, spec, inquiry, timeout),
@@ -174,15 +176,6 @@ impl Running {
         self.context.config.limits.map_bytes_max = bytes;
         self.context.pager.set_bytes_max(bytes);
         self.context.end_command(id, Ok(CommandReply::Done));
-    }
-
-    fn cut_log(&mut self, id: CommandId, group: GroupId, behind: LogIndex, complete: LogIndex) {
-        self.for_group(id, group, |group, context| {
-            match group.cut_commands(context, behind, complete) {
-                Ok(()) => context.end_command(id, Ok(CommandReply::Done)),
-                Err(refusal) => context.refuse(id, refusal),
-            }
-        });
     }
 
     /// Points are asked for every minute, and wake a group only if one is taken or dropped.
