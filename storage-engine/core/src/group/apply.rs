@@ -249,7 +249,10 @@ impl Group {
         self.account(context);
         self.catch_up.note_floor(context, self.applied.index());
         self.node.advance_apply_to(applied);
-        self.continue_swap(context);
+        // Only now does raft-rs know that a swap's promotion is applied.
+        if let Some((id, remove)) = self.members.take_due_removal() {
+            self.change_members(context, id, &MemberChange::Remove(remove));
+        }
         if !self.is_external() {
             self.node
                 .mut_store()
@@ -319,7 +322,7 @@ impl Group {
             self.attachment.locate_holder(proposal.origin);
         }
         let result = match outcome {
-            ApplyOutcome::Done if self.note_promotion(proposal.origin) => return,
+            ApplyOutcome::Done if self.members.note_promotion(proposal.origin) => return,
             ApplyOutcome::Done => GatewayResult::Done,
             ApplyOutcome::Attached(epoch) => GatewayResult::Attached { epoch },
             ApplyOutcome::Fenced(epoch) => GatewayResult::Failed(BlockError::Fenced { current: epoch.get() }),

@@ -111,6 +111,12 @@ impl Group {
         }
     }
 
+    pub(super) fn step_raft(&mut self, message: Message) {
+        if let Err(error) = self.node.step(message) {
+            tracing::debug!(group = %self.spec.group, %error, "message not taken");
+        }
+    }
+
     /// What the message proves that this replica had acknowledged and does not have any more. A leader tells a follower to commit only what
     /// that follower has confirmed, and takes no confirmation of more than it has. So the disk is not what it was, and nothing on it can
     /// be relied on: not even that it has not voted in this term.
@@ -124,7 +130,7 @@ impl Group {
             ),
             _ => return None,
         };
-        (is_proof && index > last && !self.is_installing() && !self.is_renewed()).then(|| {
+        (is_proof && index > last && !self.catch_up.is_installing() && !self.is_renewed()).then(|| {
             format!(
                 "group {} ends at entry {last} here, but the disk had confirmed entry {index}: it was put back to an older copy, or has lost \
                  data that was acknowledged. Nothing on it can be relied on; let another disk take its place: `cairn disk replace`",
@@ -147,7 +153,9 @@ impl Group {
             RaftKind::TransferLeader => false,
             RaftKind::TimeoutNow if self.elects_itself(context) => false,
             RaftKind::TimeoutNow if self.map.is_witness() => false,
-            RaftKind::TimeoutNow => !context.directives.is_draining() && !self.is_installing() && !self.is_renewed(),
+            RaftKind::TimeoutNow => {
+                !context.directives.is_draining() && !self.catch_up.is_installing() && !self.is_renewed()
+            }
             RaftKind::Append => !context.log.is_exhausted() && !self.applied.is_backlog_full() && self.may_store(wire),
             _ => true,
         }

@@ -114,7 +114,7 @@ impl Group {
             && !(self.is_merging()
                 || self.is_external()
                 || self.is_staging()
-                || self.is_installing()
+                || self.catch_up.is_installing()
                 || self.is_renewed()
                 || self.reads.is_confirming())
     }

@@ -333,7 +333,7 @@ impl Group {
         self.tick_points(context);
         self.tick_uncommitted(context);
         // What raft-rs would look for in its log is not there before the record of a new state is durable.
-        if self.is_installing() || self.salvaging.is_persisting() || self.carrying.is_fenced() {
+        if self.catch_up.is_installing() || self.salvaging.is_persisting() || self.carrying.is_fenced() {
             return;
         }
         if context.directives.is_draining() && !self.is_leader() {

@@ -179,9 +179,7 @@ impl Group {
         if self.node.raft.state == StateRole::Candidate {
             self.count_own_vote(context);
         }
-        if self.salvaging.is_persisting() {
-            self.commit_salvage();
-        }
+        self.salvaging.commit(&mut self.node.raft.raft_log);
         self.try_install(context);
         self.serve_streams(context);
         self.admit_delayed_writes(context);
@@ -278,7 +276,10 @@ impl Group {
     fn persisted(&mut self, context: &mut DiskContext, persist: Persist) {
         self.node.on_persist_ready(persist.number);
         self.persistence.durable_term = persist.term;
-        self.installed(persist.number);
+        if self.catch_up.end_installation(persist.number) {
+            let restored: u64 = self.applied.index().min(self.node.store().truncated());
+            self.node.advance_apply_to(restored);
+        }
         if let Some(entries) = persist.entries {
             let last: Option<&LogEntry> = self.node.store().get(*entries.end());
             let is_write: bool = last.is_some_and(|entry| !entry.payload.is_empty()) && !self.is_external();
@@ -297,7 +298,7 @@ impl Group {
 
     /// Records up to `ticket` are durable.
     pub(crate) fn durable(&mut self, context: &mut DiskContext, ticket: Ticket) {
-        self.revision_durable(ticket);
+        self.members.note_durable(ticket);
         while self
             .persistence
             .persists
@@ -344,7 +345,7 @@ impl Group {
     pub(super) fn tick_uncommitted(&mut self, context: &mut DiskContext) {
         if self.uncommitted.may_begin(context.now)
             && !self.is_leader()
-            && !self.is_installing()
+            && !self.catch_up.is_installing()
             && self.persistence.is_idle()
         {
             self.uncommitted

@@ -18,20 +18,30 @@
 //! - **Gateways.** The membership revision jumps in the same way, so no membership update from the old history replaces
 //!   the new members.
 
-use cairn_api::ids::{GroupId, ReplicaId};
+use cairn_api::ids::ReplicaId;
 use cairn_format::entry::EntryHeader;
 use cairn_format::member::{MemberChange, Salvage};
 use raft::eraftpb::{Message, MessageType};
+use raft::{Raft, RaftLog};
 
-use super::Group;
+use super::GroupLog;
+use super::catch_up::CatchUp;
 use super::message::raft_entry;
 use crate::disk::DiskContext;
-use crate::disk::postponed::Postponed;
-use crate::event::{Command, CommandError, CommandId, CommandReply};
+use crate::event::{CommandError, CommandId, GroupSpec};
 use crate::mutation::mutated;
 
 /// Who sends the entry, as far as raft-rs knows: no replica has this id, so the answer goes nowhere.
 const NOBODY: ReplicaId = ReplicaId(u64::MAX);
+
+/// What decides whether a replica may go on alone.
+pub(super) struct Survivor<'a> {
+    pub(super) spec: &'a GroupSpec,
+    pub(super) replica: ReplicaId,
+    pub(super) generation: u8,
+    pub(super) is_witness: bool,
+    pub(super) catch_up: &'a CatchUp,
+}
 
 /// The commands whose salvages are in progress.
 #[derive(Default)]
@@ -57,99 +67,83 @@ impl Salvaging {
             context.end_command(id, Err(CommandError::Uncertain));
         }
     }
-}
 
-impl Group {
-    /// Makes this replica the only member. Replies when that is durable and applied; done already is done.
-    pub(super) fn salvage(&mut self, context: &mut DiskContext, id: CommandId, mut salvage: Salvage) {
-        self.salvaging.waiting.take_if(|waiting| *waiting == id);
-        if let Some(reason) = self.refuse_salvage(context, &salvage) {
-            return context.refuse(id, reason);
-        }
-        self.carrying.lift_fence();
-        if self.members.applied().generation() == salvage.generation {
-            return context.end_command(id, Ok(CommandReply::Done));
-        }
-        if self.map.transfer().is_some() {
-            // Rolled back first, so that a start never has to do all of that before it can apply the entry.
-            self.transfers().abandon_transfer(context);
-            if *self.salvaging.waiting.get_or_insert(id) != id {
-                let reason: String = format!(
-                    "replica {} is rolling an unfinished rebuild back: ask again",
-                    self.replica
-                );
-                return context.refuse(id, reason);
-            }
-            let (group, change): (GroupId, MemberChange) = (self.spec.group, MemberChange::Salvage(salvage));
-            return context.postpone(
-                Postponed::Command(id, Command::ChangeMembers { group, change }),
-                group,
-                Vec::new(),
-            );
-        }
-        let log = &self.node.raft.raft_log;
-        let last: u64 = if mutated!(context.seeded, SalvageDropsTail) {
-            log.committed
-        } else {
-            log.last_index()
-        };
-        let (last_term, term): (u64, u64) = (log.term(last).unwrap_or_default(), self.term() + 1);
-        if mutated!(context.seeded, SalvageHearsStrangers) {
-            salvage.replica_last = self.replica;
-        }
-        let change: MemberChange = MemberChange::Salvage(salvage);
-        let mut message: Message = Message::default();
-        message.set_msg_type(MessageType::MsgAppend);
-        (message.from, message.to, message.term) = (NOBODY.get(), self.replica.get(), term);
-        (message.index, message.log_term, message.commit) = (last, last_term, log.committed);
-        message.set_entries(vec![raft_entry(last + 1, term, &EntryHeader::Members { change }.encode())].into());
-        tracing::warn!(group = %self.spec.group, last, generation = salvage.generation, "salvaging: this replica goes on alone");
-        self.salvaging.persisting = Some(id);
-        self.step_raft(message);
-        self.step_down();
-    }
-
-    fn refuse_salvage(&self, context: &DiskContext, salvage: &Salvage) -> Option<String> {
-        let (group, replica) = (self.spec.group, self.replica);
-        if self.is_external() || salvage.survivor.replica != replica {
+    /// Takes the command `id`. Returns why this replica cannot be the survivor, if so.
+    pub(super) fn refuse(
+        &mut self,
+        context: &DiskContext,
+        id: CommandId,
+        salvage: &Salvage,
+        survivor: &Survivor<'_>,
+    ) -> Option<String> {
+        self.waiting.take_if(|waiting| *waiting == id);
+        let (group, replica) = (survivor.spec.group, survivor.replica);
+        if survivor.spec.is_external() || salvage.survivor.replica != replica {
             Some(format!(
                 "replica {replica} of group {group} is not the volume's replica that is to be salvaged"
             ))
-        } else if self.members.applied().generation() > salvage.generation {
+        } else if survivor.generation > salvage.generation {
             Some(format!("group {group} was salvaged again since"))
-        } else if (self.map.is_witness() || salvage.survivor.is_witness())
+        } else if (survivor.is_witness || salvage.survivor.is_witness())
             && !mutated!(context.seeded, WitnessSurvivesSalvage)
         {
             Some(format!(
                 "replica {replica} of group {group} is a witness, which does not have the volume's data"
             ))
-        } else if self.is_renewed() {
+        } else if survivor.catch_up.floor().is_some() {
             Some(format!(
                 "replica {replica} of group {group} has discarded its data for a rebuild"
             ))
-        } else if self.salvaging.persisting.is_some() || self.is_installing() {
+        } else if self.persisting.is_some() || survivor.catch_up.is_installing() {
             Some(format!("replica {replica} of group {group} is busy: ask again"))
         } else {
             None
         }
     }
 
+    /// Lets the command wait for the rollback of a transfer. Returns `false` if another one does already.
+    pub(super) fn await_rollback(&mut self, id: CommandId) -> bool {
+        *self.waiting.get_or_insert(id) == id
+    }
+
+    /// The message that makes raft-rs append the salvage's entry, in a new term.
+    pub(super) fn begin(
+        &mut self,
+        context: &DiskContext,
+        id: CommandId,
+        raft: &Raft<GroupLog>,
+        mut salvage: Salvage,
+    ) -> Message {
+        let log = &raft.raft_log;
+        let last: u64 = if mutated!(context.seeded, SalvageDropsTail) {
+            log.committed
+        } else {
+            log.last_index()
+        };
+        let (last_term, term): (u64, u64) = (log.term(last).unwrap_or_default(), raft.term + 1);
+        if mutated!(context.seeded, SalvageHearsStrangers) {
+            salvage.replica_last = ReplicaId(raft.id);
+        }
+        let change: MemberChange = MemberChange::Salvage(salvage);
+        let mut message: Message = Message::default();
+        message.set_msg_type(MessageType::MsgAppend);
+        (message.from, message.to, message.term) = (NOBODY.get(), raft.id, term);
+        (message.index, message.log_term, message.commit) = (last, last_term, log.committed);
+        message.set_entries(vec![raft_entry(last + 1, term, &EntryHeader::Members { change }.encode())].into());
+        self.persisting = Some(id);
+        message
+    }
+
     /// Commits the salvage's entry, and all before it, if it is durable. A checkpoint would keep what is applied any earlier, also if a
     /// crash took the entry.
-    #[cold]
-    pub(super) fn commit_salvage(&mut self) {
-        let log = &mut self.node.raft.raft_log;
-        if log.persisted == log.last_index() {
+    pub(super) fn commit(&self, log: &mut RaftLog<GroupLog>) {
+        if self.is_persisting() && log.persisted == log.last_index() {
             log.commit_to(log.persisted);
         }
     }
 
-    /// The entry is applied: the survivor elects itself.
-    pub(super) fn finish_salvage(&mut self, context: &mut DiskContext) {
-        let is_applied: bool = self.applied.index() == self.node.raft.raft_log.last_index();
-        if let Some(id) = self.salvaging.persisting.take_if(|_| is_applied) {
-            self.campaign(context);
-            context.end_command(id, Ok(CommandReply::Done));
-        }
+    /// The command whose entry is applied by now.
+    pub(super) fn take_finished(&mut self, log: &RaftLog<GroupLog>, applied: u64) -> Option<CommandId> {
+        self.persisting.take_if(|_| applied == log.last_index())
     }
 }

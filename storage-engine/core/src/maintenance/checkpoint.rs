@@ -360,7 +360,7 @@ impl Checkpoints {
                 present.count_kept(context, group.begins_behind.index.get());
                 present.cut_log(group.begins_behind.index.get());
                 if let Some(transfer) = under.table.catching_up(group.group).and_then(|own| own.transfer) {
-                    present.transfer_stored(context, &transfer);
+                    present.transfers().stored(context, &transfer);
                 }
             }
         }

@@ -228,8 +228,11 @@ impl Group {
     /// Offers a witness the applied state, if that is mirrored. It has no blocks then, and needs no mark. Returns whether it did.
     pub(in crate::group) fn offer_to_witness(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
         let applied: u64 = self.applied.index();
-        let is_due: bool =
-            self.is_leader() && (self.witnessing.is_mirrored(applied) || self.is_left_to_other_witness(to, applied));
+        let is_due: bool = self.is_leader()
+            && (self.witnessing.is_mirrored(applied)
+                || self
+                    .witnessing
+                    .is_left_to_other_witness(&self.node, self.members.applied(), to, applied));
         let Some(disk) = self.address(to).filter(|disk| is_due && context.links.is_up(*disk)) else {
             return false;
         };

@@ -63,7 +63,7 @@
 //!    `Ready`. A quorum that is counted up to `s` therefore has `s` on disk.
 //! 5. *The replica does not campaign during installation.* While `StageDone` is being written, raft-rs has its log at `s` and a lower
 //!    applied index, and an election would look for the entries in between. So ticks and `TimeoutNow` are suppressed
-//!    ([`Group::is_installing`]). The replica may vote: the vote waits for the same record, which also establishes the log that it was
+//!    ([`CatchUp::is_installing`]). The replica may vote: the vote waits for the same record, which also establishes the log that it was
 //!    based on.
 //! 6. *Leases are unaffected.* Messages of the pull carry no lease timestamps. The receiver keeps answering heartbeats, and keeps the
 //!    promises that those answers make.
@@ -123,10 +123,11 @@ use self::install::snapshot_message;
 use self::renew::may_renew;
 use self::truncate::Retention;
 use super::admission::Admission;
-use super::{BASE, Group, GroupLog, Recovered};
+use super::apply::Applied;
+use super::{BASE, Group, GroupLog, Recovered, membership_of};
 use crate::disk::{DiskContext, Origin};
 use crate::event::{Backlog, GroupSpec};
-use crate::log::Ticket;
+use crate::log::{Record, Ticket};
 use crate::map::BlockMap;
 use crate::time::Timestamp;
 
@@ -293,7 +294,7 @@ impl Group {
     pub(super) fn truncate_log(&mut self, context: &DiskContext) {
         if context.config.limits.log_kept_max != 0
             && !self.is_external()
-            && !self.is_installing()
+            && !self.catch_up.is_installing()
             && let Some(upto) = self.retention().surplus(context, &self.catch_up)
         {
             self.node.mut_store().truncate_front(upto);
@@ -333,7 +334,7 @@ impl Group {
     pub(crate) fn offered(&mut self, context: &mut DiskContext, disk: DiskId, mut offer: CatchUpOffer) {
         let is_cut: bool = offer.state.size_blocks == 0;
         let is_own = offer.to == self.replica && is_cut == self.is_external() && self.hears(offer.from, disk);
-        if !is_own || offer.term.get() < self.term() || self.is_leader() || self.is_installing() {
+        if !is_own || offer.term.get() < self.term() || self.is_leader() || self.catch_up.is_installing() {
             return;
         }
         let state = &offer.state;
@@ -390,6 +391,47 @@ impl Group {
     /// Whether no committed entry waits to change the map.
     fn is_map_at_rest(&self) -> bool {
         self.is_external() || self.node.raft.raft_log.committed == self.applied.index()
+    }
+
+    /// Shows raft-rs the offer, if everything that belongs to it is durable here.
+    pub(super) fn try_install(&mut self, context: &mut DiskContext) {
+        let Some(offer) = self.catch_up.stored_offer(context, &self.map) else {
+            return;
+        };
+        // What was handed to the disk before belongs to the log that goes: raft-rs must not hear of it after the new one.
+        let is_quiet =
+            self.persistence.is_idle() && self.is_map_at_rest() && !self.catch_up.is_installing() && !self.is_leader();
+        // A leader of a later term offers the state anew, and is then the one to be answered.
+        if !is_quiet || offer.term.get() < self.term() {
+            return;
+        }
+        self.step_raft(snapshot_message(offer));
+        if self.node.raft.snap().is_some() {
+            self.catch_up.restoring = self.catch_up.receiver.take();
+        } else {
+            tracing::debug!(group = %self.spec.group, "the state that was received is not needed any more");
+            self.transfers().abandon_transfer(context);
+        }
+    }
+
+    /// raft-rs has taken the offer: the state is this replica's from here on. Gives the record that says so.
+    pub(super) fn install(&mut self, context: &mut DiskContext, index: u64, number: u64) -> Ticket {
+        let (group, replica, have) = (self.spec.group, self.replica, LogIndex(self.applied.index()));
+        let state: VolumeState = self.transfers().install(context, replica, have, number);
+        assert_eq!(state.index, LogIndex(index), "raft-rs restores what was received");
+        // All of it is contained in the state.
+        self.applied = Applied::new(index, state.term.get());
+        self.comparing.install(index);
+        self.reads.note_installation();
+        self.early_acks.applied(index);
+        self.attachment.install(&state);
+        self.uncount_kept(context, index);
+        self.node.mut_store().restore_to(&state);
+        self.fetches.clear();
+        let members = membership_of(&state);
+        let ticket: Ticket = context.log.push(Record::StageDone { group, state });
+        self.members.install(members, ticket);
+        ticket
     }
 
     /// Time passes: what was asked for and did not come is asked for again.

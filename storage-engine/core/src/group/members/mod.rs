@@ -68,14 +68,16 @@ use std::collections::BTreeMap;
 
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_format::entry::EntryHeader;
-use cairn_format::member::{Member, MemberChange};
+use cairn_format::member::{Member, MemberChange, Salvage};
 use raft::RawNode;
-use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Message};
 
 pub(super) use self::refusal::ChangeRefusal;
+use super::salvage::Survivor;
 use super::{Group, GroupLog};
+use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandId, CommandReply};
+use crate::event::{Command, CommandId, CommandReply};
 use crate::log::Ticket;
 use crate::membership::{Effect, Membership, first_revision};
 use crate::time::Timestamp;
@@ -156,20 +158,19 @@ impl Members {
         self.pending_revision.is_some()
     }
 
-    pub(super) const fn is_swapping(&self) -> bool {
-        self.swap.is_some()
-    }
-
-    pub(super) const fn abandon_swap(&mut self) {
-        self.swap = None;
-    }
-
     /// Takes the members of a received state, which is durable with `record`.
     pub(super) fn install(&mut self, members: Membership, record: Ticket) {
         let revision: LogIndex = members.revision;
         (self.applied, self.has_changed) = (members, true);
         if revision > self.durable_revision {
             self.pending_revision = Some(PendingRevision { record, revision });
+        }
+    }
+
+    /// Records up to `durable` are on the disk.
+    pub(super) fn note_durable(&mut self, durable: Ticket) {
+        if let Some(pending) = self.pending_revision.take_if(|pending| pending.record <= durable) {
+            self.durable_revision = pending.revision;
         }
     }
 
@@ -249,17 +250,6 @@ impl Group {
         }
     }
 
-    /// Records up to `durable` are on the disk.
-    pub(super) fn revision_durable(&mut self, durable: Ticket) {
-        if let Some(pending) = self
-            .members
-            .pending_revision
-            .take_if(|pending| pending.record <= durable)
-        {
-            self.members.durable_revision = pending.revision;
-        }
-    }
-
     /// The other voters.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = ReplicaId> {
         self.members.voters_except(self.replica)
@@ -286,6 +276,97 @@ impl Group {
         }
     }
 
+    /// Begins a swap, or makes what is left of one.
+    pub(super) fn swap_member(
+        &mut self,
+        context: &mut DiskContext,
+        id: CommandId,
+        promote: ReplicaId,
+        remove: ReplicaId,
+    ) {
+        if !self.may_propose(context, Origin::Command(id)) {
+            return;
+        }
+        if let Err(reason) = self.check_swap(context, promote, remove) {
+            return context.refuse(id, reason);
+        }
+        if self.members.applied.is_voter(promote) {
+            return self.change_members(context, id, &MemberChange::Remove(remove));
+        }
+        let before: usize = self.proposals.len();
+        self.change_members(context, id, &MemberChange::Promote(promote));
+        if self.proposals.len() > before {
+            self.members.begin_swap(id, remove);
+        }
+    }
+
+    /// Whether the removal could follow.
+    fn check_swap(
+        &mut self,
+        context: &mut DiskContext,
+        promote: ReplicaId,
+        remove: ReplicaId,
+    ) -> Result<(), ChangeRefusal> {
+        if promote == remove {
+            return Err(ChangeRefusal::SwapWithItself(promote));
+        }
+        if remove != self.replica {
+            self.members.applied.check(&MemberChange::Remove(remove))?;
+            return Ok(());
+        }
+        // The only voter has nobody to hand over to before the promotion.
+        if self.members.applied.voters.len() == 1 || self.members.applied.is_voter(promote) {
+            return Ok(());
+        }
+        self.members.applied.check(&MemberChange::Promote(promote))?;
+        self.check_caught_up(context, promote)?;
+        self.check_compared(context, &MemberChange::Remove(remove))?;
+        Err(self.hand_over(context))
+    }
+
+    /// Makes this replica the only member ([`super::salvage`]). Replies when that is durable and applied; done already is done.
+    fn salvage(&mut self, context: &mut DiskContext, id: CommandId, salvage: Salvage) {
+        let (group, replica, generation) = (self.spec.group, self.replica, self.members.applied.generation());
+        let survivor = Survivor {
+            spec: &self.spec,
+            replica,
+            generation,
+            is_witness: self.map.is_witness(),
+            catch_up: &self.catch_up,
+        };
+        if let Some(reason) = self.salvaging.refuse(context, id, &salvage, &survivor) {
+            return context.refuse(id, reason);
+        }
+        self.carrying.lift_fence();
+        if generation == salvage.generation {
+            return context.end_command(id, Ok(CommandReply::Done));
+        }
+        if self.map.transfer().is_some() {
+            // Rolled back first, so that a start never has to do all of that before it can apply the entry.
+            self.transfers().abandon_transfer(context);
+            if !self.salvaging.await_rollback(id) {
+                let reason: String = format!("replica {replica} is rolling an unfinished rebuild back: ask again");
+                return context.refuse(id, reason);
+            }
+            let change: MemberChange = MemberChange::Salvage(salvage);
+            let again: Postponed = Postponed::Command(id, Command::ChangeMembers { group, change });
+            return context.postpone(again, group, Vec::new());
+        }
+        let message: Message = self.salvaging.begin(context, id, &self.node.raft, salvage);
+        tracing::warn!(%group, last = message.index, generation = salvage.generation, "salvaging: this replica goes on alone");
+        self.step_raft(message);
+        self.step_down();
+    }
+
+    /// Once a salvage's entry is applied, the survivor elects itself.
+    pub(super) fn finish_salvage(&mut self, context: &mut DiskContext) {
+        let applied: u64 = self.applied.index();
+        if let Some(id) = self.salvaging.take_finished(&self.node.raft.raft_log, applied) {
+            self.campaign(context);
+            context.end_command(id, Ok(CommandReply::Done));
+        }
+    }
+
     /// Proposes a change for which nobody waits yet, unless it would have no effect.
     pub(super) fn propose_change(
         &mut self,
@@ -303,7 +384,8 @@ impl Group {
         }
         self.check_compared(context, change)?;
         self.check_live(context, change)?;
-        self.check_mirrored(context, change)?;
+        self.witnessing
+            .check_mirrored(context, &self.node, &self.members.applied, change)?;
         let header = EntryHeader::Members { change: *change }.encode().to_vec();
         if let Err(error) = self.node.propose_conf_change(header, conf_change_of(change)) {
             tracing::debug!(group = %self.spec.group, %error, "change of members dropped");
@@ -414,7 +496,13 @@ impl Group {
             tracing::warn!(group = %self.spec.group, index, ?change, "a change of members has no effect");
             return false;
         }
-        self.settle_mirroring(context, change);
+        if self.is_leader() {
+            self.witnessing.settle(context, &self.members, &self.node.raft.raft_log);
+            if matches!(change, MemberChange::Demote(_)) {
+                // The next offer has to show the replica as a learner.
+                self.transfers().drop_mark();
+            }
+        }
         let mut counted = self.node.apply_conf_change(&conf_change_of(change));
         if let MemberChange::Salvage(_) = change {
             for fenced in before.into_iter().filter(|former| *former != change.replica()) {

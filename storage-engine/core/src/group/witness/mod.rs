@@ -22,9 +22,11 @@ use std::time::Duration;
 
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader, EntryId};
+use cairn_format::member::MemberChange;
 use cairn_format::peer::{RaftKind, RaftMessage};
 use raft::ProgressState;
 
+use self::members::wanted_voters;
 use self::watch::{Observer, Watch};
 use super::{BASE, Group};
 use crate::disk::DiskContext;
@@ -223,11 +225,29 @@ impl Group {
         );
     }
 
-    /// Time passes for the leader of a group with a witness.
+    /// Time passes for the leader of a group with a witness. It proposes the promotion or demotion that is due ([`members`]).
     #[cold]
     pub(super) fn tick_mirroring(&mut self, context: &mut DiskContext) {
         self.witnessing.tick(context, &self.members, &self.follower_space);
-        self.adjust_voters(context);
+        let asking: Option<ReplicaId> = self.witnessing.mirroring.as_mut().and_then(|own| own.asking.take());
+        if !self.leads_with_all_applied() || self.is_transferring() || self.members.is_swapping() {
+            return;
+        }
+        let (group, members) = (self.spec.group, self.members.applied());
+        let is_live = |replica: ReplicaId| self.is_live(context, replica);
+        let due: Option<MemberChange> = wanted_voters(context, members)
+            .find(|learner| self.is_close(*learner) && self.check_caught_up(context, *learner).is_ok())
+            .map(MemberChange::Promote)
+            .or_else(|| {
+                self.witnessing
+                    .due_demotion(context, group, &self.node, members, asking, is_live)
+            });
+        if let Some(change) = due
+            && self.propose_change(context, &change).is_ok()
+            && let MemberChange::Demote(replica) = change
+        {
+            tracing::warn!(%group, %replica, "demoting a voter: the volume goes on with one copy");
+        }
     }
 
     /// Makes an append fit for its recipient. Returns `false` if it is not to be sent.
