@@ -1,18 +1,14 @@
-//! The entries and commands that change a volume's snapshots, and the rules that protect a revert from them (`docs/internals/undo.md`).
+//! The entries that change a volume's snapshots, and the rules that protect a revert from them (`docs/internals/undo.md`).
 //!
 //! All conditions are checked when an entry is applied, so they hold whatever a leader knew when it proposed it.
 
-use bytes::Bytes;
 use cairn_api::history::Revert;
 use cairn_api::holder::Holder;
 use cairn_api::ids::{Epoch, LogIndex, SnapshotId};
 use cairn_format::entry::EntryHeader;
-use cairn_format::peer::GatewayResult;
 use cairn_format::standing::Standing;
 
-use super::{ApplyOutcome, Group};
-use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandId, CommandReply, HistoryStep};
+use super::ApplyOutcome;
 use crate::map::BlockMap;
 
 /// Whether a revert delays an entry: a new snapshot would be of half a revert, and it needs two existing ones.
@@ -65,37 +61,4 @@ pub(super) fn apply(
 fn spend(map: &mut BlockMap, snapshot: SnapshotId) -> Option<LogIndex> {
     map.delete_snapshot(snapshot);
     None
-}
-
-impl Group {
-    /// Serves a request of the control plane.
-    pub(crate) fn history(&mut self, context: &mut DiskContext, id: CommandId, step: HistoryStep) {
-        let origin: Origin = Origin::Command(id);
-        if !self.may_propose(context, origin) {
-            return;
-        }
-        if !self.leads_with_all_applied() || self.is_external() {
-            return context.reply(self.spec.group, origin, GatewayResult::Retry);
-        }
-        let header: EntryHeader = match step {
-            HistoryStep::TakePoint { point, rollouts } => return self.take_point(context, id, point, &rollouts),
-            HistoryStep::DropPoints => {
-                self.drop_points(context, self.map.points().collect());
-                return context.end_command(id, Ok(CommandReply::Done));
-            }
-            HistoryStep::Keep { snapshot, point } => EntryHeader::Keep { snapshot, point },
-            HistoryStep::Revert { snapshot, target } => EntryHeader::Revert { snapshot, target },
-            HistoryStep::Cancel => match self.attachment.revert() {
-                None => return context.refuse(id, "it is not being reverted"),
-                Some(cancelled) if self.map.snapshot_at(cancelled.begun).is_none() => {
-                    return context.end_command(id, Ok(CommandReply::Committed(cancelled.target)));
-                }
-                Some(revert) => {
-                    let (target, begun): (LogIndex, LogIndex) = (revert.begun, self.last_proposed().index.next());
-                    self.attachment.pass_to(Revert { target, begun }.into())
-                }
-            },
-        };
-        self.propose(context, origin, &header, Bytes::new());
-    }
 }

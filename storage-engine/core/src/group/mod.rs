@@ -121,7 +121,8 @@ pub(crate) struct Group {
     /// Writes are held back for a snapshot of several volumes.
     write_barrier: write_barrier::WriteBarrier,
     flattening: flatten::Flattening,
-    history: revert::History,
+    points: points::Points,
+    reverting: Option<Box<revert::Reverting>>,
     demand: restore::Demand,
     carrying: lost::Carrying,
     external: external::External,
@@ -274,7 +275,8 @@ impl Group {
             reads: read::Reads::default(),
             write_barrier: write_barrier::WriteBarrier::default(),
             flattening: flatten::Flattening::default(),
-            history: revert::History::default(),
+            points: points::Points::default(),
+            reverting: None,
             demand: restore::Demand::default(),
             carrying: lost::Carrying::default(),
             external: external::External::default(),
@@ -375,7 +377,7 @@ impl Group {
         self.abandon_reads(context);
         self.abandon_proposals(context);
         self.stop_replicating(context);
-        self.history = revert::History::default();
+        (self.points, self.reverting) = (points::Points::default(), None);
         self.transfers().drop_mark();
         self.witnessing.stop_leading();
     }

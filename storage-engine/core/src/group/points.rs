@@ -18,14 +18,18 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
-use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader};
+use cairn_api::ids::{LogIndex, ReplicaId};
+use cairn_format::entry::ENTRY_BLOCKS_MAX;
 
-use super::{Group, SNAPSHOTS_MAX};
+use super::SNAPSHOTS_MAX;
+use super::follower_space::FollowerSpace;
 use crate::disk::beats::Beat;
-use crate::disk::{DiskContext, Origin, Room};
-use crate::event::{CommandId, CommandReply, Member};
+use crate::disk::{DiskContext, Room};
+use crate::event::Member;
+use crate::map::BlockMap;
+use crate::membership::Membership;
+use crate::time::Timestamp;
 
 const HOUR_S: u64 = 3600;
 
@@ -37,7 +41,7 @@ const LOSS_REPORTED_FOR: Duration = Duration::from_secs(90);
 
 /// How much the disks of a volume lack space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Pressure {
+pub(super) enum Pressure {
     None,
     AboutToFill,
     /// The volume's share is less than one entry.
@@ -53,6 +57,26 @@ impl Pressure {
         } else {
             Self::None
         }
+    }
+
+    /// The greatest pressure on the disk of a data replica that is up to date. The leader's own disk gives it `credit`.
+    pub(super) fn greatest(
+        context: &DiskContext,
+        members: &Membership,
+        space: &FollowerSpace,
+        leader: ReplicaId,
+        credit: Room,
+    ) -> Self {
+        let away_after: Duration = context.config.timing.election_timeout();
+        let pressure = |member: &Member| {
+            if member.replica == leader {
+                return Some(Self::of(credit, context.is_about_to_fill()));
+            }
+            let share: Room = space.reported(member.replica, context.now, away_after)?;
+            let beat: Option<Beat> = context.timely_beat(member.disk);
+            Some(Self::of(share, beat.is_some_and(|beat| beat.is_about_to_fill)))
+        };
+        members.data_voters().filter_map(pressure).max().unwrap_or(Self::None)
     }
 }
 
@@ -73,103 +97,60 @@ fn expired(points: &[Point], now: u64, rollouts: &[Point]) -> Vec<Point> {
         .collect()
 }
 
-impl Group {
-    pub(super) fn take_point(&mut self, context: &mut DiskContext, id: CommandId, point: Point, rollouts: &[Point]) {
-        let points: Vec<Point> = self.map.points().collect();
-        let dropped: Vec<Point> = expired(&points, point.unix_s, rollouts);
-        let latest = points
-            .iter()
-            .filter(|own| !dropped.contains(own))
-            .filter_map(|own| self.map.index_of(own.id()))
-            .max();
-        let is_redundant: bool = match point.tag {
-            0 => latest.is_some_and(|at| self.map.is_unchanged_since(at)),
-            tag => points.iter().any(|own| own.tag == tag),
-        };
-        self.drop_points(context, dropped);
-        let is_incomplete: bool =
-            self.attachment.holder().may_rewrite() || self.map.base().is_some_and(|base| base.is_backup());
-        if is_incomplete || is_redundant {
-            return context.end_command(id, Ok(CommandReply::Done));
-        }
-        self.wake(context);
-        if self.pressure(context) != Pressure::None || self.crowds_witness_after(context).is_some() {
-            self.note_point_loss(context);
-            return context.end_command(id, Ok(CommandReply::Done));
-        }
-        self.propose(
-            context,
-            Origin::Command(id),
-            &EntryHeader::SnapshotCreate { snapshot: point.id() },
-            Bytes::new(),
-        );
+/// Before `point` is taken: the points to drop, and whether it would add nothing to those that stay.
+pub(super) fn review(map: &BlockMap, point: Point, rollouts: &[Point]) -> (Vec<Point>, bool) {
+    let points: Vec<Point> = map.points().collect();
+    let dropped: Vec<Point> = expired(&points, point.unix_s, rollouts);
+    let kept = points.iter().filter(|own| !dropped.contains(own));
+    let latest: Option<LogIndex> = kept.filter_map(|own| map.index_of(own.id())).max();
+    let is_redundant: bool = match point.tag {
+        0 => latest.is_some_and(|at| map.is_unchanged_since(at)),
+        tag => points.iter().any(|own| own.tag == tag),
+    };
+    (dropped, is_redundant)
+}
+
+/// The points to drop for space, or for snapshots. Those after `crowding` take space on a witness that is about to fill.
+pub(super) fn surplus(map: &BlockMap, pressure: Pressure, crowding: Option<LogIndex>) -> Vec<Point> {
+    // The space of the last dropped point is free only after the merge.
+    let is_settled: bool = !map.is_merging();
+    let excess: usize = map.snapshot_count().saturating_sub(SNAPSHOTS_MAX);
+    let count: usize = match pressure {
+        Pressure::Full => usize::MAX,
+        Pressure::AboutToFill => excess.max(is_settled.into()),
+        Pressure::None => excess,
+    };
+    let mut dropped: Vec<Point> = map.points().take(count).collect();
+    if let Some(index) = crowding.filter(|_| count == 0 && is_settled) {
+        dropped.extend(map.points().find(|point| map.index_of(point.id()) > Some(index)));
+    }
+    dropped
+}
+
+/// What a leader remembers of the points that it has dropped.
+#[derive(Default)]
+pub(super) struct Points {
+    /// The last entry by which it drops one.
+    dropped_at: u64,
+    /// Until when it reports that it has dropped or skipped one that the volume should have.
+    loses_until: Timestamp,
+}
+
+impl Points {
+    pub(super) const fn note_drop(&mut self, index: u64) {
+        self.dropped_at = index;
     }
 
-    /// The greatest pressure on the disk of a data replica that is up to date.
-    fn pressure(&self, context: &DiskContext) -> Pressure {
-        let away_after: Duration = context.config.timing.election_timeout();
-        let pressure = |member: &Member| {
-            if member.replica == self.replica {
-                return Some(Pressure::of(self.space_credit(context), context.is_about_to_fill()));
-            }
-            let share: Room = self.follower_space.reported(member.replica, context.now, away_after)?;
-            let beat: Option<Beat> = context.timely_beat(member.disk);
-            Some(Pressure::of(share, beat.is_some_and(|beat| beat.is_about_to_fill)))
-        };
-        let pressures = self.members.applied().data_voters().filter_map(pressure);
-        pressures.max().unwrap_or(Pressure::None)
+    pub(super) const fn is_dropping(&self, applied: u64) -> bool {
+        applied < self.dropped_at
     }
 
-    /// Drops points for space, or for snapshots.
-    pub(super) fn tick_points(&mut self, context: &mut DiskContext) {
-        if self.map.snapshot_count() == 0 || !self.is_leader() || self.map.points().next().is_none() {
-            return;
-        }
-        let followers = self.members.applied().data_voters();
-        for follower in followers.filter(|member| member.replica != self.replica) {
-            context.want_beats(follower.disk);
-        }
-        if !self.leads_with_all_applied() || self.history.is_dropping_points(self.applied.index()) {
-            return;
-        }
-        // The space of the last dropped point is free only after the merge.
-        let is_settled: bool = !self.map.is_merging();
-        let excess: usize = self.map.snapshot_count().saturating_sub(SNAPSHOTS_MAX);
-        let count: usize = match self.pressure(context) {
-            Pressure::Full => usize::MAX,
-            Pressure::AboutToFill => excess.max(is_settled.into()),
-            Pressure::None => excess,
-        };
-        let mut dropped: Vec<Point> = self.map.points().take(count).collect();
-        if let Some(index) = self.crowds_witness_after(context).filter(|_| count == 0 && is_settled) {
-            let is_later = |point: &Point| self.map.index_of(point.id()) > Some(index);
-            dropped.extend(self.map.points().find(is_later));
-        }
-        if !dropped.is_empty() {
-            self.note_point_loss(context);
-        }
-        self.drop_points(context, dropped);
+    pub(super) fn note_loss(&mut self, now: Timestamp) {
+        self.loses_until = now.after(LOSS_REPORTED_FOR);
     }
 
-    fn note_point_loss(&mut self, context: &DiskContext) {
-        self.history.loses_points_until = context.now.after(LOSS_REPORTED_FOR);
-    }
-
-    pub(super) fn drop_points(&mut self, context: &mut DiskContext, points: Vec<Point>) {
-        for point in points {
-            self.wake(context);
-            self.append(
-                context,
-                &EntryHeader::SnapshotDelete { snapshot: point.id() },
-                Bytes::new(),
-            );
-            self.history.note_point_drop(self.last_proposed().index.get());
-        }
-    }
-
-    /// Snapshots that are not points.
-    pub(super) fn named_snapshots(&self) -> usize {
-        self.map.snapshot_count() - self.map.points().count()
+    pub(super) fn is_losing(&self, now: Timestamp) -> bool {
+        now < self.loses_until
     }
 }
 

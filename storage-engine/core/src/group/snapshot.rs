@@ -1,4 +1,5 @@
-//! Creates and deletes snapshots through the group's Raft log, and serves the other commands about them.
+//! Creates and deletes snapshots through the group's Raft log, and serves the other commands about them. It proposes
+//! what [`points`] decides about recovery points, and what a [revert](super::revert) writes back.
 //!
 //! A snapshot is a log index ([`crate::map`]), so every replica gets it by applying the log, even after being offline, restarting or
 //! joining. Every index is a state that the volume was in, so a snapshot is crash-consistent: if it contains a write, it contains every
@@ -19,16 +20,25 @@
 //! highest one created or deleted is *spent*. So a long-delayed request, for example from a paused engine, cannot bring back a deleted
 //! snapshot.
 
+use bytes::Bytes;
 use cairn_api::block::BlockError;
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use cairn_api::history::{Point, Revert};
+use cairn_api::holder::Holder;
+use cairn_api::ids::{Epoch, GroupId, LogIndex, SnapshotId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::peer::GatewayResult;
 
 use super::Group;
+use super::points::{self, Pressure};
+use super::revert::Reverting;
 use crate::disk::pager::Unseen;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{BarrierRequest, BarrierStep, ChangesRequest, CommandError, CommandId, CommandReply, Member};
-use crate::map::Maps;
+use crate::event::{
+    BarrierRequest, BarrierStep, ChangesRequest, CommandError, CommandId, CommandReply, HistoryStatus, HistoryStep,
+    Member,
+};
+use crate::map::{Maps, Missing};
+use crate::mutation::mutated;
 use crate::time::Timestamp;
 
 /// Snapshots of one volume. Each costs a look while what it keeps is read, and some memory; and all of them must fit the
@@ -66,7 +76,7 @@ impl Group {
         if self.is_external() || snapshot.get() == 0 {
             return Some(format!("group {group} cannot have a snapshot {snapshot}"));
         }
-        let count = self.named_snapshots();
+        let count = self.map.named_snapshot_count();
         let is_new = self.map.snapshot(snapshot).is_none();
         // The catalogue gives the place beyond the limit only to the snapshot that keeps the versions of replicas that differ.
         (is_new && count > SNAPSHOTS_MAX).then(|| {
@@ -91,7 +101,7 @@ impl Group {
         if super::history::must_wait(header, &self.map, self.attachment.holder()) {
             return context.refuse(id, "the volume is being reverted");
         }
-        self.propose(context, Origin::Command(id), header, bytes::Bytes::new());
+        self.propose(context, Origin::Command(id), header, Bytes::new());
     }
 
     /// Whether a deleted snapshot is still to be merged away, a transfer has a step to take, or a witness has slots to free.
@@ -173,7 +183,7 @@ impl Group {
                     }
                     None => {
                         let header = EntryHeader::SnapshotCreate { snapshot };
-                        return self.propose(context, origin, &header, bytes::Bytes::new());
+                        return self.propose(context, origin, &header, Bytes::new());
                     }
                 }
             }
@@ -183,6 +193,167 @@ impl Group {
             _ => Err("the writes are held for another snapshot: ask again".to_owned()),
         };
         context.end_command(id, reply.map_err(CommandError::Refused));
+    }
+
+    /// Serves a request about recovery points or a revert.
+    pub(crate) fn history(&mut self, context: &mut DiskContext, id: CommandId, step: HistoryStep) {
+        let origin: Origin = Origin::Command(id);
+        if !self.may_propose(context, origin) {
+            return;
+        }
+        if !self.leads_with_all_applied() || self.is_external() {
+            return context.reply(self.spec.group, origin, GatewayResult::Retry);
+        }
+        let header: EntryHeader = match step {
+            HistoryStep::TakePoint { point, rollouts } => return self.take_point(context, id, point, &rollouts),
+            HistoryStep::DropPoints => {
+                self.drop_points(context, self.map.points().collect());
+                return context.end_command(id, Ok(CommandReply::Done));
+            }
+            HistoryStep::Keep { snapshot, point } => EntryHeader::Keep { snapshot, point },
+            HistoryStep::Revert { snapshot, target } => EntryHeader::Revert { snapshot, target },
+            HistoryStep::Cancel => match self.attachment.revert() {
+                None => return context.refuse(id, "it is not being reverted"),
+                Some(cancelled) if self.map.snapshot_at(cancelled.begun).is_none() => {
+                    return context.end_command(id, Ok(CommandReply::Committed(cancelled.target)));
+                }
+                Some(revert) => {
+                    let (target, begun): (LogIndex, LogIndex) = (revert.begun, self.last_proposed().index.next());
+                    self.attachment.pass_to(Revert { target, begun }.into())
+                }
+            },
+        };
+        self.propose(context, origin, &header, Bytes::new());
+    }
+
+    fn take_point(&mut self, context: &mut DiskContext, id: CommandId, point: Point, rollouts: &[Point]) {
+        let (dropped, is_redundant): (Vec<Point>, bool) = points::review(&self.map, point, rollouts);
+        self.drop_points(context, dropped);
+        let is_incomplete: bool =
+            self.attachment.holder().may_rewrite() || self.map.base().is_some_and(|base| base.is_backup());
+        if is_incomplete || is_redundant {
+            return context.end_command(id, Ok(CommandReply::Done));
+        }
+        self.wake(context);
+        if self.pressure(context) != (Pressure::None, None) {
+            self.points.note_loss(context.now);
+            return context.end_command(id, Ok(CommandReply::Done));
+        }
+        let header = EntryHeader::SnapshotCreate { snapshot: point.id() };
+        self.propose(context, Origin::Command(id), &header, Bytes::new());
+    }
+
+    /// How much the data replicas lack space, and the index after which snapshots crowd a witness.
+    fn pressure(&self, context: &DiskContext) -> (Pressure, Option<LogIndex>) {
+        let (space, credit) = (&self.follower_space, self.space_credit(context));
+        (
+            Pressure::greatest(context, self.members.applied(), space, self.replica, credit),
+            self.witnessing.crowds_witness_after(context, &self.members, space),
+        )
+    }
+
+    /// Drops points for space, or for snapshots.
+    pub(super) fn tick_points(&mut self, context: &mut DiskContext) {
+        if self.map.snapshot_count() == 0 || !self.is_leader() || self.map.points().next().is_none() {
+            return;
+        }
+        let followers = self.members.applied().data_voters();
+        for follower in followers.filter(|member| member.replica != self.replica) {
+            context.want_beats(follower.disk);
+        }
+        if !self.leads_with_all_applied() || self.points.is_dropping(self.applied.index()) {
+            return;
+        }
+        let (pressure, crowding) = self.pressure(context);
+        let dropped: Vec<Point> = points::surplus(&self.map, pressure, crowding);
+        if !dropped.is_empty() {
+            self.points.note_loss(context.now);
+        }
+        self.drop_points(context, dropped);
+    }
+
+    fn drop_points(&mut self, context: &mut DiskContext, points: Vec<Point>) {
+        for point in points {
+            self.wake(context);
+            let header = EntryHeader::SnapshotDelete { snapshot: point.id() };
+            self.append(context, &header, Bytes::new());
+            self.points.note_drop(self.last_proposed().index.get());
+        }
+    }
+
+    /// The revert that this leader has begun under the present term and epoch.
+    fn own_revert(&self) -> Option<&Reverting> {
+        let reverting: Option<&Reverting> = self.reverting.as_deref();
+        reverting.filter(|own| own.is_of((self.term(), self.attachment.epoch())))
+    }
+
+    pub(super) fn history_status(&self, now: Timestamp) -> HistoryStatus {
+        let starts = self.map.points().filter(|point| point.tag != 0);
+        let (reverted_to, obstacle) = self.own_revert().map(Reverting::progress).unzip();
+        HistoryStatus {
+            oldest_point_unix_s: self.map.points().next().map(|point| point.unix_s),
+            latest_start: starts.max_by_key(|point| self.map.index_of(point.id())),
+            is_losing_points: self.is_leader() && self.points.is_losing(now),
+            reverted_to,
+            obstacle: obstacle.flatten(),
+        }
+    }
+
+    pub(crate) fn is_to_revert(&self, context: &DiskContext) -> bool {
+        self.attachment.revert().is_some()
+            && self.leads_with_all_applied()
+            && !self.is_transferring()
+            && !context.directives.is_draining()
+            && self.own_revert().is_none_or(|own| own.is_due(context.now))
+    }
+
+    /// Proposes what a revert has read, and reads more. Returns `false` if it waits for leaves.
+    pub(crate) fn revert_step(&mut self, context: &mut DiskContext) -> bool {
+        let Some(revert) = self.attachment.revert() else {
+            unreachable!("only a volume that is being reverted gets a step")
+        };
+        let attempt: (u64, Epoch) = (self.term(), self.attachment.epoch());
+        let resumed: Option<Box<Reverting>> = self.reverting.take().filter(|own| own.is_of(attempt));
+        let mut state: Box<Reverting> = resumed.unwrap_or_else(|| {
+            let skips: bool = mutated!(context.seeded, RevertSkipsAfterFailover)
+                && !self.node.raft.raft_log.match_term(revert.begun.get(), self.term());
+            Box::new(Reverting::new(attempt, u64::from(skips) * self.map.size_blocks() / 2))
+        });
+        let result: Result<(), Missing> = self.propose_ready(context, &mut state).and_then(|()| {
+            for (write, row) in state.compare_more(self.spec.group, &self.map, revert)? {
+                self.gather_back(context, write, row);
+            }
+            Ok(())
+        });
+        state.end_if_written(self.map.size_blocks(), || {
+            self.append(context, &self.attachment.pass_to(Holder::NOBODY), Bytes::new())
+        });
+        self.reverting = Some(state);
+        result
+            .map_err(|missing| context.load(self.spec.group, &self.map, missing))
+            .is_ok()
+    }
+
+    fn propose_ready(&mut self, context: &mut DiskContext, state: &mut Reverting) -> Result<(), Missing> {
+        while let Some((header, payload)) = state.next_entry(self.applied.index())
+            && !context.is_log_full(self.spec.group)
+        {
+            let refusal: Option<GatewayResult> = match header {
+                EntryHeader::Write { lba, .. } => {
+                    self.refuse_for_room(context, *lba, header.payload_blocks().into())?
+                }
+                _ => self.refuse_zeros(context, header),
+            };
+            if let Some(refusal) = refusal {
+                state.note_refusal(context.now, &refusal);
+                break;
+            }
+            if !self.append(context, header, payload.clone()) {
+                break;
+            }
+            state.note_proposed(self.last_proposed().index.get());
+        }
+        Ok(())
     }
 }
 

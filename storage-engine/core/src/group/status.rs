@@ -42,7 +42,7 @@ impl Group {
             base: self.map.base(),
             filled_blocks: self.map.filled_blocks(),
             space: self.map.space(),
-            snapshots: self.named_snapshots(),
+            snapshots: self.map.named_snapshot_count(),
             history: self.history_status(context.now),
             damage: context.repairs.counts(self.spec.group),
             lost: context.lost.shown(self.spec.group),

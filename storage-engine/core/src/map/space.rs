@@ -154,6 +154,11 @@ impl BlockMap {
         self.chain.users_count()
     }
 
+    /// How many of them are not recovery points.
+    pub(crate) fn named_snapshot_count(&self) -> usize {
+        self.snapshot_count() - self.points().count()
+    }
+
     /// All its counts, as a checkpoint stores them.
     pub(crate) fn slot_counts(&self, group: GroupId) -> impl Iterator<Item = SlotCount> {
         self.layers().flat_map(move |(owner, layer)| {

@@ -608,7 +608,11 @@ impl Group {
                 context.reply(self.spec.group, origin, result);
             }
             Reader::Filling(plan) => self.fill_read(context, &plan, &pieces, done.failure.as_ref()),
-            Reader::Reverting(write) => self.revert_read(context, write, &pieces, done.failure.is_some()),
+            Reader::Reverting(write) => {
+                if let Some(reverting) = &mut self.reverting {
+                    reverting.take_read(context.now, write, &pieces, done.failure.is_some());
+                }
+            }
         }
     }
 

@@ -275,9 +275,4 @@ impl Group {
         self.witnessing.elide(context, wire);
         true
     }
-
-    pub(super) fn crowds_witness_after(&self, context: &DiskContext) -> Option<LogIndex> {
-        self.witnessing
-            .crowds_witness_after(context, &self.members, &self.follower_space)
-    }
 }
