@@ -3,6 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::BlockError;
+use cairn_api::holder::Holder;
 use cairn_api::ids::{Epoch, GroupId, LogIndex, ReplicaId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::block_crcs;
@@ -11,10 +12,11 @@ use cairn_format::peer::{GatewayOp, GatewayResult};
 use cairn_format::standing::Opened;
 
 use super::Group;
+use super::restore::{self, Supply};
 use crate::disk::base::Query;
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin};
-use crate::event::{CommandId, CommandReply};
+use crate::event::{Command, CommandId, CommandReply, RestoreStep};
 use crate::mutation::mutated;
 
 /// Blocks of one status request, so that its answer and the time it takes are bounded: 32 GiB.
@@ -314,6 +316,117 @@ impl Group {
             return context.end_command(id, Ok(CommandReply::Done));
         }
         self.propose(context, origin, &EntryHeader::Resize { size_blocks }, Bytes::new());
+    }
+
+    /// Serves the worker of a lazy restore ([`restore`]). Of a volume that is fully restored all steps are done at once.
+    pub(crate) fn restore(&mut self, context: &mut DiskContext, id: CommandId, step: RestoreStep) {
+        let (origin, group) = (Origin::Command(id), self.spec.group);
+        if !self.may_propose(context, origin) {
+            return;
+        }
+        let is_for_standby: bool = matches!(step, RestoreStep::MarkLost { standby: Some(_), .. });
+        if !is_for_standby && !self.map.base().is_some_and(|base| base.is_backup()) {
+            return context.reply(group, origin, GatewayResult::Done);
+        }
+        let (supply, standby): (Result<Supply<'_>, BlockError>, Option<Holder>) = match &step {
+            RestoreStep::Wanted => {
+                return context.end_command(id, Ok(CommandReply::Wanted(self.demand.take_wanted(&self.map))));
+            }
+            RestoreStep::Lost(chunk) => {
+                self.demand.note_lost(context.now, *chunk);
+                return context.reply(group, origin, GatewayResult::Done);
+            }
+            RestoreStep::Complete { generation, .. } if *generation != self.members.applied().generation() => {
+                return context.refuse(id, format!("group {group} was salvaged during its restore"));
+            }
+            RestoreStep::Complete { below, .. } => {
+                return match restore::completion(&self.map, *below) {
+                    Some(header) => self.propose(context, origin, &header, Bytes::new()),
+                    None => context.reply(group, origin, GatewayResult::Done),
+                };
+            }
+            RestoreStep::Supply(pieces) => {
+                let (space, is_awaited) = (&self.follower_space, self.demand.awaits(pieces));
+                if self
+                    .witnessing
+                    .spares_witness(context, &self.members, space, is_awaited)
+                {
+                    let reason: String = format!(
+                        "a replica of group {group} is missing, and the witness keeps its space for clients: start that replica's node"
+                    );
+                    return context.refuse(id, reason);
+                }
+                (Supply::of(pieces), None)
+            }
+            RestoreStep::MarkLost { blocks, standby } => {
+                (Supply::placeholders(blocks, self.map.size_blocks()), *standby)
+            }
+        };
+        let answer: Option<GatewayResult> = match (supply, standby) {
+            (Err(error), _) => Some(GatewayResult::Failed(error)),
+            (Ok(supply), Some(standby)) => self.supply_standby(context, origin, &supply, standby),
+            (Ok(mut supply), None) => match supply.keep_missing(&self.map) {
+                Ok(()) => self.supply(context, origin, &supply),
+                Err(evicted) => {
+                    return context.postpone(
+                        Postponed::Command(id, Command::Restore(group, step.clone())),
+                        group,
+                        evicted,
+                    );
+                }
+            },
+        };
+        if let Some(answer) = answer {
+            context.reply(group, origin, answer);
+        }
+    }
+
+    /// A standby's placeholders are writes of its holder, and are fenced with it. Returns the answer, unless it comes with the entry.
+    fn supply_standby(
+        &mut self,
+        context: &mut DiskContext,
+        origin: Origin,
+        supply: &Supply<'_>,
+        standby: Holder,
+    ) -> Option<GatewayResult> {
+        if !self.leads_with_all_applied() {
+            return Some(GatewayResult::Retry);
+        }
+        if standby != self.attachment.holder() {
+            return Some(GatewayResult::Failed(self.attachment.fenced()));
+        }
+        for (header, payload) in supply.entries(self.attachment.epoch()) {
+            self.write(context, origin, &header, payload);
+        }
+        None
+    }
+
+    /// Proposes restored blocks. Returns the answer, unless it comes with the last entry.
+    fn supply(&mut self, context: &mut DiskContext, origin: Origin, supply: &Supply<'_>) -> Option<GatewayResult> {
+        if !self.leads_with_all_applied()
+            || supply.is_about_to_change(&self.node.raft.raft_log, self.applied.index())
+            || context.is_log_full(self.spec.group)
+        {
+            return Some(GatewayResult::Retry);
+        }
+        let Some(blocks) = supply.data_blocks() else {
+            return Some(GatewayResult::Done);
+        };
+        if let Some(refusal) = self.refuse_restore(context, blocks) {
+            return Some(refusal);
+        }
+        if !self.claim_free(context, blocks) {
+            return Some(GatewayResult::Retry);
+        }
+        let mut entries = supply.entries(self.attachment.epoch()).peekable();
+        while let Some((header, payload)) = entries.next() {
+            if entries.peek().is_none() {
+                self.propose(context, origin, &header, payload);
+            } else if !self.append(context, &header, payload) {
+                return Some(GatewayResult::Retry);
+            }
+        }
+        None
     }
 
     /// Commits a command of the external state machine.
