@@ -26,11 +26,8 @@
 use cairn_api::ids::ReplicaId;
 use cairn_format::member::MemberChange;
 
-use super::Leading;
-use crate::config::ComparisonMode;
 use crate::disk::DiskContext;
-use crate::event::{CommandId, Comparison, ComparisonPace, Difference};
-use crate::group::Group;
+use crate::event::{CommandId, Comparison};
 use crate::group::members::ChangeRefusal;
 use crate::time::Timestamp;
 
@@ -40,7 +37,7 @@ const CLEARED_TIMEOUTS: u32 = 30;
 const SUCCESSOR_TIMEOUTS: u32 = 5;
 
 /// What a pass allows.
-pub(super) struct Cleared {
+struct Cleared {
     equal: Vec<ReplicaId>,
     /// They seemed comparable, but did not answer. They may be removed.
     given_up: Vec<ReplicaId>,
@@ -55,230 +52,98 @@ pub(crate) enum ChangeRequest {
 }
 
 /// Such a command waits a moment for its pass, which is all that a small volume takes.
-pub(super) struct Deferred {
-    pub(super) id: CommandId,
+struct Deferred {
+    id: CommandId,
     request: ChangeRequest,
     until: Timestamp,
 }
 
 /// The replica that is to lead next.
 #[derive(Clone, Copy)]
-pub(super) enum Successor {
+enum Successor {
     Awaited { replica: ReplicaId, until: Timestamp },
     Equal(ReplicaId),
 }
 
-impl Group {
-    /// Whether this replica differs from the version that clients use.
-    pub(crate) fn is_itself_set_aside(&self) -> bool {
-        self.is_set_aside(self.replica)
+/// What a leader lets wait for a comparison, and what the last pass allows.
+#[derive(Default)]
+pub(super) struct Guards {
+    cleared: Option<Cleared>,
+    deferred: Option<Deferred>,
+    successor: Option<Successor>,
+}
+
+impl Guards {
+    pub(super) const fn has_successor(&self) -> bool {
+        self.successor.is_some()
     }
 
-    #[inline]
-    pub(in crate::group) fn is_set_aside(&self, replica: ReplicaId) -> bool {
-        self.comparing.is_set_aside(&self.members, replica)
+    pub(super) const fn has_deferred(&self) -> bool {
+        self.deferred.is_some()
     }
 
-    /// Whether this replica may be set aside without knowing it.
-    pub(in crate::group) fn awaits_findings(&self, context: &DiskContext) -> bool {
-        context.config.limits.comparison == ComparisonMode::Unknown
-            && !self.is_external()
-            && self.members.data_followers(self.replica).next().is_some()
-    }
-
-    /// The catalogue has this difference.
-    pub(crate) fn take_recorded_difference(&mut self, recorded: &Difference) {
-        self.comparing.take_recorded_difference(&self.members, recorded);
-    }
-
-    pub(super) fn found_different(&mut self, context: &mut DiskContext, replica: ReplicaId) {
-        if !self.is_set_aside(replica) {
-            tracing::error!(group = %self.spec.group, %replica, "a replica differs from its leader, and is set aside");
-            self.comparing.note_difference(&self.members, self.replica, &[replica]);
-            self.wake(context);
-            self.comparing
-                .report_difference(context, self.spec.group, &self.members);
-        }
-    }
-
-    /// Whether [`Self::tick_guards`] has anything to look at.
-    pub(super) fn has_guards(&self) -> bool {
-        let waits = |own: &Leading| own.successor.is_some() || own.deferred.is_some();
-        self.comparing.finding.is_some() || self.comparing.leading.as_deref().is_some_and(waits)
-    }
-
-    pub(super) fn tick_guards(&mut self, context: &mut DiskContext) {
-        if self.comparing.finding.is_some() {
-            self.comparing
-                .report_difference(context, self.spec.group, &self.members);
-        }
-        if self.is_itself_set_aside() && !self.is_transferring() {
-            // The finder is known to have the version in use. Another successor may merely not have been compared yet.
-            let finder: Option<ReplicaId> = self.comparing.finding(&self.members).and_then(|own| own.by);
-            if !finder.is_some_and(|to| self.is_live(context, to) && self.transfer(context, to)) {
-                self.successor(context).map(|to| self.transfer(context, to));
-            }
-        }
-        let Some(leading) = &mut self.comparing.leading else {
-            return;
-        };
+    /// Ends the waits that have lasted too long.
+    pub(super) fn expire(&mut self, context: &mut DiskContext) {
         let now: Timestamp = context.now;
-        leading
-            .successor
+        self.successor
             .take_if(|own| matches!(own, Successor::Awaited { until, .. } if now >= *until));
-        if let Some(Deferred { id, .. }) = leading.deferred.take_if(|own| now >= own.until) {
+        if let Some(Deferred { id, .. }) = self.deferred.take_if(|own| now >= own.until) {
             context.refuse(id, ChangeRefusal::BeingCompared);
         }
     }
 
-    /// Whether a transfer of leadership has to wait for a round. It is then made when `to` has been found equal.
-    pub(in crate::group) fn compares_before_transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
-        let compares: bool = self.compares(context);
-        let Some(leading) = self.comparing.leading.as_mut().filter(|_| compares) else {
-            return false;
-        };
-        match leading.successor {
-            Some(Successor::Equal(replica)) if replica == to => return false,
-            Some(Successor::Awaited { replica, .. }) if replica == to => return true,
-            _ => {}
-        }
-        let until: Timestamp = context
-            .now
-            .after(context.config.timing.election_timeout() * SUCCESSOR_TIMEOUTS);
-        leading.successor = Some(Successor::Awaited { replica: to, until });
-        self.begin_round(context);
-        true
+    /// Ends all waits. Returns the command that was deferred.
+    pub(super) fn abandon(&mut self) -> Option<CommandId> {
+        self.successor = None;
+        self.deferred.take().map(|own| own.id)
     }
 
-    pub(super) fn hand_over_if_awaited(&mut self, context: &mut DiskContext, equal: ReplicaId) {
-        if let Some(leading) = &mut self.comparing.leading
-            && matches!(leading.successor, Some(Successor::Awaited { replica, .. }) if replica == equal)
-        {
-            leading.successor = Some(Successor::Equal(equal));
-            self.transfer(context, equal);
-            self.comparing.leading.iter_mut().for_each(|own| own.successor = None);
+    /// Whether `to` was found equal, or is still awaited. `None` if it is not the successor.
+    pub(super) fn is_successor_equal(&self, to: ReplicaId) -> Option<bool> {
+        match self.successor? {
+            Successor::Equal(replica) => (replica == to).then_some(true),
+            Successor::Awaited { replica, .. } => (replica == to).then_some(false),
         }
     }
 
-    /// Serves a command that changes members, after a pass if it needs one.
-    pub(crate) fn request_change(&mut self, context: &mut DiskContext, id: CommandId, request: ChangeRequest) {
-        let changes: Vec<MemberChange> = match request {
-            ChangeRequest::Single(change) => vec![change],
-            ChangeRequest::Swap { promote, remove } if self.is_comparable(context, promote) => {
-                vec![MemberChange::Promote(promote), MemberChange::Remove(remove)]
-            }
-            ChangeRequest::Swap { .. } => Vec::new(),
-        };
-        let may_wait: bool = self.compares(context)
-            && self.comparing.set_aside(&self.members).is_empty()
-            && self
-                .comparing
-                .leading
-                .as_ref()
-                .is_some_and(|own| own.deferred.is_none());
-        let mut has_begun: bool = false;
-        for change in changes.iter().filter(|_| may_wait) {
-            has_begun |= self.lacks_pass(context, change) && self.begin_pass_for(context, change.replica());
-        }
-        match self.comparing.leading.as_mut().filter(|_| has_begun) {
-            Some(leading) => {
-                let until: Timestamp = context.now.after(context.config.timing.election_timeout());
-                leading.deferred = Some(Deferred { id, request, until });
-            }
-            None => self.carry_out(context, id, request),
-        }
+    pub(super) fn await_successor(&mut self, context: &DiskContext, replica: ReplicaId) {
+        let until: Timestamp = after_timeouts(context, SUCCESSOR_TIMEOUTS);
+        self.successor = Some(Successor::Awaited { replica, until });
     }
 
-    fn carry_out(&mut self, context: &mut DiskContext, id: CommandId, request: ChangeRequest) {
-        match request {
-            ChangeRequest::Single(change) => self.change_members(context, id, &change),
-            ChangeRequest::Swap { promote, remove } => self.swap_member(context, id, promote, remove),
-        }
+    /// Lets leadership go to this replica, or ends that.
+    pub(super) fn allow_successor(&mut self, equal: Option<ReplicaId>) {
+        self.successor = equal.map(Successor::Equal);
     }
 
-    /// Whether the change is of a data replica that no recent pass has found equal.
-    fn lacks_pass(&self, context: &DiskContext, change: &MemberChange) -> bool {
-        let (members, replica) = (self.members.applied(), change.replica());
-        let cleared = self.comparing.leading.as_ref().and_then(|own| own.cleared.as_ref());
-        let is_cleared: bool = cleared.filter(|own| context.now < own.until).is_some_and(|own| {
-            own.equal.contains(&replica)
-                || (matches!(change, MemberChange::Remove(_)) && own.given_up.contains(&replica))
-        });
-        let needs_one: bool = match change {
-            MemberChange::Promote(_) => !members.is_voter(replica) && !members.is_witness(replica),
-            MemberChange::Remove(_) => replica == self.replica || self.is_comparable(context, replica),
-            _ => false,
-        };
-        needs_one && !is_cleared
+    pub(super) fn defer(&mut self, context: &DiskContext, id: CommandId, request: ChangeRequest) {
+        let until: Timestamp = after_timeouts(context, 1);
+        self.deferred = Some(Deferred { id, request, until });
     }
 
-    /// Begins a pass that has the replica, unless one is under way or it cannot be compared. Returns whether it did.
-    fn begin_pass_for(&mut self, context: &mut DiskContext, replica: ReplicaId) -> bool {
-        let is_own: bool = replica == self.replica;
-        let has_it = |leading: &Leading| {
-            let pass = leading.pass.as_ref().filter(|pass| pass.is_for_change);
-            pass.is_some_and(|pass| is_own || pass.followers.iter().any(|one| one.replica == replica))
-        };
-        let begins: bool =
-            (is_own || self.is_comparable(context, replica)) && !self.comparing.leading.as_deref().is_some_and(has_it);
-        if begins {
-            self.begin_pass(context, ComparisonPace::Full, true);
-        }
-        begins
+    /// Whether a recent pass allows the change.
+    pub(super) fn allows(&self, now: Timestamp, change: &MemberChange) -> bool {
+        self.cleared.as_ref().filter(|own| now < own.until).is_some_and(|own| {
+            own.equal.contains(&change.replica())
+                || matches!(change, MemberChange::Remove(replica) if own.given_up.contains(replica))
+        })
     }
 
-    /// Refuses a promotion or a removal that could destroy a version of the volume, and begins the pass that it lacks.
-    pub(in crate::group) fn check_compared(
+    /// A pass for a change of members has ended. Returns the command that has waited for it.
+    pub(super) fn clear(
         &mut self,
-        context: &mut DiskContext,
-        change: &MemberChange,
-    ) -> Result<(), ChangeRefusal> {
-        if self.is_external() || !matches!(change, MemberChange::Promote(_) | MemberChange::Remove(_)) {
-            return Ok(());
-        }
-        if !self.comparing.set_aside(&self.members).is_empty() {
-            return Err(ChangeRefusal::ReplicasDiffer);
-        }
-        match context.config.limits.comparison {
-            ComparisonMode::Unknown => Err(ChangeRefusal::JustStarted),
-            ComparisonMode::On if self.lacks_pass(context, change) => {
-                if let MemberChange::Promote(replica) = change {
-                    self.check_caught_up(context, *replica)?;
-                }
-                if self.compares(context) {
-                    self.begin_pass_for(context, change.replica());
-                }
-                Err(ChangeRefusal::BeingCompared)
-            }
-            ComparisonMode::On | ComparisonMode::Off => Ok(()),
-        }
-    }
-
-    /// A pass for a change of members has ended.
-    pub(super) fn clear_for_change(
-        &mut self,
-        context: &mut DiskContext,
+        context: &DiskContext,
         comparison: &Comparison,
         given_up: Vec<ReplicaId>,
-    ) {
-        let Some(leading) = &mut self.comparing.leading else {
-            return;
-        };
-        let equal = comparison
-            .followers
-            .iter()
-            .filter(|one| !one.differs())
-            .map(|one| one.replica);
-        let until: Timestamp = context
-            .now
-            .after(context.config.timing.election_timeout() * CLEARED_TIMEOUTS);
-        leading.cleared = Some(Cleared {
-            equal: equal.chain([self.replica]).collect(),
-            given_up,
-            until,
-        });
-        if let Some(Deferred { id, request, .. }) = leading.deferred.take() {
-            self.carry_out(context, id, request);
-        }
+    ) -> Option<(CommandId, ChangeRequest)> {
+        let equal = comparison.followers.iter().filter(|one| !one.differs());
+        let equal: Vec<ReplicaId> = equal.map(|one| one.replica).chain([comparison.leader]).collect();
+        let until: Timestamp = after_timeouts(context, CLEARED_TIMEOUTS);
+        self.cleared = Some(Cleared { equal, given_up, until });
+        self.deferred.take().map(|own| (own.id, own.request))
     }
+}
+
+fn after_timeouts(context: &DiskContext, timeouts: u32) -> Timestamp {
+    context.now.after(context.config.timing.election_timeout() * timeouts)
 }

@@ -31,19 +31,23 @@ mod probation;
 mod round;
 
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId, Term};
+use cairn_format::member::MemberChange;
 use cairn_format::peer::{ComparisonMessage, ComparisonStep, RunningDigest};
 use raft::{ProgressState, RawNode};
 
+use self::guard::Guards;
 use self::pass::Pass;
 use self::probation::{Repeat, Verdict};
 use self::round::{Answer, Round};
 use super::apply::Applied;
 use super::attachment::Attachment;
-use super::members::Members;
+use super::members::{ChangeRefusal, Members};
 use super::{BASE, Group, GroupLog, Recovered};
 use crate::config::ComparisonMode;
 use crate::disk::DiskContext;
-use crate::event::{CommandError, CommandId, CommandReply, ComparedReplica, Comparison, ComparisonPace, GroupSpec};
+use crate::event::{
+    CommandError, CommandId, CommandReply, ComparedReplica, Comparison, ComparisonPace, Difference, GroupSpec,
+};
 use crate::map::BlockMap;
 use crate::time::Timestamp;
 
@@ -74,9 +78,7 @@ struct Leading {
     /// The last index whose commit was announced for a round.
     announced: u64,
     pass: Option<Pass>,
-    cleared: Option<guard::Cleared>,
-    deferred: Option<guard::Deferred>,
-    successor: Option<guard::Successor>,
+    guards: Guards,
 }
 
 impl Comparing {
@@ -119,12 +121,20 @@ impl Comparing {
 
     /// Whether a leader needs its ticks.
     pub(super) fn is_busy(&self) -> bool {
-        let is_busy = |leading: &Leading| leading.pass.is_some() || leading.successor.is_some();
+        let is_busy = |leading: &Leading| leading.pass.is_some() || leading.guards.has_successor();
         self.leading.as_deref().is_some_and(is_busy) || self.finding.as_ref().is_some_and(|own| !own.is_recorded)
     }
 
     fn pass_mut(&mut self) -> Option<&mut Pass> {
         self.leading.as_mut()?.pass.as_mut()
+    }
+
+    fn guards(&self) -> Option<&Guards> {
+        Some(&self.leading.as_ref()?.guards)
+    }
+
+    fn guards_mut(&mut self) -> Option<&mut Guards> {
+        Some(&mut self.leading.as_mut()?.guards)
     }
 }
 
@@ -224,10 +234,9 @@ impl Group {
             .take()
             .into_iter()
             .flat_map(|pass| [pass.waiting, pass.queued].concat());
-        for id in waiting.chain(leading.deferred.take().map(|own| own.id)) {
+        for id in waiting.chain(leading.guards.abandon()) {
             context.end_command(id, Err(error.clone()));
         }
-        leading.successor = None;
         self.forget_round();
     }
 
@@ -402,8 +411,10 @@ impl Group {
         for id in pass.waiting {
             context.end_command(id, Ok(CommandReply::Compared(comparison.clone())));
         }
-        if pass.is_for_change {
-            self.clear_for_change(context, &comparison, pass.given_up);
+        if let Some(guards) = self.comparing.guards_mut().filter(|_| pass.is_for_change)
+            && let Some((id, request)) = guards.clear(context, &comparison, pass.given_up)
+        {
+            self.carry_out(context, id, request);
         }
         for id in pass.queued {
             match self.comparing.pass_mut() {
@@ -493,5 +504,172 @@ impl Group {
         self.begin_round(context);
         self.forget_round();
         self.tick_guards(context);
+    }
+
+    /// Whether this replica differs from the version that clients use.
+    pub(crate) fn is_itself_set_aside(&self) -> bool {
+        self.is_set_aside(self.replica)
+    }
+
+    #[inline]
+    pub(super) fn is_set_aside(&self, replica: ReplicaId) -> bool {
+        self.comparing.is_set_aside(&self.members, replica)
+    }
+
+    /// Whether this replica may be set aside without knowing it.
+    pub(super) fn awaits_findings(&self, context: &DiskContext) -> bool {
+        context.config.limits.comparison == ComparisonMode::Unknown
+            && !self.is_external()
+            && self.members.data_followers(self.replica).next().is_some()
+    }
+
+    /// The catalogue has this difference.
+    pub(crate) fn take_recorded_difference(&mut self, recorded: &Difference) {
+        self.comparing.take_recorded_difference(&self.members, recorded);
+    }
+
+    fn found_different(&mut self, context: &mut DiskContext, replica: ReplicaId) {
+        if !self.is_set_aside(replica) {
+            tracing::error!(group = %self.spec.group, %replica, "a replica differs from its leader, and is set aside");
+            self.comparing.note_difference(&self.members, self.replica, &[replica]);
+            self.wake(context);
+            self.comparing
+                .report_difference(context, self.spec.group, &self.members);
+        }
+    }
+
+    /// Whether [`Self::tick_guards`] has anything to look at.
+    fn has_guards(&self) -> bool {
+        let waits = |own: &Guards| own.has_successor() || own.has_deferred();
+        self.comparing.finding.is_some() || self.comparing.guards().is_some_and(waits)
+    }
+
+    fn tick_guards(&mut self, context: &mut DiskContext) {
+        if self.comparing.finding.is_some() {
+            self.comparing
+                .report_difference(context, self.spec.group, &self.members);
+        }
+        if self.is_itself_set_aside() && !self.is_transferring() {
+            // The finder is known to have the version in use. Another successor may merely not have been compared yet.
+            let finder: Option<ReplicaId> = self.comparing.finding(&self.members).and_then(|own| own.by);
+            if !finder.is_some_and(|to| self.is_live(context, to) && self.transfer(context, to)) {
+                self.successor(context).map(|to| self.transfer(context, to));
+            }
+        }
+        if let Some(guards) = self.comparing.guards_mut() {
+            guards.expire(context);
+        }
+    }
+
+    /// Whether a transfer of leadership has to wait for a round. It is then made when `to` has been found equal.
+    pub(super) fn compares_before_transfer(&mut self, context: &mut DiskContext, to: ReplicaId) -> bool {
+        let compares: bool = self.compares(context);
+        let Some(guards) = self.comparing.guards_mut().filter(|_| compares) else {
+            return false;
+        };
+        if let Some(is_equal) = guards.is_successor_equal(to) {
+            return !is_equal;
+        }
+        guards.await_successor(context, to);
+        self.begin_round(context);
+        true
+    }
+
+    fn hand_over_if_awaited(&mut self, context: &mut DiskContext, equal: ReplicaId) {
+        if let Some(guards) = self.comparing.guards_mut()
+            && guards.is_successor_equal(equal) == Some(false)
+        {
+            guards.allow_successor(Some(equal));
+            self.transfer(context, equal);
+            if let Some(guards) = self.comparing.guards_mut() {
+                guards.allow_successor(None);
+            }
+        }
+    }
+
+    /// Serves a command that changes members, after a pass if it needs one.
+    pub(crate) fn request_change(&mut self, context: &mut DiskContext, id: CommandId, request: ChangeRequest) {
+        let changes: Vec<MemberChange> = match request {
+            ChangeRequest::Single(change) => vec![change],
+            ChangeRequest::Swap { promote, remove } if self.is_comparable(context, promote) => {
+                vec![MemberChange::Promote(promote), MemberChange::Remove(remove)]
+            }
+            ChangeRequest::Swap { .. } => Vec::new(),
+        };
+        let may_wait: bool = self.compares(context)
+            && self.comparing.set_aside(&self.members).is_empty()
+            && self.comparing.guards().is_some_and(|own| !own.has_deferred());
+        let mut has_begun: bool = false;
+        for change in changes.iter().filter(|_| may_wait) {
+            has_begun |= self.lacks_pass(context, change) && self.begin_pass_for(context, change.replica());
+        }
+        match self.comparing.guards_mut().filter(|_| has_begun) {
+            Some(guards) => guards.defer(context, id, request),
+            None => self.carry_out(context, id, request),
+        }
+    }
+
+    fn carry_out(&mut self, context: &mut DiskContext, id: CommandId, request: ChangeRequest) {
+        match request {
+            ChangeRequest::Single(change) => self.change_members(context, id, &change),
+            ChangeRequest::Swap { promote, remove } => self.swap_member(context, id, promote, remove),
+        }
+    }
+
+    /// Whether the change is of a data replica that no recent pass has found equal.
+    fn lacks_pass(&self, context: &DiskContext, change: &MemberChange) -> bool {
+        let (members, replica) = (self.members.applied(), change.replica());
+        let needs_one: bool = match change {
+            MemberChange::Promote(_) => !members.is_voter(replica) && !members.is_witness(replica),
+            MemberChange::Remove(_) => replica == self.replica || self.is_comparable(context, replica),
+            _ => false,
+        };
+        needs_one
+            && !self
+                .comparing
+                .guards()
+                .is_some_and(|own| own.allows(context.now, change))
+    }
+
+    /// Begins a pass that has the replica, unless one is under way or it cannot be compared. Returns whether it did.
+    fn begin_pass_for(&mut self, context: &mut DiskContext, replica: ReplicaId) -> bool {
+        let is_own: bool = replica == self.replica;
+        let has_it = |leading: &Leading| {
+            let pass = leading.pass.as_ref().filter(|pass| pass.is_for_change);
+            pass.is_some_and(|pass| is_own || pass.followers.iter().any(|one| one.replica == replica))
+        };
+        let begins: bool =
+            (is_own || self.is_comparable(context, replica)) && !self.comparing.leading.as_deref().is_some_and(has_it);
+        if begins {
+            self.begin_pass(context, ComparisonPace::Full, true);
+        }
+        begins
+    }
+
+    /// Refuses a promotion or a removal that could destroy a version of the volume, and begins the pass that it lacks.
+    pub(super) fn check_compared(
+        &mut self,
+        context: &mut DiskContext,
+        change: &MemberChange,
+    ) -> Result<(), ChangeRefusal> {
+        if self.is_external() || !matches!(change, MemberChange::Promote(_) | MemberChange::Remove(_)) {
+            return Ok(());
+        }
+        if !self.comparing.set_aside(&self.members).is_empty() {
+            return Err(ChangeRefusal::ReplicasDiffer);
+        }
+        match context.config.limits.comparison {
+            ComparisonMode::Unknown => Err(ChangeRefusal::JustStarted),
+            ComparisonMode::On if self.lacks_pass(context, change) => {
+                if let MemberChange::Promote(replica) = change {
+                    self.check_caught_up(context, *replica)?;
+                }
+                if self.compares(context) {
+                    self.begin_pass_for(context, change.replica());
+                }
+                Err(ChangeRefusal::BeingCompared)
+            }
+            ComparisonMode::On | ComparisonMode::Off => Ok(()),
+        }
     }
 }

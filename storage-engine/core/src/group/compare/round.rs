@@ -88,10 +88,10 @@ impl Leading {
     pub(super) fn judge_round(&mut self) -> Option<Judgement> {
         let round: &mut Round = self.round.as_mut().filter(|round| round.own.is_some())?;
         let (verdicts, at): (Vec<(ReplicaId, bool)>, u64) = (round.judge(), round.at.get());
-        let is_urgent: bool = self.successor.is_some() || self.pass.as_ref().is_some_and(Pass::is_urgent);
+        let is_urgent: bool = self.guards.has_successor() || self.pass.as_ref().is_some_and(Pass::is_urgent);
         let ended: Option<Round> = self.round.take_if(|round| !round.is_awaiting());
         let announces: bool = ended.is_none() && is_urgent && std::mem::replace(&mut self.announced, at) != at;
-        let has_sequel: bool = self.successor.is_some() || self.pass.is_some();
+        let has_sequel: bool = self.guards.has_successor() || self.pass.is_some();
         let needs_drive: bool = announces
             || (has_sequel && (ended.is_some() || !verdicts.is_empty()))
             || verdicts.iter().any(|(_, is_equal)| !is_equal);
@@ -112,7 +112,7 @@ impl Leading {
 
     pub(super) fn is_round_due(&self, now: Timestamp, applied: u64) -> bool {
         (now >= self.next_round && self.compared != applied)
-            || self.successor.is_some()
+            || self.guards.has_successor()
             || self.pass.as_ref().is_some_and(|pass| pass.due_leaf(now).is_some())
     }
 }
