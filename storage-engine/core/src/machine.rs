@@ -128,7 +128,7 @@ pub struct Core {
 fn is_replicated(groups: &BTreeMap<GroupId, Group>) -> bool {
     groups
         .values()
-        .all(|group| group.membership().data_voters().count() > 1)
+        .all(|group| group.members.applied().data_voters().count() > 1)
 }
 
 impl Core {
@@ -251,7 +251,7 @@ impl Core {
     /// The members of a local group, once the core serves: for checks.
     pub fn membership(&self, group: GroupId) -> Option<&Membership> {
         match &self.phase {
-            Phase::Running(running) => running.groups.get(&group).map(Group::membership),
+            Phase::Running(running) => running.groups.get(&group).map(|own| own.members.applied()),
             _ => None,
         }
     }
@@ -552,7 +552,8 @@ impl Running {
                     group.wake(context);
                     group.offered(context, from, *offer);
                 });
-                if let Some(offer) = self.groups.get_mut(&number).and_then(Group::take_renewal) {
+                let group: Option<&mut Group> = self.groups.get_mut(&number);
+                if let Some(offer) = group.and_then(|own| own.catch_up.take_renewal()) {
                     self.renew(from, offer);
                 }
             }
@@ -657,7 +658,7 @@ impl Running {
             let groups = &self.groups;
             self.context
                 .catch_up
-                .retain(|group| groups.get(&group).is_some_and(Group::is_receiving));
+                .retain(|group| groups.get(&group).is_some_and(|own| own.catch_up.is_receiving()));
             self.context.log.vouch();
             let is_bulk_only: bool = !self.context.ledger.writers().has_database();
             self.context
@@ -800,10 +801,10 @@ impl Running {
                     self.merger.note(number, group);
                     self.flattener.note(&self.context, number, group);
                     self.reverter.note(&self.context, number, group);
-                    if group.take_members_changed()
+                    if group.members.take_changed()
                         && let Some(gateway) = self.gateways.get_mut(&number)
                     {
-                        let members = group.membership();
+                        let members = group.members.applied();
                         gateway.update_members(&mut self.context, members.revision, &members.voters);
                     }
                     if group.take_leader_changed()
@@ -869,7 +870,7 @@ impl Running {
             }
             for portion in &write.portions {
                 if let Some(group) = self.groups.get_mut(&portion.group) {
-                    group.portion_placed(portion.ticket, portion.payload_block);
+                    group.catch_up.portion_placed(portion.ticket, portion.payload_block);
                 }
             }
             self.writing.insert(

@@ -378,11 +378,8 @@ impl Group {
                 if let Some(gateway) = self.attachment.attached(context, self.members.applied(), holder_before)
                     && self.is_leader()
                 {
-                    context.reply(
-                        self.spec.group,
-                        gateway,
-                        GatewayResult::Failed(self.attachment.fenced()),
-                    );
+                    let fenced: GatewayResult = GatewayResult::Failed(self.attachment.fenced());
+                    context.reply(self.spec.group, gateway, fenced);
                 }
                 outcome
             }
@@ -400,7 +397,7 @@ impl Group {
             }
             ApplyOutcome::Snapshot(_) => {
                 // After a restart without a quorum, nobody could tell this replica that the snapshot is committed.
-                self.remember(context);
+                self.push_hard_state(context);
                 outcome
             }
             outcome => outcome,

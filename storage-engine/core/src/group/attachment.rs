@@ -51,7 +51,7 @@ impl Attachment {
         self.epoch
     }
 
-    pub(super) const fn holder(&self) -> Holder {
+    pub(crate) const fn holder(&self) -> Holder {
         self.holder
     }
 

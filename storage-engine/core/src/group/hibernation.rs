@@ -72,10 +72,6 @@ impl Group {
         self.hibernation.since.is_some()
     }
 
-    pub(crate) fn is_attached(&self) -> bool {
-        !self.attachment.holder().is_nobody()
-    }
-
     fn stay_awake(&mut self, context: &DiskContext, ticks: u32) {
         self.hibernation.awake_ticks = self
             .hibernation

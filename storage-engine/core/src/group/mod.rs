@@ -103,13 +103,13 @@ pub(crate) struct Group {
     hibernation: hibernation::Hibernation,
 
     // Membership and replication.
-    members: members::Members,
+    pub(crate) members: members::Members,
     salvaging: salvage::Salvaging,
     followers: window::Followers,
     follower_space: follower_space::FollowerSpace,
     fetches: fetch::Fetches,
     uncommitted: uncommitted::Uncommitted,
-    catch_up: catch_up::CatchUp,
+    pub(crate) catch_up: catch_up::CatchUp,
     witnessing: witness::Witnessing,
     comparing: compare::Comparing,
 

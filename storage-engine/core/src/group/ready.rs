@@ -179,7 +179,9 @@ impl Group {
         if self.node.raft.state == StateRole::Candidate {
             self.count_own_vote(context);
         }
-        self.salvaging.commit(&mut self.node.raft.raft_log);
+        if self.salvaging.is_persisting() {
+            super::salvage::commit_if_durable(&mut self.node.raft.raft_log);
+        }
         self.try_install(context);
         self.serve_streams(context);
         self.admit_delayed_writes(context);
@@ -241,11 +243,6 @@ impl Group {
             vote: ReplicaId(hard_state.vote),
             commit: LogIndex(hard_state.commit),
         })
-    }
-
-    /// Writes the hard state, although raft-rs has not asked for that.
-    pub(super) fn remember(&self, context: &mut DiskContext) {
-        self.push_hard_state(context);
     }
 
     /// Writes term and vote behind the record that a renewed replica begins with. raft-rs takes them for durable, but they may still have

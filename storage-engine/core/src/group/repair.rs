@@ -49,7 +49,7 @@ impl Group {
 
     /// A peer asks for blocks. Only a member is answered, except by a fenced replica, which does not know the new members.
     pub(crate) fn answer_repair(&self, context: &mut DiskContext, from: DiskId, request: RepairRequest) {
-        if self.replica_on(from).is_none() && !self.carrying.is_fenced() {
+        if self.members.replica_on(from).is_none() && !self.carrying.is_fenced() {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for blocks");
             return;
         }
@@ -127,7 +127,7 @@ impl Group {
 
     /// Whether a disk could supply blocks of this volume.
     pub(crate) fn may_be_supplied_by(&self, context: &DiskContext, disk: DiskId) -> bool {
-        self.replica_on(disk).is_some() || context.repairs.donors(self.spec.group).contains(&disk)
+        self.members.replica_on(disk).is_some() || context.repairs.donors(self.spec.group).contains(&disk)
     }
 
     /// Whether the entry may still be applied here.

@@ -17,6 +17,7 @@ use crate::disk::base::Query;
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin};
 use crate::event::{Command, CommandId, CommandReply, RestoreStep};
+use crate::map::Missing;
 use crate::mutation::mutated;
 
 /// Blocks of one status request, so that its answer and the time it takes are bounded: 32 GiB.
@@ -107,32 +108,26 @@ impl Group {
 
     fn request_without_blocks(&mut self, context: &mut DiskContext, origin: Origin, op: GatewayOp) {
         let group: GroupId = self.spec.group;
-        let is_proposal: bool = matches!(
-            op,
-            GatewayOp::Attach { .. } | GatewayOp::Detach { .. } | GatewayOp::Record(_)
-        );
-        if is_proposal && !self.may_propose(context, origin) {
+        if let GatewayOp::Attach { .. } | GatewayOp::Detach { .. } | GatewayOp::Record(_) = op
+            && !self.may_propose(context, origin)
+        {
             return;
         }
         match op {
             GatewayOp::ReadReservations => self.query(context, origin, Query::Reservations),
             GatewayOp::WriteReservations { epoch, table } => {
-                self.write(
-                    context,
-                    origin,
-                    &EntryHeader::Reservations { epoch, table },
-                    Bytes::new(),
-                );
+                let header = EntryHeader::Reservations { epoch, table };
+                self.write(context, origin, &header, Bytes::new());
             }
             GatewayOp::KeepAlive { epoch } if self.is_leader() => {
-                self.attachment.keep_alive(context.now, origin, epoch)
+                self.attachment.keep_alive(context.now, origin, epoch);
             }
             GatewayOp::KeepAlive { .. } => {}
             GatewayOp::TransferLeader { to } => self.prefer(context, origin, to),
             GatewayOp::Consult { snapshot } => self.query(context, origin, Query::Account(snapshot)),
             // Only a leader that has applied all knows the holder that rules.
             GatewayOp::Attach { .. } if !self.leads_with_all_applied() => {
-                context.reply(group, origin, GatewayResult::Retry)
+                context.reply(group, origin, GatewayResult::Retry);
             }
             GatewayOp::Attach {
                 holder,
@@ -147,7 +142,7 @@ impl Group {
                 None => context.reply(group, origin, GatewayResult::Done),
             },
             GatewayOp::Record(bounds) if self.attachment.has_recorded(bounds) => {
-                context.reply(group, origin, GatewayResult::Done)
+                context.reply(group, origin, GatewayResult::Done);
             }
             GatewayOp::Record(bounds) => self.propose(context, origin, &EntryHeader::Standing(bounds), Bytes::new()),
             GatewayOp::Read { .. } | GatewayOp::Status { .. } | GatewayOp::Write { .. } | GatewayOp::Zero { .. } => {
@@ -346,11 +341,9 @@ impl Group {
                 };
             }
             RestoreStep::Supply(pieces) => {
-                let (space, is_awaited) = (&self.follower_space, self.demand.awaits(pieces));
-                if self
-                    .witnessing
-                    .spares_witness(context, &self.members, space, is_awaited)
-                {
+                let (members, space) = (&self.members, &self.follower_space);
+                let is_awaited: bool = self.demand.awaits(pieces);
+                if self.witnessing.spares_witness(context, members, space, is_awaited) {
                     let reason: String = format!(
                         "a replica of group {group} is missing, and the witness keeps its space for clients: start that replica's node"
                     );
@@ -362,22 +355,17 @@ impl Group {
                 (Supply::placeholders(blocks, self.map.size_blocks()), *standby)
             }
         };
-        let answer: Option<GatewayResult> = match (supply, standby) {
-            (Err(error), _) => Some(GatewayResult::Failed(error)),
-            (Ok(supply), Some(standby)) => self.supply_standby(context, origin, &supply, standby),
-            (Ok(mut supply), None) => match supply.keep_missing(&self.map) {
-                Ok(()) => self.supply(context, origin, &supply),
-                Err(evicted) => {
-                    return context.postpone(
-                        Postponed::Command(id, Command::Restore(group, step.clone())),
-                        group,
-                        evicted,
-                    );
-                }
-            },
+        let answer: Result<Option<GatewayResult>, Missing> = match (supply, standby) {
+            (Err(error), _) => Ok(Some(GatewayResult::Failed(error))),
+            (Ok(supply), Some(standby)) => Ok(self.supply_standby(context, origin, &supply, standby)),
+            (Ok(supply), None) => supply
+                .missing_in(&self.map)
+                .map(|own| self.supply(context, origin, &own)),
         };
-        if let Some(answer) = answer {
-            context.reply(group, origin, answer);
+        match answer {
+            Ok(None) => {}
+            Ok(Some(result)) => context.reply(group, origin, result),
+            Err(evicted) => context.postpone(Postponed::Command(id, Command::Restore(group, step)), group, evicted),
         }
     }
 
@@ -453,10 +441,5 @@ impl Group {
             block_crcs: block_crcs(&padded),
         };
         self.propose(context, origin, &header, padded.freeze());
-    }
-
-    /// Replies when everything committed before has been handed to the external state machine.
-    pub(crate) fn barrier(&mut self, context: &mut DiskContext, origin: Origin) {
-        self.query(context, origin, Query::Barrier);
     }
 }

@@ -173,12 +173,12 @@ impl<'a> Supply<'a> {
         })
     }
 
-    /// Keeps only the blocks that are missing in the map.
-    pub(super) fn keep_missing(&mut self, map: &BlockMap) -> Result<(), Missing> {
+    /// Only the blocks that are missing in the map.
+    pub(super) fn missing_in(self, map: &BlockMap) -> Result<Self, Missing> {
         let parts =
             |piece: &Supplied| Vec::from_iter(missing(map, &piece.blocks).into_iter().map(|own| piece.part(own)));
-        self.pieces = map.look(|_| self.pieces.iter().flat_map(parts).collect())?;
-        Ok(())
+        let pieces: Cow<'_, [Supplied]> = map.look(|_| self.pieces.iter().flat_map(parts).collect())?;
+        Ok(Self { pieces, ..self })
     }
 
     /// How many blocks have data. `None` if there is nothing to write, not even zeros.

@@ -134,16 +134,17 @@ impl Salvaging {
         message
     }
 
-    /// Commits the salvage's entry, and all before it, if it is durable. A checkpoint would keep what is applied any earlier, also if a
-    /// crash took the entry.
-    pub(super) fn commit(&self, log: &mut RaftLog<GroupLog>) {
-        if self.is_persisting() && log.persisted == log.last_index() {
-            log.commit_to(log.persisted);
-        }
-    }
-
     /// The command whose entry is applied by now.
     pub(super) fn take_finished(&mut self, log: &RaftLog<GroupLog>, applied: u64) -> Option<CommandId> {
         self.persisting.take_if(|_| applied == log.last_index())
+    }
+}
+
+/// Commits a salvage's entry, and all before it, if it is durable. A checkpoint would keep what is applied any earlier, also if a crash
+/// took the entry.
+#[cold]
+pub(super) fn commit_if_durable(log: &mut RaftLog<GroupLog>) {
+    if log.persisted == log.last_index() {
+        log.commit_to(log.persisted);
     }
 }

@@ -9,6 +9,7 @@ use cairn_format::peer::CatchUpOffer;
 
 use super::Running;
 use crate::config::ComparisonMode;
+use crate::disk::base::Query;
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
 use crate::disk::{DiskContext, Origin, ReadPurpose};
@@ -130,7 +131,9 @@ impl Running {
                 });
             }
             Command::ReadBarrier(group) => {
-                self.for_group(id, group, |group, context| group.barrier(context, Origin::Command(id)));
+                self.for_group(id, group, |own, context| {
+                    own.query(context, Origin::Command(id), Query::Barrier)
+                });
             }
             Command::StartApply { group, applied } => self.start_apply(id, group, applied),
             Command::CutLog {
@@ -500,7 +503,7 @@ impl Running {
         let mut leads = false;
         for (number, group) in &mut self.groups {
             // A group of one has nobody to hand over to.
-            if group.is_leader() && group.membership().voters.len() > 1 {
+            if group.is_leader() && group.members.applied().voters.len() > 1 {
                 leads = true;
                 group.wake(&mut self.context);
                 if let Some(successor) = group.successor(&self.context) {

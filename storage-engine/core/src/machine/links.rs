@@ -19,7 +19,7 @@ impl Running {
     pub(super) fn peer_down(&mut self, disk: DiskId) {
         self.context.links.lost(disk);
         for (number, group) in &mut self.groups {
-            if let Some(replica) = group.replica_on(disk) {
+            if let Some(replica) = group.members.replica_on(disk) {
                 group.link_lost(&mut self.context, replica);
                 self.dirty.insert(*number);
             }

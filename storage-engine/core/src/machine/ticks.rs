@@ -72,7 +72,7 @@ impl Running {
                 .groups
                 .get(&number)
                 .filter(|group| group.must_wake(&self.context))
-                .map(Group::is_attached)
+                .map(|group| !group.attachment.holder().is_nobody())
             {
                 Some(true) => self.for_peer(number, Group::wake),
                 Some(false) => _ = self.reviews.due.insert(number),

@@ -445,7 +445,7 @@ fn choose_beginning(context: &DiskContext, groups: &BTreeMap<GroupId, Group>) ->
         .chain(lacked)
         .chain(marked)
         .fold(keeping(kept), usize::min);
-    let staging = groups.values().filter_map(Group::first_unstaged_frame);
+    let staging = groups.values().filter_map(|own| own.catch_up.first_unstaged_frame());
     let oldest = staging
         .map(|sequence| log.ordinal_of(sequence))
         .fold(oldest, usize::min);

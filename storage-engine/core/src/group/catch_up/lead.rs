@@ -314,7 +314,7 @@ impl Group {
 
     /// A member asks for portions of the state at the mark.
     pub(crate) fn catch_up_request(&mut self, context: &mut DiskContext, from: DiskId, request: CatchUpRequest) {
-        let Some(replica) = self.replica_on(from) else {
+        let Some(replica) = self.members.replica_on(from) else {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for the state");
             return;
         };

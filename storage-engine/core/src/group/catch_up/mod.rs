@@ -135,7 +135,7 @@ pub(crate) use receive::REPLY_ROOM_BLOCKS;
 
 /// A replica's side of state transfers, as their source or their target.
 #[derive(Default)]
-pub(super) struct CatchUp {
+pub(crate) struct CatchUp {
     /// The state that is kept for replicas that are behind the log.
     mark: Option<mark::Mark>,
     serving: serve::Serving,
@@ -169,6 +169,16 @@ impl CatchUp {
 
     pub(super) const fn has_mark(&self) -> bool {
         self.mark.is_some()
+    }
+
+    /// Whether it pulls a state from a leader.
+    pub(crate) const fn is_receiving(&self) -> bool {
+        self.receiver.is_some()
+    }
+
+    /// The offer for which the replica is to begin anew.
+    pub(crate) const fn take_renewal(&mut self) -> Option<CatchUpOffer> {
+        self.renewal.take()
     }
 
     pub(super) fn begin_leading(&mut self, now: Timestamp) {
@@ -260,23 +270,10 @@ impl Group {
         self.catch_up.is_staging(&self.map)
     }
 
-    pub(crate) fn first_unstaged_frame(&self) -> Option<u64> {
-        self.catch_up.first_unstaged_frame()
-    }
-
-    pub(crate) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
-        self.catch_up.portion_placed(ticket, payload_block);
-    }
-
     /// It is the group's turn at the throttle.
     pub(crate) fn resume_catch_up(&mut self, context: &mut DiskContext) {
         self.transfers().ask_next(context);
         self.serve_streams(context);
-    }
-
-    /// The offer for which the replica is to begin anew.
-    pub(crate) const fn take_renewal(&mut self) -> Option<CatchUpOffer> {
-        self.catch_up.renewal.take()
     }
 
     pub(crate) fn into_renewed(self, state: &VolumeState) -> Recovered {
@@ -443,10 +440,5 @@ impl Group {
             self.transfers().abandon_transfer(context);
         }
         self.transfers().tick(context);
-    }
-
-    /// Whether it pulls a state from a leader.
-    pub(crate) const fn is_receiving(&self) -> bool {
-        self.catch_up.receiver.is_some()
     }
 }

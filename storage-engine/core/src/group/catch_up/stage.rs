@@ -16,12 +16,12 @@ impl CatchUp {
     }
 
     /// The first frame that may have received data which is not in the map yet.
-    pub(super) fn first_unstaged_frame(&self) -> Option<u64> {
+    pub(crate) fn first_unstaged_frame(&self) -> Option<u64> {
         self.receiver.as_ref()?.batches.first_frame()
     }
 
     /// A portion's frame was composed.
-    pub(super) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
+    pub(crate) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
         if let Some(receiver) = &mut self.receiver {
             receiver.batches.placed(ticket, DiskBlock(payload_block));
         }

@@ -119,7 +119,7 @@ struct PendingRevision {
 }
 
 /// A group's members, and the changes of them that are in progress.
-pub(super) struct Members {
+pub(crate) struct Members {
     applied: Membership,
     has_changed: bool,
     /// The last change that a restart would find to be committed, by what is durable here alone.
@@ -145,7 +145,7 @@ impl Members {
     }
 
     /// The members as far as the log is applied.
-    pub(super) const fn applied(&self) -> &Membership {
+    pub(crate) const fn applied(&self) -> &Membership {
         &self.applied
     }
 
@@ -182,6 +182,17 @@ impl Members {
             .or_else(|| self.strangers.get(&replica).copied())
     }
 
+    /// The replica of this group on a disk, if one is known.
+    pub(crate) fn replica_on(&self, disk: DiskId) -> Option<ReplicaId> {
+        let stranger = || Some(*self.strangers.iter().find(|(_, own)| **own == disk)?.0);
+        self.applied.on_disk(disk).map(|own| own.replica).or_else(stranger)
+    }
+
+    /// Whether they have changed since this was last asked.
+    pub(crate) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
     pub(super) fn voters_except(&self, own: ReplicaId) -> impl Iterator<Item = ReplicaId> {
         let voters = self.applied.voters.iter().map(|member| member.replica);
         voters.filter(move |replica| *replica != own)
@@ -195,10 +206,6 @@ impl Members {
 }
 
 impl Group {
-    pub(crate) fn membership(&self) -> &Membership {
-        &self.members.applied
-    }
-
     pub(super) fn member(&self, replica: ReplicaId) -> Option<&Member> {
         self.members.applied.member(replica)
     }
@@ -206,18 +213,6 @@ impl Group {
     /// Where messages to a replica go.
     pub(super) fn address(&self, replica: ReplicaId) -> Option<DiskId> {
         self.members.address(replica)
-    }
-
-    /// The replica of this group on a disk, if one is known.
-    pub(crate) fn replica_on(&self, disk: DiskId) -> Option<ReplicaId> {
-        self.members
-            .applied
-            .on_disk(disk)
-            .map(|member| member.replica)
-            .or_else(|| {
-                let stranger = self.members.strangers.iter().find(|(_, address)| **address == disk);
-                stranger.map(|(replica, _)| *replica)
-            })
     }
 
     /// Whether a message of `replica`, from `disk`, is to be taken: a member's from its own disk, or one of a replica
@@ -253,11 +248,6 @@ impl Group {
     /// The other voters.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = ReplicaId> {
         self.members.voters_except(self.replica)
-    }
-
-    /// Whether members have changed since this was last asked.
-    pub(crate) fn take_members_changed(&mut self) -> bool {
-        std::mem::take(&mut self.members.has_changed)
     }
 
     /// Makes a change of the members, if this leader may.

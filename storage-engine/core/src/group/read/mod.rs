@@ -105,7 +105,7 @@ impl Reads {
 
 impl Group {
     /// A leader's answer to a read, now or when Raft has confirmed that it leads.
-    pub(super) fn query(&mut self, context: &mut DiskContext, origin: Origin, query: Query) {
+    pub(crate) fn query(&mut self, context: &mut DiskContext, origin: Origin, query: Query) {
         if matches!(query, Query::Blocks { snapshot: None, .. }) {
             context.throttle.volume_read(context.now);
         }
