@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cairn_tests::Tool;
 
+use self::Proof::{File, Program, PythonModule};
 use crate::{progress, target_dir};
 
 /// What tells that a package is there.
@@ -29,211 +30,92 @@ pub struct Package {
     proof: Proof,
 }
 
+const fn package(name: &'static str, proof: Proof) -> Package {
+    Package { name, proof }
+}
+
 /// The fio benchmark with its `nbd` engine.
-pub const FIO: Package = Package {
-    name: "fio",
-    proof: Proof::Program("fio"),
-};
+pub const FIO: Package = package("fio", Program("fio"));
 /// libiscsi's tools and its test suite.
-pub const LIBISCSI: Package = Package {
-    name: "libiscsi-bin",
-    proof: Proof::Program("iscsi-test-cu"),
-};
+pub const LIBISCSI: Package = package("libiscsi-bin", Program("iscsi-test-cu"));
 /// QEMU's iSCSI initiator.
-pub const QEMU_ISCSI: Package = Package {
-    name: "qemu-block-extra",
-    proof: Proof::File("/var/lib/dpkg/info/qemu-block-extra.md5sums"),
-};
+pub const QEMU_ISCSI: Package = package("qemu-block-extra", File("/var/lib/dpkg/info/qemu-block-extra.md5sums"));
 /// Runs a program with another wall clock.
-pub const FAKETIME: Package = Package {
-    name: "faketime",
-    proof: Proof::Program("faketime"),
-};
+pub const FAKETIME: Package = package("faketime", Program("faketime"));
 /// Copies directories.
-pub const RSYNC: Package = Package {
-    name: "rsync",
-    proof: Proof::Program("rsync"),
-};
+pub const RSYNC: Package = package("rsync", Program("rsync"));
 /// A browser, and what drives it.
-pub const CHROMIUM: Package = Package {
-    name: "chromium-driver",
-    proof: Proof::Program("chromedriver"),
-};
+pub const CHROMIUM: Package = package("chromium-driver", Program("chromedriver"));
 /// Installs JavaScript packages.
-const NPM: Package = Package {
-    name: "npm",
-    proof: Proof::Program("npm"),
-};
+const NPM: Package = package("npm", Program("npm"));
 /// For archives for Windows.
-pub const ZIP: Package = Package {
-    name: "zip",
-    proof: Proof::Program("zip"),
-};
+pub const ZIP: Package = package("zip", Program("zip"));
 /// Copies images and charts to a registry.
-pub const SKOPEO: Package = Package {
-    name: "skopeo",
-    proof: Proof::Program("skopeo"),
-};
+pub const SKOPEO: Package = package("skopeo", Program("skopeo"));
 /// Installs Python packages.
-pub const PIP: Package = Package {
-    name: "python3-pip",
-    proof: Proof::PythonModule("pip"),
-};
+pub const PIP: Package = package("python3-pip", PythonModule("pip"));
 /// The C compiler for arm64.
-pub const GCC_ARM64: Package = Package {
-    name: "gcc-aarch64-linux-gnu",
-    proof: Proof::Program("aarch64-linux-gnu-gcc"),
-};
+pub const GCC_ARM64: Package = package("gcc-aarch64-linux-gnu", Program("aarch64-linux-gnu-gcc"));
 /// Its C library.
-pub const LIBC_ARM64: Package = Package {
-    name: "libc6-dev-arm64-cross",
-    proof: Proof::File("/usr/aarch64-linux-gnu/lib/libc.a"),
-};
+pub const LIBC_ARM64: Package = package("libc6-dev-arm64-cross", File("/usr/aarch64-linux-gnu/lib/libc.a"));
 /// Emulates arm64 machines.
-pub const QEMU_ARM64: Package = Package {
-    name: "qemu-system-arm",
-    proof: Proof::Program("qemu-system-aarch64"),
-};
+pub const QEMU_ARM64: Package = package("qemu-system-arm", Program("qemu-system-aarch64"));
 /// Callgrind, which counts instructions.
-pub const VALGRIND: Package = Package {
-    name: "valgrind",
-    proof: Proof::Program("valgrind"),
-};
+pub const VALGRIND: Package = package("valgrind", Program("valgrind"));
 /// `nbdinfo` and `nbdcopy`.
-pub const LIBNBD: Package = Package {
-    name: "libnbd-bin",
-    proof: Proof::Program("nbdcopy"),
-};
+pub const LIBNBD: Package = package("libnbd-bin", Program("nbdcopy"));
 /// `qemu-img` and `qemu-io`.
-pub const QEMU: Package = Package {
-    name: "qemu-utils",
-    proof: Proof::Program("qemu-io"),
-};
+pub const QEMU: Package = package("qemu-utils", Program("qemu-io"));
 /// The Python module `nbd`.
-pub const PYTHON_LIBNBD: Package = Package {
-    name: "python3-libnbd",
-    proof: Proof::PythonModule("nbd"),
-};
+pub const PYTHON_LIBNBD: Package = package("python3-libnbd", PythonModule("nbd"));
 /// `mkfs.ext4` and `e2fsck`.
-pub const E2FSPROGS: Package = Package {
-    name: "e2fsprogs",
-    proof: Proof::Program("mkfs.ext4"),
-};
+pub const E2FSPROGS: Package = package("e2fsprogs", Program("mkfs.ext4"));
 /// `openssl`, for the certificates of a test.
-pub const OPENSSL: Package = Package {
-    name: "openssl",
-    proof: Proof::Program("openssl"),
-};
+pub const OPENSSL: Package = package("openssl", Program("openssl"));
 /// `ip`, and `tc`, for networks that can be cut.
-pub const IPROUTE: Package = Package {
-    name: "iproute2",
-    proof: Proof::Program("tc"),
-};
+pub const IPROUTE: Package = package("iproute2", Program("tc"));
 /// `nft`, which cuts them.
-pub const NFTABLES: Package = Package {
-    name: "nftables",
-    proof: Proof::Program("nft"),
-};
+pub const NFTABLES: Package = package("nftables", Program("nft"));
 /// `nsenter` and `setpriv`, which start an engine in its network and end it with its test.
-pub const UTIL_LINUX: Package = Package {
-    name: "util-linux",
-    proof: Proof::Program("nsenter"),
-};
+pub const UTIL_LINUX: Package = package("util-linux", Program("nsenter"));
 /// `mkfs.btrfs`.
-pub const BTRFS_PROGS: Package = Package {
-    name: "btrfs-progs",
-    proof: Proof::Program("mkfs.btrfs"),
-};
+pub const BTRFS_PROGS: Package = package("btrfs-progs", Program("mkfs.btrfs"));
 /// `mkfs.xfs` and `xfs_repair`.
-pub const XFSPROGS: Package = Package {
-    name: "xfsprogs",
-    proof: Proof::Program("mkfs.xfs"),
-};
+pub const XFSPROGS: Package = package("xfsprogs", Program("mkfs.xfs"));
 /// A whole machine, for a kernel that is not this one's.
-pub const QEMU_SYSTEM: Package = Package {
-    name: "qemu-system-x86",
-    proof: Proof::Program("qemu-system-x86_64"),
-};
+pub const QEMU_SYSTEM: Package = package("qemu-system-x86", Program("qemu-system-x86_64"));
 /// Installs Debian for it.
-pub const MMDEBSTRAP: Package = Package {
-    name: "mmdebstrap",
-    proof: Proof::Program("mmdebstrap"),
-};
+pub const MMDEBSTRAP: Package = package("mmdebstrap", Program("mmdebstrap"));
 /// `sfdisk`, which partitions its disk.
-pub const FDISK: Package = Package {
-    name: "fdisk",
-    proof: Proof::Program("sfdisk"),
-};
+pub const FDISK: Package = package("fdisk", Program("sfdisk"));
 /// `mount`, `umount` and `losetup`.
-pub const MOUNT: Package = Package {
-    name: "mount",
-    proof: Proof::Program("losetup"),
-};
+pub const MOUNT: Package = package("mount", Program("losetup"));
 /// `runc`, which starts containers.
-pub const RUNC: Package = Package {
-    name: "runc",
-    proof: Proof::Program("runc"),
-};
+pub const RUNC: Package = package("runc", Program("runc"));
 /// The commands of a small system in one static program.
-pub const BUSYBOX: Package = Package {
-    name: "busybox-static",
-    proof: Proof::Program("busybox"),
-};
+pub const BUSYBOX: Package = package("busybox-static", Program("busybox"));
 /// `modprobe` and `depmod`, which tell what its modules need.
-pub const KMOD: Package = Package {
-    name: "kmod",
-    proof: Proof::Program("depmod"),
-};
+pub const KMOD: Package = package("kmod", Program("depmod"));
 /// `xz`, which unpacks them.
-pub const XZ: Package = Package {
-    name: "xz-utils",
-    proof: Proof::Program("xz"),
-};
+pub const XZ: Package = package("xz-utils", Program("xz"));
 /// `socat`, which leads out of that machine.
-pub const SOCAT: Package = Package {
-    name: "socat",
-    proof: Proof::Program("socat"),
-};
+pub const SOCAT: Package = package("socat", Program("socat"));
 /// Asks S3 servers as somebody else than Cairn.
-pub const CURL: Package = Package {
-    name: "curl",
-    proof: Proof::Program("curl"),
-};
+pub const CURL: Package = package("curl", Program("curl"));
 /// The authorities by which the image knows S3 servers.
-pub const CA_CERTIFICATES: Package = Package {
-    name: "ca-certificates",
-    proof: Proof::Program("update-ca-certificates"),
-};
+pub const CA_CERTIFICATES: Package = package("ca-certificates", Program("update-ca-certificates"));
 /// A library that Longhorn's engine reads images with.
-pub const LIBQCOW: Package = Package {
-    name: "libqcow-dev",
-    proof: Proof::File("/usr/include/libqcow.h"),
-};
+pub const LIBQCOW: Package = package("libqcow-dev", File("/usr/include/libqcow.h"));
 /// And the one that this needs.
-pub const ZLIB: Package = Package {
-    name: "zlib1g-dev",
-    proof: Proof::File("/usr/include/zlib.h"),
-};
+pub const ZLIB: Package = package("zlib1g-dev", File("/usr/include/zlib.h"));
 /// Ceph's monitor, with the tool that makes its map.
-pub const CEPH_MON: Package = Package {
-    name: "ceph-mon",
-    proof: Proof::Program("ceph-mon"),
-};
+pub const CEPH_MON: Package = package("ceph-mon", Program("ceph-mon"));
 /// What keeps Ceph's data on a disk.
-pub const CEPH_OSD: Package = Package {
-    name: "ceph-osd",
-    proof: Proof::Program("ceph-osd"),
-};
+pub const CEPH_OSD: Package = package("ceph-osd", Program("ceph-osd"));
 /// `ceph` and `rbd`.
-pub const CEPH_CLIENT: Package = Package {
-    name: "ceph-common",
-    proof: Proof::Program("rbd"),
-};
+pub const CEPH_CLIENT: Package = package("ceph-common", Program("rbd"));
 /// The C compiler, which the TLS library's assembly needs.
-pub const GCC: Package = Package {
-    name: "build-essential",
-    proof: Proof::Program("cc"),
-};
+pub const GCC: Package = package("build-essential", Program("cc"));
 
 /// Installs the packages that are missing, saying which. Without the right to install, says what to run.
 pub fn ensure(packages: &[Package]) -> Result<()> {
@@ -254,12 +136,11 @@ pub fn ensure(packages: &[Package]) -> Result<()> {
         })
     })?;
     let still: Vec<_> = self::missing(packages);
-    if !still.is_empty() {
-        bail!(
-            "apt-get installed {names}, but {} still cannot be used",
-            still.join(", ")
-        );
-    }
+    ensure!(
+        still.is_empty(),
+        "apt-get installed {names}, but {} still cannot be used",
+        still.join(", ")
+    );
     Ok(())
 }
 
@@ -298,15 +179,7 @@ pub fn unpack_all(name: &str, packages: &[&str]) -> Result<PathBuf> {
         std::fs::create_dir_all(dir.join("partial"))?;
         let script: &str = r#"apt-get install -y --download-only --reinstall --no-install-recommends -o Dir::Cache::archives="$PWD" "$@" &&
             for package in *.deb; do dpkg -x "$package" new || exit; done && rm *.deb && mv new root"#;
-        let unpack = || {
-            Tool::new("sh")
-                .args(["-c", script, "sh"])
-                .args(packages)
-                .dir(&dir)
-                .timeout(Duration::from_secs(600))
-                .ok()
-        };
-        unpack().or_else(|_| apt(&["update"]).and_then(|()| unpack()))?;
+        download(&dir, &[&[script, "sh"][..], packages].concat())?;
     }
     Ok(root)
 }
@@ -320,16 +193,16 @@ fn unpack(name: &str, package: &str) -> Result<PathBuf> {
         std::fs::create_dir_all(&dir)?;
         let script: &str =
             r#"rm -f *.deb && { apt-get download "$0" || apt-get download "$1"; } && dpkg -x *.deb . && rm *.deb"#;
-        let unpack = || {
-            Tool::new("sh")
-                .args(["-c", script, name, package])
-                .dir(&dir)
-                .timeout(Duration::from_secs(600))
-                .ok()
-        };
-        unpack().or_else(|_| apt(&["update"]).and_then(|()| unpack()))?;
+        download(&dir, &[script, name, package])?;
     }
     Ok(program)
+}
+
+/// Runs a shell script that downloads packages into `dir`. After a failure it updates the package lists and tries again.
+fn download(dir: &Path, script_and_args: &[&str]) -> Result<()> {
+    let shell = || Tool::new("sh").arg("-c").args(script_and_args).dir(dir);
+    let attempt = || shell().timeout(Duration::from_secs(600)).ok().map(drop);
+    attempt().or_else(|_| apt(&["update"]).and_then(|()| attempt()))
 }
 
 /// The script that finds what keeps people from using a page. Only tests run it.
@@ -360,37 +233,24 @@ fn missing(packages: &[Package]) -> Vec<&'static str> {
 
 fn present(proof: Proof) -> bool {
     match proof {
-        Proof::Program(program) => {
+        Program(program) => {
             let path = std::env::var_os("PATH").unwrap_or_default();
             let mut dirs: Vec<_> = std::env::split_paths(&path).collect();
             dirs.extend(["/usr/sbin".into(), "/sbin".into()]);
             dirs.iter().any(|dir| dir.join(program).is_file())
         }
-        Proof::File(path) => Path::new(path).is_file(),
-        Proof::PythonModule(module) => {
-            let python = Path::new("/usr/bin/python3");
-            let import = format!("import {module}");
-            let mut command = Command::new(python);
-            command
-                .args(["-c", &import])
-                .stdout(Stdio::null())
-                .stderr(Stdio::null());
-            command.status().is_ok_and(|status| status.success())
+        File(path) => Path::new(path).is_file(),
+        PythonModule(module) => {
+            let python: Tool = Tool::new("/usr/bin/python3");
+            python.args(["-c", &format!("import {module}")]).ok().is_ok()
         }
     }
 }
 
 fn install(names: &[&str]) -> Result<()> {
     // A machine that has just booted may be installing its updates.
-    let mut args = vec![
-        "install",
-        "--no-install-recommends",
-        "-y",
-        "-o",
-        "DPkg::Lock::Timeout=300",
-    ];
-    args.extend(names);
-    apt(&args)
+    let flags: &[&str] = &["--no-install-recommends", "-y", "-o", "DPkg::Lock::Timeout=300"];
+    apt(&[&["install"][..], flags, names].concat())
 }
 
 fn apt(args: &[&str]) -> Result<()> {
@@ -401,8 +261,6 @@ fn apt(args: &[&str]) -> Result<()> {
         .env("DEBIAN_FRONTEND", "noninteractive");
     command.stdin(Stdio::null()).stdout(Stdio::null());
     let status = command.status().context("cannot run apt-get; is this Debian?")?;
-    if !status.success() {
-        bail!("apt-get {} failed: {status}", args.join(" "));
-    }
+    ensure!(status.success(), "apt-get {} failed: {status}", args.join(" "));
     Ok(())
 }
