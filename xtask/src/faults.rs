@@ -1,12 +1,11 @@
 //! `cargo xtask faults`: clusters of real processes under random faults and a checked load, for as long as one likes.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cairn_support::apt::{self, GCC, IPROUTE, NFTABLES, UTIL_LINUX};
-use cairn_support::{product, table};
+use cairn_support::{product, table, write_json};
 use cairn_tests::chaos::{self, Figures};
 use clap::Args;
 
@@ -53,11 +52,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     };
     let figures = chaos::run(&binaries, &wanted, tell)?;
     print(&figures);
-    if let Some(path) = &options.json {
-        let text = serde_json::to_string_pretty(&figures.to_json())?;
-        fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))?;
-    }
-    Ok(())
+    write_json(options.json.as_deref(), &figures.to_json())
 }
 
 fn print(figures: &Figures) {

@@ -1,11 +1,10 @@
 //! `cargo xtask fuzz`: every decoder under a coverage-guided fuzzer for a while.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use cairn_support::steps::Steps;
-use cairn_support::{cargo, root};
+use cairn_support::{cargo, entries, root};
 use cairn_tests::Tool;
 use clap::Args;
 
@@ -52,36 +51,22 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         )?;
     }
     let limit = format!("-max_total_time={}", options.seconds);
+    // The host's own triple: a static one, which cargo-fuzz may choose, cannot link the sanitizer.
+    let host = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let mut steps = Steps::default();
     for (dir, target) in all
         .iter()
         .filter(|(_, target)| options.targets.is_empty() || options.targets.contains(target))
     {
         steps.run(&format!("fuzz {target}"), || {
-            // The host's own triple: a static one, which cargo-fuzz may choose, cannot link the sanitizer.
-            let args = ["+nightly", "fuzz", "run", "--target", host(), target, "--", &limit];
+            let args = ["+nightly", "fuzz", "run", "--target", &host, target, "--", &limit];
             cargo::run(target, cargo::command().args(args).current_dir(dir))
         });
     }
     steps.finish()
 }
 
-fn host() -> &'static str {
-    if cfg!(target_arch = "aarch64") {
-        "aarch64-unknown-linux-gnu"
-    } else {
-        "x86_64-unknown-linux-gnu"
-    }
-}
-
 fn targets(dir: &Path) -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).with_context(|| format!("no fuzz targets in {}", dir.display()))? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "rs") {
-            found.extend(path.file_stem().map(|stem| stem.to_string_lossy().into_owned()));
-        }
-    }
-    found.sort();
-    Ok(found)
+    let name = |path: &PathBuf| Some(path.file_name()?.to_str()?.strip_suffix(".rs")?.to_owned());
+    Ok(entries(dir)?.iter().filter_map(name).collect())
 }

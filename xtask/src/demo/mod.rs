@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cairn_support::apt::{self, E2FSPROGS, FIO, GCC, LIBNBD, QEMU};
-use cairn_support::{product, progress, target_dir};
+use cairn_support::{product, progress, target_dir, write_json};
 use cairn_tests::binaries::DIR_VARIABLE;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool};
 use clap::Args;
@@ -84,9 +84,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     result?;
     report.print();
-    if let Some(path) = &options.json {
-        report.write_json(path)?;
-    }
+    write_json(options.json.as_deref(), &report.json())?;
     ensure!(
         report.mismatches == 0,
         "{} blocks do not hold what was written: this must never happen. The engines' files are in {}",

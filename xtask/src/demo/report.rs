@@ -1,13 +1,10 @@
 //! What the demo found out, as a table and as JSON.
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
 use cairn_support::table;
 use cairn_tests::fio::Figures;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 /// All figures of a run.
 #[derive(Debug, Default)]
@@ -42,14 +39,6 @@ pub(super) struct Stall {
 }
 
 impl Report {
-    /// The worst of the disks.
-    fn worst_amplification(&self) -> f64 {
-        self.write_amplification
-            .iter()
-            .map(|(_, ratio)| *ratio)
-            .fold(0.0, f64::max)
-    }
-
     /// Prints the table.
     pub(super) fn print(&self) {
         println!();
@@ -92,47 +81,42 @@ impl Report {
         }
         rows.push(vec![
             "all engines killed and started: seconds to serve".to_owned(),
-            seconds(self.recovery),
+            format!("{:.1}", self.recovery.as_secs_f64()),
         ]);
         rows.push(vec!["blocks verified".to_owned(), self.blocks_verified.to_string()]);
         rows.push(vec!["mismatches".to_owned(), self.mismatches.to_string()]);
         table::print(&["result", ""], &rows);
     }
 
-    /// Writes the figures as one JSON object.
-    pub(super) fn write_json(&self, path: &Path) -> Result<()> {
-        let mut object = Map::new();
-        object.insert("build".to_owned(), json!(self.build));
-        object.insert("blocks_verified".to_owned(), json!(self.blocks_verified));
-        object.insert("mismatches".to_owned(), json!(self.mismatches));
-        object.insert(
-            "write_amplification_qd32".to_owned(),
-            json!(round(self.worst_amplification())),
-        );
-        object.insert("recovery_ms".to_owned(), json!(millis(self.recovery)));
+    /// The figures as one JSON object.
+    pub(super) fn json(&self) -> Value {
+        let amplifications = self.write_amplification.iter().map(|(_, ratio)| *ratio);
+        let worst_amplification: f64 = amplifications.fold(0.0, f64::max);
+        let mut object: Value = json!({
+            "build": self.build,
+            "blocks_verified": self.blocks_verified,
+            "mismatches": self.mismatches,
+            "write_amplification_qd32": round(worst_amplification),
+            "recovery_ms": millis(self.recovery),
+        });
         for stall in &self.stalls {
-            object.insert(format!("{}_stall_ms", stall.key), json!(millis(stall.wait)));
-            object.insert(format!("{}_silence_ms", stall.key), json!(millis(stall.silence)));
+            object[format!("{}_stall_ms", stall.key)] = json!(millis(stall.wait));
+            object[format!("{}_silence_ms", stall.key)] = json!(millis(stall.silence));
         }
         for (name, figures, cpu_us) in &self.speed {
             let stem = name.replace('-', "_");
-            object.insert(format!("{stem}_cpu_us"), json!(round(*cpu_us)));
-            object.insert(format!("{stem}_iops"), json!(round(figures.iops)));
-            object.insert(format!("{stem}_mib_per_s"), json!(round(figures.mib_per_s)));
-            object.insert(format!("{stem}_p50_us"), json!(round(figures.p50_us)));
-            object.insert(format!("{stem}_p99_us"), json!(round(figures.p99_us)));
+            object[format!("{stem}_cpu_us")] = json!(round(*cpu_us));
+            object[format!("{stem}_iops")] = json!(round(figures.iops));
+            object[format!("{stem}_mib_per_s")] = json!(round(figures.mib_per_s));
+            object[format!("{stem}_p50_us")] = json!(round(figures.p50_us));
+            object[format!("{stem}_p99_us")] = json!(round(figures.p99_us));
         }
-        let text = serde_json::to_string_pretty(&Value::Object(object))?;
-        fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
+        object
     }
 }
 
 fn ms(duration: Duration) -> String {
     format!("{:.1}", duration.as_secs_f64() * 1000.0)
-}
-
-fn seconds(duration: Duration) -> String {
-    format!("{:.1}", duration.as_secs_f64())
 }
 
 fn millis(duration: Duration) -> f64 {

@@ -1,31 +1,18 @@
 //! `cargo xtask test --stress`: finds tests whose verdict depends on the machine's speed.
 
 use std::num::NonZero;
-use std::process::Child;
 
 use anyhow::{Result, ensure};
+use cairn_support::KillOnDrop;
 use cairn_tests::Tool;
 
 use super::check::Check;
 use super::runner::Runner;
 
-/// A process that keeps one CPU busy at normal priority.
-struct Hog(Child);
-
-impl Hog {
-    fn start() -> Result<Self> {
-        Tool::new("setpriv")
-            .args(["--pdeathsig", "KILL", "sh", "-c", "while :; do :; done"])
-            .start()
-            .map(Self)
-    }
-}
-
-impl Drop for Hog {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a process that keeps one CPU busy at normal priority.
+fn start_hog() -> Result<KillOnDrop> {
+    let hog: Tool = Tool::new("setpriv").args(["--pdeathsig", "KILL", "sh", "-c", "while :; do :; done"]);
+    hog.start().map(KillOnDrop)
 }
 
 /// Stops after the first round with a failure, whose logs the next round would overwrite.
@@ -37,7 +24,7 @@ pub(super) fn run(runner: &mut Runner, checks: &[&Check], rounds: NonZero<u32>) 
     );
     runner.prepare(&real);
     let count: usize = std::thread::available_parallelism()?.get().div_ceil(2);
-    let _hogs: Vec<Hog> = (0..count).map(|_| Hog::start()).collect::<Result<_>>()?;
+    let _hogs: Vec<KillOnDrop> = (0..count).map(|_| start_hog()).collect::<Result<_>>()?;
     for round in 1..=rounds.get() {
         if runner.steps.ended().iter().any(|step| step.result.is_err()) {
             break;

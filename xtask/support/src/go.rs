@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use cairn_tests::Tool;
 use cairn_tests::go::{QUICKLY, VARIABLES};
 use clap::ValueEnum;
@@ -236,8 +236,7 @@ fn definitions_of(source: &Path, module: &str) -> Result<Vec<PathBuf>> {
         String::from_utf8_lossy(&listed.stderr)
     );
     let from = Path::new(String::from_utf8(listed.stdout)?.trim()).join("config/crd");
-    let entries: fs::ReadDir = fs::read_dir(&from).with_context(|| format!("no definitions in {}", from.display()))?;
-    let mut paths: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
+    let mut paths: Vec<PathBuf> = paths::entries(&from)?;
     paths.retain(|path| !path.ends_with("kustomization.yaml"));
     Ok(paths)
 }
@@ -258,7 +257,7 @@ pub fn ensure_built(groups: &[Group], origin: Origin) -> Result<PathBuf> {
     } else {
         None
     };
-    let mut dir: PathBuf = cache_dir()?;
+    let mut dir: PathBuf = caches()?.join("kubernetes").join(hash(&root().join(MODULES))?);
     if packaged.is_some() {
         dir.set_extension(hex(&Sha256::digest(PACKAGES.join(" "))[..HASH_BYTES]));
     }
@@ -309,7 +308,7 @@ pub fn velero() -> Result<PathBuf> {
 pub fn cloudnative_pg() -> Result<(PathBuf, String)> {
     let dir: PathBuf = ensure_apart("CloudNativePG", CLOUDNATIVE_PG_MODULE, &CLOUDNATIVE_PG)?;
     let download: Tool = Tool::new("go").args(["mod", "download", "-json", "github.com/cloudnative-pg/cloudnative-pg"]);
-    let module: Value = serde_json::from_str(&download.dir(&root().join(CLOUDNATIVE_PG_MODULE)).ok()?.stdout)?;
+    let module: Value = download.dir(&root().join(CLOUDNATIVE_PG_MODULE)).ok()?.json()?;
     let [source, version]: [&str; 2] = ["Dir", "Version"].map(|key| module[key].as_str().unwrap_or_default());
     let path: String = format!("{source}/releases/cnpg-{}.yaml", version.trim_start_matches('v'));
     let manifest: String = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
@@ -359,18 +358,12 @@ fn absent(dir: &Path, programs: &'static [Program]) -> Vec<&'static Program> {
         .collect()
 }
 
-/// A folder for these very sources, where the user keeps caches.
-fn cache_dir() -> Result<PathBuf> {
-    Ok(caches()?.join("kubernetes").join(hash(&root().join(MODULES))?))
-}
-
 /// What the programs depend on: every file of the modules.
 fn hash(modules: &Path) -> Result<String> {
     let mut files = Vec::new();
     let mut dirs = vec![modules.to_owned()];
     while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(&dir).with_context(|| dir.display().to_string())? {
-            let path = entry?.path();
+        for path in paths::entries(&dir)? {
             if path.is_dir() { &mut dirs } else { &mut files }.push(path);
         }
     }
@@ -483,9 +476,7 @@ fn run(mut command: Command, activity: &progress::Activity) -> Result<()> {
         }
     }
     let status = child.wait()?;
-    if !status.success() {
-        bail!("go failed: {status}\n{}", complaints.join("\n"));
-    }
+    ensure!(status.success(), "go failed: {status}\n{}", complaints.join("\n"));
     Ok(())
 }
 

@@ -16,6 +16,6 @@ pub mod steps;
 pub mod table;
 
 pub use cairn_tests::binaries::caches;
-pub use exit::exit_code;
+pub use exit::{KillOnDrop, exit_code};
 pub use hex::hex;
-pub use paths::{root, target_dir};
+pub use paths::{entries, root, target_dir, write_json};

@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::apt::{self, FIO, GCC};
-use cairn_support::{product, target_dir};
+use cairn_support::{product, target_dir, write_json};
 use cairn_tests::procfs::ProcessorTime;
 use cairn_tests::{Binaries, Tool, procfs};
 use clap::{Args, ValueEnum};
@@ -214,9 +214,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let stolen = before.stolen_percent(ProcessorTime::now()?);
     report::print(&rows, options.schedule().rounds);
     println!("CPU steal time: {stolen:.1}%");
-    if let Some(path) = &options.json {
-        report::write_json(&rows, path)?;
-    }
+    write_json(options.json.as_deref(), &report::json(&rows))?;
     if options.docs {
         peers::write_page(&rows, stolen, options)?;
     }

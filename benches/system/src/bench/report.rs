@@ -1,9 +1,5 @@
 //! Benchmark results, as a table and as JSON.
 
-use std::fs;
-use std::path::Path;
-
-use anyhow::{Context, Result};
 use cairn_support::table;
 use cairn_tests::fio::Figures;
 use serde_json::{Value, json};
@@ -351,11 +347,9 @@ pub(super) fn print(rows: &[Row], rounds: u32) {
     }
 }
 
-/// Writes the rows as a JSON array.
-pub(super) fn write_json(rows: &[Row], path: &Path) -> Result<()> {
-    let array: Vec<Value> = rows.iter().map(|row| row.json(rows)).collect();
-    let text = serde_json::to_string_pretty(&array)?;
-    fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
+/// The rows as a JSON array.
+pub(super) fn json(rows: &[Row]) -> Value {
+    rows.iter().map(|row| row.json(rows)).collect()
 }
 
 fn round(value: f64) -> f64 {

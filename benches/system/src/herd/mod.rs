@@ -10,9 +10,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::thread::sleep;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_support::apt::{self, IPROUTE};
-use cairn_support::{product, progress, table};
+use cairn_support::{product, progress, table, write_json};
 use cairn_tests::Binaries;
 use clap::{Args, value_parser};
 use serde::Serialize;
@@ -89,9 +89,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     });
     println!("{summary:#}");
     summary["rows"] = json!(rows);
-    options.json.iter().try_for_each(|path| {
-        std::fs::write(path, format!("{summary:#}\n")).with_context(|| format!("cannot write {}", path.display()))
-    })
+    write_json(options.json.as_deref(), &summary)
 }
 
 fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<Row>) -> Result<()> {

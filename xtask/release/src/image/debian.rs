@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use cairn_support::entries;
 
 use super::System;
 use super::elf::Libraries;
@@ -40,10 +41,7 @@ pub(super) fn add_program(layer: &mut Layer, name: &str, libraries: &mut Librari
 /// Adds the public certificate authorities, not those that somebody has added to this machine, and returns their folder.
 pub(super) fn add_authorities(layer: &mut Layer, system: &System) -> Result<PathBuf> {
     let folder: PathBuf = system.file("/usr/share/ca-certificates/mozilla");
-    let mut files: Vec<PathBuf> = std::fs::read_dir(&folder)?
-        .map(|entry| Ok(entry?.path()))
-        .collect::<Result<_>>()?;
-    files.sort();
+    let files: Vec<PathBuf> = entries(&folder)?;
     let texts: Vec<String> = files.iter().map(std::fs::read_to_string).collect::<Result<_, _>>()?;
     // Beside `/etc/ssl/certs`, where the chart mounts further ones.
     layer.text("etc/ssl/cert.pem", texts.join("\n"));

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use cairn_support::hex;
+use cairn_support::{KillOnDrop, hex};
 use cairn_tests::Tool;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -34,8 +34,9 @@ pub(crate) struct Registry {
     pub(crate) host: String,
     /// The request lines that the token service has seen.
     pub(crate) token_requests: Arc<Mutex<Vec<String>>>,
+    /// Declared before `dir`, so that the server ends before its files are removed.
+    child: KillOnDrop,
     dir: TempDir,
-    child: Child,
 }
 
 impl Registry {
@@ -84,14 +85,14 @@ impl Registry {
         let mut registry: Self = Self {
             host: String::new(),
             token_requests,
+            child: KillOnDrop(child),
             dir,
-            child,
         };
         while registry.host.is_empty() {
             thread::sleep(Duration::from_millis(20));
             let log: String = registry.log();
             assert!(
-                registry.child.try_wait().unwrap().is_none(),
+                registry.child.0.try_wait().unwrap().is_none(),
                 "the registry exited: {log}"
             );
             let address: Option<(&str, &str)> = log
@@ -149,13 +150,6 @@ impl Registry {
             + list("manifests")
                 .map(|part| self.verify(part["digest"].as_str().unwrap()))
                 .sum::<usize>()
-    }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

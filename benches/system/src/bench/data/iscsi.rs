@@ -1,11 +1,11 @@
 //! iSCSI beside NBD and beside tgt, in turn, with `qemu-img bench` as the client of all.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use cairn_support::{apt, progress};
+use cairn_support::{KillOnDrop, apt, progress};
 use cairn_tests::{Cluster, ClusterOptions, Tool, ports, wait};
 use serde_json::{Value, json};
 
@@ -15,18 +15,8 @@ pub(super) const VOLUME_MIB: u64 = 256;
 /// The client has no random addresses. This stride, near the golden section of the volume, scatters them and visits every block.
 const STRIDE_BYTES: u64 = 40_503 * 4096;
 
-/// A daemon, killed when this is dropped.
-struct Daemon(Child);
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 /// tgt on a written file that it opens with `O_SYNC`, and its URL.
-fn start_tgt(dir: &Path) -> Result<(Daemon, String)> {
+fn start_tgt(dir: &Path) -> Result<(KillOnDrop, String)> {
     const TARGET: &str = "iqn.2026-12.test:tgt";
     let (root, portal): (PathBuf, String) = (
         apt::unpack_all("tgt", &["tgt"])?,
@@ -47,7 +37,7 @@ fn start_tgt(dir: &Path) -> Result<(Daemon, String)> {
     command
         .args(["-f", "--iscsi", &format!("portal={portal}")])
         .env("TGT_IPC_SOCKET", &socket);
-    let daemon: Daemon = Daemon(command.current_dir(dir).stderr(Stdio::null()).spawn()?);
+    let daemon = KillOnDrop(command.current_dir(dir).stderr(Stdio::null()).spawn()?);
     for flags in [
         &format!("--op new --mode target -T {TARGET}"),
         "--op new --mode logicalunit --lun 1 --bsoflags sync -b tgt.img",

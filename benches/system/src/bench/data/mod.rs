@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use cairn_support::apt::{self, FIO, GCC};
-use cairn_support::{product, progress, table, target_dir};
+use cairn_support::{product, progress, table, target_dir, write_json};
 use cairn_tests::binaries::DIR_VARIABLE;
 use cairn_tests::fio::{Job, Target};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, procfs};
@@ -265,11 +265,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
         object.insert(section.name.to_owned(), Value::Object(figures));
     }
     fs::remove_dir_all(&stage.dir).with_context(|| format!("cannot remove {}", stage.dir.display()))?;
-    if let Some(path) = &options.json {
-        let text = serde_json::to_string_pretty(&Value::Object(object))?;
-        fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))?;
-    }
-    Ok(())
+    write_json(options.json.as_deref(), &Value::Object(object))
 }
 
 /// A figure with one decimal, as it stands in the tables and the JSON.

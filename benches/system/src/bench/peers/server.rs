@@ -4,10 +4,11 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use cairn_support::KillOnDrop;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -17,7 +18,7 @@ const START_TIME_MAX: Duration = Duration::from_secs(60);
 /// A process that runs until this is dropped, or until this program ends, however it does.
 #[derive(Debug)]
 pub(super) struct Server {
-    child: Child,
+    child: KillOnDrop,
     log: PathBuf,
 }
 
@@ -35,13 +36,14 @@ impl Server {
             .stdout(output.try_clone()?)
             .stderr(output)
             .spawn()
+            .map(KillOnDrop)
             .with_context(|| format!("cannot start {name}"))?;
         Ok(Self { child, log })
     }
 
     /// Its process.
     pub(super) fn pid(&self) -> u32 {
-        self.child.id()
+        self.child.0.id()
     }
 
     /// Tries until the server serves.
@@ -52,7 +54,7 @@ impl Server {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            let ended = self.child.try_wait()?;
+            let ended = self.child.0.try_wait()?;
             if ended.is_some() || start.elapsed() > START_TIME_MAX {
                 let log = std::fs::read_to_string(&self.log).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
@@ -61,14 +63,6 @@ impl Server {
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

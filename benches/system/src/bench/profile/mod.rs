@@ -24,7 +24,7 @@ use std::path::{self, Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::apt::{self, FIO, IPROUTE, MOUNT, NFTABLES, UTIL_LINUX};
-use cairn_support::{product, progress, target_dir};
+use cairn_support::{product, progress, target_dir, write_json};
 use cairn_tests::binaries::DIR_VARIABLE;
 use cairn_tests::{Binaries, Tool, procfs};
 use nix::sched::{CloneFlags, unshare};
@@ -102,10 +102,7 @@ pub(super) fn run(profile: Profile, options: &Options) -> Result<()> {
     }
     println!("load average after: {:.2}", procfs::load_average()?);
     report::print_keys(profile, &outcomes);
-    if let Some(path) = &options.json {
-        fs::write(path, format!("{:#}\n", report::json(profile, &outcomes)))
-            .with_context(|| format!("cannot write {}", path.display()))?;
-    }
+    write_json(options.json.as_deref(), &report::json(profile, &outcomes))?;
     ensure!(
         outcomes.iter().all(Outcome::is_finished),
         "not every section finished; the logs are in {}",

@@ -7,6 +7,7 @@ use std::process::{Child, ExitStatus};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
+use cairn_support::KillOnDrop;
 use cairn_support::apt::postgres_root;
 use cairn_tests::{Node, wait};
 
@@ -39,7 +40,7 @@ pub(super) fn write_source(path: &Path) -> Result<()> {
 
 /// A run of the script. All its processes are killed when it is dropped.
 pub(super) struct Script {
-    child: Child,
+    child: KillOnDrop,
     log: PathBuf,
 }
 
@@ -61,7 +62,7 @@ impl Script {
             .args([&COPY_BYTES.to_string(), mode])
             .start()?;
         Ok(Self {
-            child,
+            child: KillOnDrop(child),
             log: file(node, "log"),
         })
     }
@@ -69,18 +70,10 @@ impl Script {
     /// Waits for its end, and fails if any client or check did.
     pub(super) fn finish(mut self) -> Result<()> {
         let exit: ExitStatus = wait::until("the clients end", SCRIPT_LIMIT, || {
-            self.child.try_wait()?.context("they still run")
+            self.child.0.try_wait()?.context("they still run")
         })?;
         ensure!(exit.success(), "a client or a check failed: see {}", self.log.display());
         Ok(())
-    }
-}
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
