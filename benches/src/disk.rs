@@ -5,7 +5,6 @@
 //! therefore fit in memory, and data reads copy nothing.
 
 use std::collections::HashMap;
-use std::ops::AddAssign;
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::ids::DiskId;
@@ -73,15 +72,6 @@ impl Written {
             moved: self.moved - before.moved,
             checkpoints: self.checkpoints - before.checkpoints,
         }
-    }
-}
-
-impl AddAssign for Written {
-    fn add_assign(&mut self, other: Self) {
-        self.payload += other.payload;
-        self.headers += other.headers;
-        self.moved += other.moved;
-        self.checkpoints += other.checkpoints;
     }
 }
 

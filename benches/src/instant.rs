@@ -227,16 +227,6 @@ impl Instant {
         self.effects = effects;
     }
 
-    /// Whether a request has ended, and well.
-    ///
-    /// # Panics
-    /// If it has failed.
-    pub fn take(&mut self, tag: Tag) -> Option<BlockReply> {
-        let place = self.replies.iter().position(|(ended, _)| *ended == tag)?;
-        let (_, result) = self.replies.remove(place)?;
-        Some(result.expect("a request that succeeds"))
-    }
-
     /// Takes all replies; how many succeeded.
     pub fn take_all(&mut self) -> usize {
         self.replies.drain(..).filter(|(_, result)| result.is_ok()).count()

@@ -10,7 +10,6 @@ use cairn_core::event::DeviceId;
 use cairn_format::superblock::Geometry;
 use serde_json::{Value, json};
 
-use crate::disk::Written;
 use crate::pattern::{Pattern, Places};
 use crate::solo::{DiskModel, Solo};
 
@@ -38,20 +37,6 @@ pub struct Case {
     pub pattern: Pattern,
     /// Bytes of each write.
     pub write_bytes: u64,
-}
-
-/// What one measurement came to.
-#[derive(Debug, Clone, Copy)]
-struct Outcome {
-    client_bytes: u64,
-    written: Written,
-    /// The same in the stretch before: the nearer, the steadier.
-    total_before: f64,
-    checkpoints: u64,
-    segments_emptied: u64,
-    blocks_moved: u64,
-    p50_us: f64,
-    p99_us: f64,
 }
 
 /// A load that writes [`DEPTH`] places at once at its pace, and how long each write took.
@@ -94,7 +79,8 @@ impl Load {
     }
 }
 
-fn measure(case: &Case) -> Outcome {
+/// Measures one case, and returns its figures as a JSON object.
+pub fn amplification(case: &Case) -> Value {
     let geometry = Geometry::for_device(DISK_BYTES, SEGMENT_BYTES).expect("a valid layout");
     let mut solo = Solo::new(geometry, Limits::default(), DiskModel::FLASH);
     let capacity = solo.space().capacity_blocks;
@@ -108,16 +94,21 @@ fn measure(case: &Case) -> Outcome {
     let (middle, work) = (solo.disk().written(), solo.work());
     load.write(&mut solo, stretch * MEASURED);
     let (written, now) = (solo.disk().written().since(&middle), solo.work());
-    Outcome {
-        client_bytes: stretch * MEASURED / (case.write_bytes * DEPTH) * (case.write_bytes * DEPTH),
-        written,
-        total_before: middle.since(&before).total() as f64 / stretch as f64,
-        checkpoints: now.checkpoints - work.checkpoints,
-        segments_emptied: now.segments_emptied - work.segments_emptied,
-        blocks_moved: now.blocks_moved - work.blocks_moved,
-        p50_us: load.percentile_us(500),
-        p99_us: load.percentile_us(990),
-    }
+    let client_bytes: u64 = stretch * MEASURED / (case.write_bytes * DEPTH) * (case.write_bytes * DEPTH);
+    let share = |bytes: u64| rounded(bytes as f64 / client_bytes as f64);
+    // The nearer this is to the measured stretch's amplification, the steadier the state.
+    let amplification_before: f64 = middle.since(&before).total() as f64 / stretch as f64;
+    let emptied_blocks: u64 = (now.segments_emptied - work.segments_emptied) * (SEGMENT_BYTES / BLOCK - 1);
+    let victims_live: f64 = (now.blocks_moved - work.blocks_moved) as f64 / emptied_blocks.max(1) as f64;
+    json!({
+        "fill_percent": case.fill_percent, "pattern": case.pattern.name(), "write_bytes": case.write_bytes,
+        "disk_bytes": DISK_BYTES, "client_bytes": client_bytes,
+        "amplification": share(written.total()), "amplification_before": rounded(amplification_before),
+        "payload": share(written.payload), "headers": share(written.headers), "moved": share(written.moved),
+        "checkpoints": share(written.checkpoints), "checkpoints_count": now.checkpoints - work.checkpoints,
+        "victims_live": rounded(victims_live),
+        "p50_us": rounded(load.percentile_us(500)), "p99_us": rounded(load.percentile_us(990)),
+    })
 }
 
 /// A volume of this size, all of it written once.
@@ -151,23 +142,6 @@ fn fill(solo: &mut Solo, device: DeviceId, blocks: std::ops::Range<u64>) {
         solo.take();
         under_way -= 1;
     }
-}
-
-/// Measures one case; an object of its figures.
-pub fn amplification(case: &Case) -> Value {
-    let outcome = measure(case);
-    let share = |bytes: u64| rounded(bytes as f64 / outcome.client_bytes as f64);
-    let written = &outcome.written;
-    let segment_blocks = (SEGMENT_BYTES / BLOCK - 1) as f64;
-    json!({
-        "fill_percent": case.fill_percent, "pattern": case.pattern.name(), "write_bytes": case.write_bytes,
-        "disk_bytes": DISK_BYTES, "client_bytes": outcome.client_bytes,
-        "amplification": share(written.total()), "amplification_before": rounded(outcome.total_before),
-        "payload": share(written.payload), "headers": share(written.headers), "moved": share(written.moved),
-        "checkpoints": share(written.checkpoints), "checkpoints_count": outcome.checkpoints,
-        "victims_live": rounded(outcome.blocks_moved as f64 / (outcome.segments_emptied as f64 * segment_blocks).max(1.0)),
-        "p50_us": rounded(outcome.p50_us), "p99_us": rounded(outcome.p99_us),
-    })
 }
 
 fn rounded(value: f64) -> f64 {

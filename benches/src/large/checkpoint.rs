@@ -21,6 +21,12 @@ use crate::solo::{DISK, Disk};
 /// As long as the chunks that a core writes.
 const CHUNK_BLOCKS: u64 = 64;
 const BODY_BYTES: usize = (256 << 10) - chunk::CHUNK_HEAD_BYTES;
+/// The predecessor of a chunk that has none.
+const NO_CHUNK: TablePlace = TablePlace {
+    block: 0,
+    blocks: 0,
+    chunks: 0,
+};
 
 /// Writes the directory, the table and the anchors. Other groups keep their state.
 pub(super) fn age(disk: &mut impl Disk, layout: &Layout) {
@@ -73,11 +79,7 @@ pub(super) fn age(disk: &mut impl Disk, layout: &Layout) {
             slots: layout.blocks,
         }],
     });
-    place.table = TablePlace {
-        block: 0,
-        blocks: 0,
-        chunks: 0,
-    };
+    place.table = NO_CHUNK;
     for body in table.encode().chunks(BODY_BYTES) {
         place.table = write_chunk(
             disk,
@@ -102,13 +104,8 @@ fn write_directory(disk: &mut impl Disk, layout: &Layout, generation: u64, writt
             entries.close();
         }
         while let Some((body, last)) = entries.pop() {
-            let none: TablePlace = TablePlace {
-                block: 0,
-                blocks: 0,
-                chunks: 0,
-            };
             let TablePlace { block, blocks, .. } =
-                write_chunk(disk, (ChunkKind::Directory, generation), &body, none, written);
+                write_chunk(disk, (ChunkKind::Directory, generation), &body, NO_CHUNK, written);
             let until: SweepPosition = SweepPosition {
                 round: 0,
                 key: LeafKey {

@@ -30,11 +30,8 @@ pub(super) fn run(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let mut measure = |name: &'static str, job: Job| -> Result<Figures> {
         let before_us: u64 = cluster.cpu_us()?;
         let figures = progress::during(&format!("fio {name}"), |_| job.run())?;
-        report.speed.push((
-            name,
-            figures,
-            float(cluster.cpu_us()? - before_us) / float(figures.requests.max(1)),
-        ));
+        let cpu_us: f64 = (cluster.cpu_us()? - before_us) as f64 / figures.requests.max(1) as f64;
+        report.speed.push((name, figures, cpu_us));
         Ok(figures)
     };
     // First the whole volume, so that no read finds a hole. The writes are limited by bytes too: space is not reclaimed yet.
@@ -47,7 +44,7 @@ pub(super) fn run(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let after = written(cluster)?;
     measure("randread-4k-qd32", job("randread", "4k", 32).with("io_size=64G"))?;
     for (index, engine) in cluster.engines.iter().enumerate() {
-        let ratio = float(after[index] - before[index]) / float(accepted.max(1));
+        let ratio = (after[index] - before[index]) as f64 / accepted.max(1) as f64;
         report.write_amplification.push((engine.config.name.clone(), ratio));
     }
     Ok(())
@@ -60,10 +57,4 @@ fn written(cluster: &Cluster) -> Result<Vec<u64>> {
         .iter()
         .map(|engine| procfs::written_bytes(engine.pid()?))
         .collect()
-}
-
-/// Counts of this size are exact as floating point.
-#[expect(clippy::cast_precision_loss, reason = "the bytes of a demo stay far below 2^53")]
-fn float(value: u64) -> f64 {
-    value as f64
 }

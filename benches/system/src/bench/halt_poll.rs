@@ -62,15 +62,14 @@ impl fmt::Display for Wanted {
 /// The setting as it was found; put back when this is dropped.
 #[derive(Debug)]
 pub(super) struct HaltPoll {
-    /// Nanoseconds before this; nothing where the kernel has no such setting.
-    found_ns: Option<u64>,
-    changed: bool,
+    /// The earlier value in nanoseconds, if it was changed.
+    restore_ns: Option<u64>,
 }
 
 impl HaltPoll {
     /// Reads the setting, and changes it if asked to.
     pub(super) fn set(wanted: Wanted) -> Result<Self> {
-        let found_ns = match fs::read_to_string(SETTING) {
+        let found_ns: Option<u64> = match fs::read_to_string(SETTING) {
             Ok(text) => Some(
                 text.trim()
                     .parse()
@@ -79,21 +78,17 @@ impl HaltPoll {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error).with_context(|| format!("cannot read {SETTING}")),
         };
-        let changed = match (wanted, found_ns) {
-            (Wanted::Keep, _) | (Wanted::Default, None) => false,
-            (Wanted::Default, Some(_)) => {
-                write(DEFAULT_US * 1000)?;
-                true
-            }
-            (Wanted::Micros(micros), Some(_)) => {
-                write(u64::from(micros) * 1000)?;
-                true
-            }
+        let wanted_us: Option<u64> = match (wanted, found_ns) {
+            (Wanted::Keep, _) | (Wanted::Default, None) => None,
+            (Wanted::Default, Some(_)) => Some(DEFAULT_US),
+            (Wanted::Micros(micros), Some(_)) => Some(micros.into()),
             (Wanted::Micros(micros), None) => bail!(
                 "--halt-poll-us {micros}: this kernel has no {SETTING} (not a virtual machine, or another idle governor)"
             ),
         };
-        Ok(Self { found_ns, changed })
+        wanted_us.map(|micros| write(micros * 1000)).transpose()?;
+        let restore_ns: Option<u64> = wanted_us.and(found_ns);
+        Ok(Self { restore_ns })
     }
 
     /// A line for people.
@@ -102,7 +97,7 @@ impl HaltPoll {
             return Ok("halt polling: not a setting of this kernel".to_owned());
         }
         let now: u64 = fs::read_to_string(SETTING)?.trim().parse()?;
-        let changed = if self.changed { ", for this run only" } else { "" };
+        let changed = self.restore_ns.map_or("", |_| ", for this run only");
         let hint = if now == 0 {
             ": every wake-up of an idle processor waits for the hypervisor; the kernel's default is 200 us"
         } else {
@@ -114,7 +109,7 @@ impl HaltPoll {
 
 impl Drop for HaltPoll {
     fn drop(&mut self) {
-        if let (true, Some(found_ns)) = (self.changed, self.found_ns)
+        if let Some(found_ns) = self.restore_ns
             && let Err(error) = write(found_ns)
         {
             eprintln!("{error:#}; put {found_ns} back by hand");

@@ -169,11 +169,10 @@ impl Row {
         cpu_us: u64,
         load_average: f64,
     ) -> Self {
-        let requests = figures.requests.max(1);
         let cpu_us_per_io = if system == System::Raw {
             0.0
         } else {
-            float(cpu_us) / float(requests)
+            cpu_us as f64 / figures.requests.max(1) as f64
         };
         Self {
             workload,
@@ -206,22 +205,22 @@ impl Row {
     /// Loads that ran one after the other, as one. The latencies are those of the median part, but for the longest.
     pub(super) fn together(parts: Vec<Self>) -> Self {
         let sum = |of: fn(&Self) -> f64| parts.iter().map(of).sum::<f64>();
-        let seconds: f64 = sum(|part| float(part.figures.requests) / part.figures.iops);
-        let cpu_us: f64 = sum(|part| float(part.figures.requests) * part.cpu_us_per_io);
+        let seconds: f64 = sum(|part| part.figures.requests as f64 / part.figures.iops);
+        let cpu_us: f64 = sum(|part| part.figures.requests as f64 * part.cpu_us_per_io);
         let longest_us: f64 = parts.iter().map(|part| part.figures.longest_us).fold(0.0, f64::max);
         let requests: u64 = parts.iter().map(|part| part.figures.requests).sum();
         let bytes: u64 = parts.iter().map(|part| part.figures.bytes).sum();
         let median: Self = Self::median(parts.into_iter().map(|part| vec![part]).collect()).remove(0);
         Self {
             figures: Figures {
-                iops: float(requests) / seconds,
-                mib_per_s: float(bytes) / f64::from(1 << 20) / seconds,
+                iops: requests as f64 / seconds,
+                mib_per_s: bytes as f64 / f64::from(1 << 20) / seconds,
                 longest_us,
                 bytes,
                 requests,
                 ..median.figures
             },
-            cpu_us_per_io: cpu_us / float(requests),
+            cpu_us_per_io: cpu_us / requests as f64,
             ..median
         }
     }
@@ -352,14 +351,9 @@ pub(super) fn json(rows: &[Row]) -> Value {
     rows.iter().map(|row| row.json(rows)).collect()
 }
 
-fn round(value: f64) -> f64 {
+/// Rounds to one decimal, as in the tables and the JSON.
+pub(super) fn round(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
-}
-
-/// Counts of this size are exact as floating point.
-#[expect(clippy::cast_precision_loss, reason = "a benchmark's counts stay far below 2^53")]
-fn float(value: u64) -> f64 {
-    value as f64
 }
 
 #[cfg(test)]

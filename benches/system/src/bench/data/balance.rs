@@ -45,9 +45,7 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
     let options = ClusterOptions {
         balance_after_s: Some(5),
         engines: 5,
-        disk_bytes: stage.disk_bytes.unwrap_or(1 << 30),
-        dir: Some(stage.dir.join("cluster")),
-        ..ClusterOptions::for_measuring()
+        ..stage.options("cluster", 1 << 30)
     };
     let mut cluster = Cluster::start(stage.binaries()?, &options)?;
     progress::during("balance: making the volumes", |_| {

@@ -9,7 +9,7 @@ use cairn_support::{KillOnDrop, apt, progress};
 use cairn_tests::{Cluster, ClusterOptions, Tool, ports, wait};
 use serde_json::{Value, json};
 
-use super::{Report, Stage};
+use super::{Report, Stage, median};
 
 pub(super) const VOLUME_MIB: u64 = 256;
 /// The client has no random addresses. This stride, near the golden section of the volume, scatters them and visits every block.
@@ -85,10 +85,8 @@ pub(super) fn iops(url: &str, depth: u32, count: u32) -> Result<f64> {
 pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
     apt::ensure(&[apt::QEMU, apt::QEMU_ISCSI])?;
     let options: ClusterOptions = ClusterOptions {
-        disk_bytes: stage.disk_bytes.unwrap_or(3 << 30),
-        dir: Some(stage.dir.join("iscsi")),
         iscsi_host: Some("127.0.0.1"),
-        ..ClusterOptions::for_measuring()
+        ..stage.options("iscsi", 3 << 30)
     };
     let binaries: &cairn_tests::Binaries = stage.binaries()?;
     let cluster: Cluster = progress::during("iscsi: starting three engines", |_| Cluster::start(binaries, &options))?;
@@ -119,10 +117,7 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
                 iops(url, depth, count * stage.seconds).map(|iops| rounds[index].push(iops))
             })
         })?;
-        let medians @ [nbd, iscsi, single, tgt] = rounds.map(|mut rounds| {
-            rounds.sort_by(f64::total_cmp);
-            rounds[rounds.len() / 2]
-        });
+        let medians @ [nbd, iscsi, single, tgt] = rounds.map(median);
         report.add(
             [
                 &[depth.to_string()][..],

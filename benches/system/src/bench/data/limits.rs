@@ -18,45 +18,20 @@ const VOLUME_BYTES: u64 = 64 << 20;
 /// The accuracy is promised over so long.
 const SECONDS: u32 = 10;
 
-/// Flags of `cairn volume limit`, the load, and what the figures are to be: requests or MiB a second.
-struct Case {
-    flags: &'static [&'static str],
-    workload: (&'static str, &'static str, u32),
-    iops: f64,
-    mib_per_s: f64,
+/// What `cairn volume limit` is given.
+#[derive(Clone, Copy)]
+enum Limit {
+    Iops(u32),
+    MibPerS(u32),
 }
 
-const CASES: [Case; 5] = [
-    Case {
-        flags: &["--iops", "100"],
-        workload: ("randwrite", "4k", 32),
-        iops: 100.0,
-        mib_per_s: 0.0,
-    },
-    Case {
-        flags: &["--iops", "1000"],
-        workload: ("randwrite", "4k", 32),
-        iops: 1000.0,
-        mib_per_s: 0.0,
-    },
-    Case {
-        flags: &["--iops", "2000"],
-        workload: ("randread", "16k", 32),
-        iops: 2000.0,
-        mib_per_s: 0.0,
-    },
-    Case {
-        flags: &["--bandwidth", "10MiB"],
-        workload: ("randwrite", "64k", 16),
-        iops: 0.0,
-        mib_per_s: 10.0,
-    },
-    Case {
-        flags: &["--bandwidth", "50MiB"],
-        workload: ("randread", "1M", 8),
-        iops: 0.0,
-        mib_per_s: 50.0,
-    },
+/// Each limit, with fio's pattern, block size and queue depth.
+const CASES: [(Limit, (&str, &str, u32)); 5] = [
+    (Limit::Iops(100), ("randwrite", "4k", 32)),
+    (Limit::Iops(1000), ("randwrite", "4k", 32)),
+    (Limit::Iops(2000), ("randread", "16k", 32)),
+    (Limit::MibPerS(10), ("randwrite", "64k", 16)),
+    (Limit::MibPerS(50), ("randread", "1M", 8)),
 ];
 
 pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
@@ -86,17 +61,20 @@ fn accuracy(cluster: &Cluster) -> Result<Report> {
         &["limit", "load", "allowed", "measured", "deviation %"],
         "allowed: requests or MiB a second. A burst of 100 ms, which is one in a hundred over ten seconds, is part of measured.",
     );
-    for case in CASES {
-        let (rw, block_size, depth) = case.workload;
-        let words = case.flags.join(" ");
-        limit(cluster, case.flags)?;
+    for (case, workload) in CASES {
+        let (rw, block_size, depth) = workload;
+        let (flag, value): (&str, String) = match case {
+            Limit::Iops(iops) => ("--iops", iops.to_string()),
+            Limit::MibPerS(mib) => ("--bandwidth", format!("{mib}MiB")),
+        };
+        let words = format!("{flag} {value}");
+        limit(cluster, &[flag, &value])?;
         let figures = progress::during(&format!("limits: {words}, {rw} {block_size} qd{depth}"), |_| {
-            job(cluster, 0, "limited", case.workload, VOLUME_BYTES, SECONDS).run()
+            job(cluster, 0, "limited", workload, VOLUME_BYTES, SECONDS).run()
         })?;
-        let (allowed, measured) = if case.iops > 0.0 {
-            (case.iops, figures.iops)
-        } else {
-            (case.mib_per_s, figures.mib_per_s)
+        let (allowed, measured) = match case {
+            Limit::Iops(iops) => (f64::from(iops), figures.iops),
+            Limit::MibPerS(mib) => (f64::from(mib), figures.mib_per_s),
         };
         let deviation = (measured / allowed - 1.0) * 100.0;
         report.add(
@@ -144,7 +122,6 @@ fn change(cluster: &Cluster) -> Result<Report> {
                 anyhow::Ok((figures, changed.as_secs_f64() * 1000.0, took.as_secs_f64() * 1000.0))
             })
         })?;
-        #[allow(clippy::cast_precision_loss, reason = "milliseconds since 1970 are exact in 53 bits")]
         let first = (changed_unix_ms - figures.began_unix_ms as f64) / 1000.0;
         let allowed = f64::from(before) * first + f64::from(after) * (f64::from(SECONDS) - first);
         let measured = figures.iops * f64::from(SECONDS);

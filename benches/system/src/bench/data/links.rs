@@ -6,7 +6,7 @@ use cairn_tests::fio::Figures;
 use cairn_tests::{Cluster, ClusterOptions};
 use serde_json::json;
 
-use super::{Report, Stage, job, round};
+use super::{Report, Stage, job, median, round};
 
 const DISK_BYTES: u64 = 4 << 30;
 /// The volume of each cluster.
@@ -31,10 +31,8 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
 
 fn cluster(stage: &Stage, volume: &str, is_certified: bool) -> Result<Cluster> {
     let options = ClusterOptions {
-        disk_bytes: stage.disk_bytes.unwrap_or(DISK_BYTES),
-        dir: Some(stage.dir.join(volume)),
         is_certified,
-        ..ClusterOptions::for_measuring()
+        ..stage.options(volume, DISK_BYTES)
     };
     let binaries = stage.binaries()?;
     progress::during(&format!("links: starting three engines, {volume}"), |_| {
@@ -70,7 +68,7 @@ fn compare(stage: &Stage, places: [(&Cluster, &str); 2]) -> Result<Report> {
         if !stage.loads.is_empty() && !stage.loads.iter().any(|wanted| name.contains(wanted)) {
             continue;
         }
-        let mut rounds = [Vec::new(), Vec::new()];
+        let mut rounds: [Vec<Figures>; 2] = Default::default();
         for round in 1..=stage.rounds {
             // Whoever comes second finds a busier machine: they take turns at that.
             let mut turns: Vec<_> = places.into_iter().zip(&mut rounds).collect();
@@ -84,14 +82,13 @@ fn compare(stage: &Stage, places: [(&Cluster, &str); 2]) -> Result<Report> {
                 })?);
             }
         }
-        let [plain_us, secret_us] = rounds.each_ref().map(|round| median(round, |figures| figures.p50_us));
-        let [plain_rate, secret_rate] = rounds
-            .each_ref()
-            .map(|round| median(round, |figures| figures.mib_per_s));
+        let medians = |figure: fn(&Figures) -> f64| rounds.each_ref().map(|own| median(own.iter().map(figure)));
+        let [plain_us, secret_us] = medians(|figures| figures.p50_us);
+        let [plain_rate, secret_rate] = medians(|figures| figures.mib_per_s);
         // Of neighbours in time, since the machine is not the same for long.
         let pairs = rounds[1].iter().zip(&rounds[0]);
         let ratio =
-            |figure: fn(&Figures) -> f64| middle(pairs.clone().map(|(secret, plain)| figure(secret) / figure(plain)));
+            |figure: fn(&Figures) -> f64| median(pairs.clone().map(|(secret, plain)| figure(secret) / figure(plain)));
         let (times, rates) = (ratio(|figures| figures.p50_us), ratio(|figures| figures.mib_per_s));
         report.add(
             vec![
@@ -111,14 +108,4 @@ fn compare(stage: &Stage, places: [(&Cluster, &str); 2]) -> Result<Report> {
         );
     }
     Ok(report)
-}
-
-fn median(rounds: &[Figures], figure: impl Fn(&Figures) -> f64) -> f64 {
-    middle(rounds.iter().map(figure))
-}
-
-fn middle(figures: impl Iterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.collect();
-    figures.sort_by(f64::total_cmp);
-    figures.get(figures.len() / 2).copied().unwrap_or_default()
 }

@@ -30,6 +30,7 @@ use cairn_tests::{Binaries, Cluster, ClusterOptions, procfs};
 use serde_json::{Map, Value, json};
 
 use super::Options;
+use super::report::round;
 
 pub(super) use large::LargeOptions;
 
@@ -186,13 +187,18 @@ impl Stage {
         path.map(PathBuf::as_path)
     }
 
-    /// Three engines with disks of this size, unless another was asked for, in a directory that is gone with the run.
-    fn cluster(&self, name: &str, disk_bytes: u64) -> Result<Cluster> {
-        let options = ClusterOptions {
+    /// Options for three engines in the folder `name`, with disks of this size unless `--disk-mib` is given.
+    fn options(&self, name: &str, disk_bytes: u64) -> ClusterOptions {
+        ClusterOptions {
             disk_bytes: self.disk_bytes.unwrap_or(disk_bytes),
             dir: Some(self.dir.join(name)),
             ..ClusterOptions::for_measuring()
-        };
+        }
+    }
+
+    /// Starts a cluster with [`Self::options`].
+    fn cluster(&self, name: &str, disk_bytes: u64) -> Result<Cluster> {
+        let options: ClusterOptions = self.options(name, disk_bytes);
         let binaries = self.binaries()?;
         progress::during(&format!("{name}: starting three engines"), |_| {
             Cluster::start(binaries, &options)
@@ -268,7 +274,9 @@ pub(super) fn run(options: &Options) -> Result<()> {
     write_json(options.json.as_deref(), &Value::Object(object))
 }
 
-/// A figure with one decimal, as it stands in the tables and the JSON.
-fn round(value: f64) -> f64 {
-    (value * 10.0).round() / 10.0
+/// The median of at least one value; of an even number, the greater of the two in the middle.
+fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut sorted: Vec<f64> = values.into_iter().collect();
+    sorted.sort_by(f64::total_cmp);
+    sorted[sorted.len() / 2]
 }

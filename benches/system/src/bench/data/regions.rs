@@ -12,10 +12,6 @@ use super::{Report, Stage, job, round};
 const VOLUMES: u32 = 4;
 const VOLUME_BYTES: u64 = 32 << 20;
 
-fn cpu_us(cluster: &Cluster) -> Result<f64> {
-    Ok(cluster.cpu_us()? as f64)
-}
-
 /// The results of `work` for each number, all at once.
 fn side_by_side<T: Send>(count: u32, work: &(dyn Fn(u32) -> Result<T> + Sync)) -> Result<Vec<T>> {
     thread::scope(|scope| {
@@ -46,17 +42,14 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
         };
         let mut cluster = Cluster::prepare(stage.binaries()?, &options)?;
         cluster.format_with(0, stage.disk_bytes.unwrap_or(3 << 30), &["--regions", regions])?;
-        cluster
-            .start_engines()
-            .and_then(|()| cluster.init())
-            .and_then(|()| cluster.wait_ready())?;
+        cluster.found_formatted()?;
         for name in (0..VOLUMES).map(|number| format!("v{number}")) {
             cluster.create_volume(&name, VOLUME_BYTES)?;
             Client::connect(&cluster.engines[0].nbd_unix(), &name)?.write(0, &vec![1; VOLUME_BYTES.try_into()?])?;
         }
         let (mut row, mut object, seconds) = (vec![regions.to_owned()], json!({"regions": regions}), stage.seconds);
         for rw in ["randread", "randwrite"] {
-            let before: f64 = cpu_us(&cluster)?;
+            let before: u64 = cluster.cpu_us()?;
             let done = side_by_side(VOLUMES, &|number| {
                 job(
                     &cluster,
@@ -68,8 +61,8 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
                 )
                 .run()
             })?;
-            let each: f64 =
-                round((cpu_us(&cluster)? - before) / done.iter().map(|one| one.requests as f64).sum::<f64>());
+            let requests: u64 = done.iter().map(|one| one.requests).sum();
+            let each: f64 = round((cluster.cpu_us()? - before) as f64 / requests as f64);
             let iops: f64 = done.iter().map(|one| one.iops).sum();
             row.extend([format!("{each:.1}"), format!("{iops:.0}")]);
             object[rw] = json!({"cpu_us": each, "iops": iops.round()});

@@ -4,20 +4,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cairn_support::{apt, progress};
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::{Cluster, wait};
 use serde_json::{Value, json};
 
 use super::iscsi::{VOLUME_MIB, iops};
-use super::{Report, Stage};
+use super::{Report, Stage, median};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Few enough that no two are adjacent, so each is an entry of its own.
 const SCATTERED: u32 = 20_000;
-
-fn median(mut ratios: Vec<f64>) -> f64 {
-    ratios.sort_by(f64::total_cmp);
-    ratios[ratios.len() / 2]
-}
 
 fn write(cluster: &Cluster, volume: &str, count: u32) -> Result<f64> {
     iops(&cluster.engines[cluster.leader(volume)?].uri(volume), 32, count)
@@ -60,15 +55,8 @@ fn points(cluster: &Cluster, round: u32, count: u32) -> Result<f64> {
 
 pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
     apt::ensure(&[apt::QEMU])?;
-    let options: ClusterOptions = ClusterOptions {
-        disk_bytes: stage.disk_bytes.unwrap_or(5 << 30),
-        dir: Some(stage.dir.join("revert")),
-        ..ClusterOptions::for_measuring()
-    };
-    let (cluster, blocks): (Cluster, u32) = (
-        Cluster::start(stage.binaries()?, &options)?,
-        u32::try_from(VOLUME_MIB * 256)?,
-    );
+    let cluster: Cluster = stage.cluster("revert", 5 << 30)?;
+    let blocks: u32 = u32::try_from(VOLUME_MIB * 256)?;
     for name in ["plain", "points", "reverted"] {
         cluster.create_volume(name, VOLUME_MIB << 20)?;
         write(&cluster, name, blocks)?;
@@ -89,7 +77,7 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
         report.add(
             vec![
                 name.to_owned(),
-                format!("{:.2}", median(ratios.clone())),
+                format!("{:.2}", median(ratios.iter().copied())),
                 format!("{ratios:.2?}"),
             ],
             json!({"ratio": name, "rounds": ratios}),

@@ -7,7 +7,7 @@ use std::hash::Hasher as _;
 use std::io::{BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use cairn_tests::fio::Figures;
@@ -58,7 +58,7 @@ impl Client {
         // A rebuild skips blocks that are equal, so loads with different seeds write different bytes.
         let data = vec![load.seed.to_le_bytes()[0] | 0x80; usize::try_from(load.block_bytes)?];
         let mut place = data.clone();
-        let began_unix_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
+        let began_unix_ms = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
         let start = Instant::now();
         // Answers that come while it waits count a little too long: by the time between two requests at most.
         let wait_for = |number: u64| {
@@ -122,7 +122,6 @@ impl Client {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a benchmark's counts stay far below 2^53")]
 fn figures(samples: &Samples, load: &Load, start: Instant, began_unix_ms: u64) -> Figures {
     let end = Instant::now();
     let seconds = (end - start).as_secs_f64();

@@ -11,6 +11,7 @@ use cairn_tests::s3::Server;
 use cairn_tests::{Tool, wait};
 
 use super::{Bench, Report, add};
+use crate::bench::data::median;
 
 /// A 99th percentile varies from one run to the next.
 const ROUNDS: usize = 5;
@@ -63,7 +64,7 @@ impl Bench {
             figures[1].push(p99);
             self.command(&format!("delete {target}/data --force")).ok()?;
         }
-        let [alone, beside, rate] = figures.map(|mut all| *all.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
+        let [alone, beside, rate] = figures.map(median);
         add(report, what, &[alone, beside, 100.0 * beside / alone, rate].map(Some));
         Ok(())
     }

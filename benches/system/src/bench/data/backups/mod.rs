@@ -183,9 +183,7 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
     apt::ensure(&[CURL])?;
     let options = ClusterOptions {
         engines: 1,
-        disk_bytes: stage.disk_bytes.unwrap_or(7 << 30),
-        dir: Some(stage.dir.join("cluster")),
-        ..ClusterOptions::for_measuring()
+        ..stage.options("cluster", 7 << 30)
     };
     let cluster = Cluster::start(stage.binaries()?, &options)?;
     let mut bench = Bench {

@@ -109,9 +109,7 @@ impl AgedCluster {
 /// Forms the cluster and creates both volumes. Returns the size of the aged one: 80% of its disk's capacity.
 fn bootstrap(cluster: &mut Cluster, options: &ClusterOptions) -> Result<u64> {
     (1..options.engines).try_for_each(|engine| cluster.format(engine, options.disk_bytes))?;
-    cluster.start_engines()?;
-    cluster.init()?;
-    cluster.wait_ready()?;
+    cluster.found_formatted()?;
     let capacity: f64 = wait::until("the disk reports its capacity", TIMEOUT, || {
         Some(metric(&cluster.engines[0], "cairn_disk_capacity_bytes")?)
             .filter(|bytes| *bytes > 0.0)

@@ -10,7 +10,7 @@ use cairn_support::{product, progress};
 use cairn_tests::{Binaries, Cluster};
 use serde_json::json;
 
-use super::{Report, Stage, round};
+use super::{Report, Stage, median, round};
 use client::{Client, DEPTH_MAX, File};
 use site::Site;
 
@@ -106,10 +106,7 @@ fn compare(site: &Site, rounds: u32) -> Result<Report> {
         "Medians of rounds in turn. The client, both plugins, Ganesha and three engines share this machine.",
     );
     for ((title, _, _, depth), rates) in LOADS.into_iter().zip(rates) {
-        let [plain, cairn]: [f64; 2] = rates.map(|mut rates| {
-            rates.sort_by(f64::total_cmp);
-            round(rates[rates.len() / 2])
-        });
+        let [plain, cairn]: [f64; 2] = rates.map(median).map(round);
         let cells: [String; 3] = [
             format!("{plain:.0}"),
             format!("{cairn:.0}"),
