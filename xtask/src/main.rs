@@ -56,7 +56,7 @@ enum Command {
     /// Run random sequences of commands on two real clusters, and check them against a model.
     Lifecycle(Forwarded),
     /// Run whole clusters in simulation, from seeds, with every fault there is.
-    Sim(sim::Options),
+    Sim(Forwarded),
     /// Run a real Kubernetes cluster on this machine.
     Kube(Forwarded),
     /// Write Cairn's container image.
@@ -88,7 +88,7 @@ fn main() -> ExitCode {
         Command::Contain(job) => job.run(),
         Command::Demo(options) => demo::run(&options),
         Command::Faults(options) => faults::run(&options),
-        Command::Sim(options) => sim::run(&options),
+        Command::Sim(forwarded) => sim::run(&forwarded.rest),
         Command::Bench(_) | Command::Cost(_) | Command::Herd(_) => tools::forward(tools::BENCH),
         Command::Lifecycle(_) => tools::forward(tools::LIFECYCLE),
         Command::Kube(_) => tools::forward(tools::KUBE),

@@ -1,11 +1,11 @@
 //! `cargo xtask sim`: builds the simulator with optimisation and runs it.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::{cargo, root, target_dir};
-use clap::Args;
 
 /// The simulator's program.
 pub(crate) const PROGRAM: &str = "cairn-sim";
@@ -22,15 +22,6 @@ const BUILD: [&str; 7] = [
     "mutations",
 ];
 
-/// What `cargo xtask sim` takes: whatever the simulator does.
-#[derive(Debug, Args)]
-#[command(disable_help_flag = true)]
-pub(crate) struct Options {
-    /// Passed on; `cargo xtask sim --help` lists what there is.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    rest: Vec<String>,
-}
-
 /// Builds the optimised simulator.
 pub(crate) fn build() -> Result<()> {
     cargo::run("build the simulator", cargo::command().args(BUILD))
@@ -42,11 +33,11 @@ pub(crate) fn optimised() -> PathBuf {
 }
 
 /// Builds and runs the simulator.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run(args: &[OsString]) -> Result<()> {
     build()?;
     let mut command: Command = Command::new(optimised());
     let status: ExitStatus = command
-        .args(&options.rest)
+        .args(args)
         .current_dir(root())
         .status()
         .context("cannot run the simulator")?;

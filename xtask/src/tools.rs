@@ -28,7 +28,7 @@ pub(crate) const TIDY: &str = "xtask-tidy";
 pub(crate) struct Forwarded {
     /// Passed on; `--help` after the command lists what there is.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    rest: Vec<OsString>,
+    pub(crate) rest: Vec<OsString>,
 }
 
 /// Builds `program` and replaces this process with it, on the same command line.

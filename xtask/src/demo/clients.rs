@@ -13,8 +13,6 @@ use super::report::Report;
 const IMAGE_BYTES: u64 = 256 << 20;
 /// Blocks of 4 KiB in it.
 const IMAGE_BLOCKS: u64 = IMAGE_BYTES / 4096;
-/// What fills the image besides the source code: bytes that do not compress and do not repeat.
-const RANDOM_BYTES: &str = "64M";
 
 /// The image that the volume `image` must hold from now on.
 pub(super) struct Image {
@@ -78,21 +76,15 @@ fn make(dir: &Path) -> Result<Image> {
         .arg(&source)
         .dir(root())
         .ok()?;
+    // Bytes that do not compress and do not repeat.
     let random = source.join("random");
     Tool::new("dd")
         .args(["if=/dev/urandom", "bs=1M", "count=64", "status=none"])
-        .arg(of(&random))
+        .arg(format!("of={}", random.display()))
         .ok()?;
     image::ext4(dir, IMAGE_BYTES, &source)?;
-    ensure!(
-        fs::metadata(&random)?.len() == 64 << 20,
-        "the random file is not {RANDOM_BYTES}"
-    );
+    ensure!(fs::metadata(&random)?.len() == 64 << 20, "the random file is not 64M");
     Ok(Image { dir: dir.to_path_buf() })
-}
-
-fn of(path: &Path) -> String {
-    format!("of={}", path.display())
 }
 
 /// Copies the volume out and compares it with the image that went in.

@@ -110,16 +110,10 @@ fn parse(bytes: &[u8]) -> Result<Wants> {
         .context("no names of libraries")?;
     let strings = file.section_data_as_strtab(&strings)?;
     for entry in dynamic {
+        let text = || anyhow::Ok(strings.get(usize::try_from(entry.d_val())?)?.to_owned());
         match entry.d_tag {
-            DT_NEEDED => wants
-                .libraries
-                .push(strings.get(usize::try_from(entry.d_val())?)?.to_owned()),
-            DT_RPATH | DT_RUNPATH => wants.dirs.extend(
-                strings
-                    .get(usize::try_from(entry.d_val())?)?
-                    .split(':')
-                    .map(str::to_owned),
-            ),
+            DT_NEEDED => wants.libraries.push(text()?),
+            DT_RPATH | DT_RUNPATH => wants.dirs.extend(text()?.split(':').map(str::to_owned)),
             _ => {}
         }
     }

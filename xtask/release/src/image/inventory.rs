@@ -37,6 +37,11 @@ struct Package {
 }
 
 impl Inventory {
+    fn add(&mut self, from: From, name: &str, version: &str, licence: &str, texts: Vec<PathBuf>) {
+        let (key, licence) = ((from, name.to_owned(), version.to_owned()), licence.to_owned());
+        self.packages.insert(key, Package { licence, texts });
+    }
+
     /// Adds the Debian packages that these files belong to.
     pub(super) fn add_debian(&mut self, system: &System, files: &[PathBuf]) -> Result<()> {
         for name in owners(system, files)? {
@@ -48,11 +53,7 @@ impl Inventory {
             let name = name.split(':').next().unwrap_or_default().to_owned();
             let text = system.file("usr/share/doc").join(&name).join("copyright");
             let licence = debian_licences(&fs::read_to_string(&text).with_context(|| text.display().to_string())?);
-            let package = Package {
-                licence,
-                texts: vec![text],
-            };
-            self.packages.insert((From::Debian, name, version), package);
+            self.add(From::Debian, &name, &version, &licence, vec![text]);
         }
         Ok(())
     }
@@ -72,21 +73,13 @@ impl Inventory {
             .and_then(|line| line.rsplit_once(" go"))
             .map_or("", |(_, version)| version);
         let texts: Vec<PathBuf> = texts_in(Path::new(Tool::new("go").args(["env", "GOROOT"]).ok()?.stdout.trim()));
-        self.packages.insert(
-            (From::Go, "stdlib".to_owned(), runtime.to_owned()),
-            Package {
-                licence: "BSD-3-Clause".to_owned(),
-                texts,
-            },
-        );
+        self.add(From::Go, "stdlib", runtime, "BSD-3-Clause", texts);
         let cache = Tool::new("go").args(["env", "GOMODCACHE"]).ok()?.stdout;
         for (name, version) in modules {
             let dir = Path::new(cache.trim()).join(format!("{}@{version}", escape(&name)));
             let texts = texts_in(&dir);
             let licence = texts.iter().find_map(|text| recognise(&fs::read_to_string(text).ok()?));
-            let licence = licence.unwrap_or("see its sources").to_owned();
-            self.packages
-                .insert((From::Go, name, version), Package { licence, texts });
+            self.add(From::Go, &name, &version, licence.unwrap_or("see its sources"), texts);
         }
         Ok(())
     }
@@ -102,15 +95,12 @@ impl Inventory {
         ];
         let metadata = Tool::new("cargo").args(args).dir(source).ok()?.json()?;
         for krate in linked(&metadata, package)? {
-            let text = |key: &str| krate[key].as_str().unwrap_or_default().to_owned();
-            let manifest = text("manifest_path");
-            let dir = Path::new(&manifest).parent().context("a crate in no folder")?;
-            let package = Package {
-                licence: text("license"),
-                texts: texts_in(dir),
-            };
-            self.packages
-                .insert((From::Rust, text("name"), text("version")), package);
+            let text = |key: &str| krate[key].as_str().unwrap_or_default();
+            let dir = Path::new(text("manifest_path"))
+                .parent()
+                .context("a crate in no folder")?;
+            let (name, version): (&str, &str) = (text("name"), text("version"));
+            self.add(From::Rust, name, version, text("license"), texts_in(dir));
         }
         Ok(())
     }
@@ -240,13 +230,11 @@ fn go_modules(text: &str) -> Vec<(String, String)> {
 
 /// How the module cache writes a path: it must not depend on capitals.
 fn escape(module: &str) -> String {
-    module.chars().fold(String::new(), |mut text, letter| {
-        if letter.is_ascii_uppercase() {
-            text.push('!');
-        }
-        text.push(letter.to_ascii_lowercase());
-        text
-    })
+    let escaped = |letter: char| match letter {
+        'A'..='Z' => format!("!{}", letter.to_ascii_lowercase()),
+        _ => letter.to_string(),
+    };
+    module.chars().map(escaped).collect()
 }
 
 /// The files of a folder that hold licences and notices.

@@ -157,12 +157,8 @@ fn begin(out: &mut impl Write, path: &str, size: u64) -> Result<()> {
 
 /// A file ends at a full block.
 fn pad(out: &mut impl Write, size: u64) -> Result<()> {
-    const BLOCK: usize = 512;
-    let rest = usize::try_from(size % BLOCK as u64)?;
-    if rest > 0 {
-        out.write_all(&[0; BLOCK][rest..])?;
-    }
-    Ok(())
+    let zeros: usize = usize::try_from(size.next_multiple_of(512) - size)?;
+    Ok(out.write_all(&[0; 512][..zeros])?)
 }
 
 #[cfg(test)]

@@ -45,27 +45,23 @@ pub(super) fn write(folder: &Folder, work: &Path, registry: &str) -> Result<()> 
         serde_json::to_vec_pretty(&inventory.bill(version))?,
     )?;
     progress::during("archives and Debian packages", |_| {
-        built
-            .iter()
-            .try_for_each(|one @ (Platform(system, architecture, _), dir)| {
-                if *system == "linux" {
-                    let edition = Edition {
-                        version,
-                        architecture,
-                        programs: &Binaries::in_dir(dir)?,
-                        unix_s: source.unix_s,
-                        licences: Some(&licences),
-                    };
-                    deb::write_edition(
-                        &Binaries::in_dir(&built[0].1)?,
-                        &edition,
-                        &folder.file("cairn", &format!("{architecture}.deb")),
-                    )?;
-                }
-                ["cairn", "kubectl-cairn"]
-                    .iter()
-                    .try_for_each(|name| write_archive(folder, name, one, texts.clone()))
-            })
+        for one @ (Platform(system, architecture, _), dir) in &built {
+            if *system == "linux" {
+                let edition = Edition {
+                    version,
+                    architecture,
+                    programs: &Binaries::in_dir(dir)?,
+                    unix_s: source.unix_s,
+                    licences: Some(&licences),
+                };
+                let package: PathBuf = folder.file("cairn", &format!("{architecture}.deb"));
+                deb::write_edition(&Binaries::in_dir(&built[0].1)?, &edition, &package)?;
+            }
+            for name in ["cairn", "kubectl-cairn"] {
+                write_archive(folder, name, one, texts.clone())?;
+            }
+        }
+        Ok(())
     })?;
     let notes: String = format!(
         "# Cairn {version}\n\n- Chart: `oci://{registry}/charts/cairn`\n- Image: `{registry}/cairn:{version}@{digest}`\n\

@@ -44,22 +44,14 @@ pub(super) fn write(folder: &Folder, downloads: &str) -> Result<()> {
 
 /// Installs the archive of each platform, and runs that of this one.
 pub(super) fn run(folder: &Folder) -> Result<()> {
-    let (krew, manifest): (PathBuf, Value) = (
-        go::program(KREW.0, KREW.1)?,
-        serde_json::from_slice(&fs::read(folder.krew())?)?,
-    );
+    let krew: PathBuf = go::program(KREW.0, KREW.1)?;
+    let manifest: Value = serde_json::from_slice(&fs::read(folder.krew())?)?;
     for platform in manifest["spec"]["platforms"].as_array().into_iter().flatten() {
         let [system, architecture] =
             ["os", "arch"].map(|label| platform["selector"]["matchLabels"][label].as_str().unwrap_or_default());
-        let (root, archive) = (
-            tempfile::tempdir()?,
-            platform["uri"]
-                .as_str()
-                .unwrap_or_default()
-                .rsplit('/')
-                .next()
-                .unwrap_or_default(),
-        );
+        let root = tempfile::tempdir()?;
+        let uri: &str = platform["uri"].as_str().unwrap_or_default();
+        let archive: &str = uri.rsplit('/').next().unwrap_or_default();
         // It wants an index, and reads nothing of it here.
         fs::create_dir_all(root.path().join("index/default/.git"))?;
         let install = Tool::new(&krew)

@@ -42,19 +42,14 @@ impl Set {
     pub(super) fn unpack(self, source: &Path, dir: &Path, architecture: &str) -> Result<System> {
         let file: String = fs::read_to_string(source.join(FILE))?;
         let time: Option<&str> = file.lines().find_map(|line| line.strip_prefix(TIME));
-        let (pinned, release): (Vec<&str>, &str) = match self {
-            Self::Tools => (self.pinned(&file, architecture), ""),
-            Self::Ganesha => (self.pinned(&file, architecture), debian::GANESHA_RELEASE),
+        let pinned: Vec<&str> = self.pinned(&file, architecture);
+        let release: &str = match self {
+            Self::Tools => "",
+            Self::Ganesha => debian::GANESHA_RELEASE,
         };
         println!("unpacking for {architecture}: {} pinned packages", pinned.len());
-        debian::unpack_as_of(
-            time.context("the pins have no time")?,
-            dir,
-            architecture,
-            release,
-            &pinned,
-        )
-        .context(
+        let time: &str = time.context("the pins have no time")?;
+        debian::unpack_as_of(time, dir, architecture, release, &pinned).context(
             "neither this machine's sources nor Debian's archive have the pinned packages: name another archive in \
              CAIRN_DEBIAN_ARCHIVE, or run `cargo xtask release --update-pins`",
         )?;

@@ -174,21 +174,15 @@ impl Scheduler {
         let file: File = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
         let mut command: Command = Command::new(&self.launcher);
         command.args(["contain", "--cpu"]).arg(cpu_file(&log));
+        if self.isolates && matches!(job.load, Load::Slots(_) | Load::Long) {
+            command.arg("--isolated");
+        }
         match job.load {
             // It gets only the CPU time that others leave, so it has no deadline; and it opens no socket.
-            Load::Background => &mut command,
-            Load::Slots(_) => command
-                .args(["--deadline", TEST_DEADLINE_S])
-                .args(self.isolates.then_some("--isolated")),
-            Load::Long => command
-                .args(["--deadline", MACHINE_DEADLINE_S])
-                .args(self.isolates.then_some("--isolated")),
-            Load::Machine => command.args(["--deadline", MACHINE_DEADLINE_S]),
+            Load::Background => command.arg("--").args(IN_BACKGROUND),
+            Load::Slots(_) => command.args(["--deadline", TEST_DEADLINE_S, "--"]),
+            Load::Long | Load::Machine => command.args(["--deadline", MACHINE_DEADLINE_S, "--"]),
         };
-        command.arg("--");
-        if job.load == Load::Background {
-            command.args(IN_BACKGROUND);
-        }
         command
             .args(&job.command)
             .current_dir(&job.dir)
