@@ -7,10 +7,12 @@ use super::pages::resolve;
 use super::source::Tree;
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
-    let pages = || tree.pages.iter().filter(|(path, _)| path.ends_with(".md"));
-    let known: BTreeMap<&str, BTreeSet<String>> = pages().map(|(path, text)| (path.as_str(), anchors(text))).collect();
+    let known: BTreeMap<&str, BTreeSet<String>> = tree
+        .markdown()
+        .map(|(path, text)| (path.as_str(), anchors(text)))
+        .collect();
     let mut findings: Vec<Finding> = Vec::new();
-    for (path, text) in pages() {
+    for (path, text) in tree.markdown() {
         for (line, number) in text.lines().zip(1..) {
             let targets = line
                 .split("](")
@@ -58,20 +60,9 @@ mod tests {
 
     #[test]
     fn finds_a_link_to_a_heading_that_is_gone() {
-        let page = |path: &str, text: &str| (path.to_owned(), text.to_owned());
-        let tree: Tree = Tree {
-            pages: vec![
-                page(
-                    "docs/a/one.md",
-                    "## Why is `cairn status` red?\n## Twice\n## Twice\n```\n# comment\n```",
-                ),
-                page(
-                    "docs/two.md",
-                    "# Top\n[a](a/one.md#why-is-cairn-status-red) [b](#top) [c](a/one.md#twice-1)\n[d](a/one.md#comment)\n[e](#gone)",
-                ),
-            ],
-            ..Tree::default()
-        };
+        let one = "## Why is `cairn status` red?\n## Twice\n## Twice\n```\n# comment\n```";
+        let two = "# Top\n[a](a/one.md#why-is-cairn-status-red) [b](#top) [c](a/one.md#twice-1)\n[d](a/one.md#comment)\n[e](#gone)";
+        let tree = Tree::of_pages(&[("docs/a/one.md", one), ("docs/two.md", two)]);
         assert!(check(&tree).iter().map(|finding| finding.line).eq([3, 4]));
     }
 }

@@ -28,10 +28,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 fn is_turned_off(tree: &Tree, manifest: &Manifest) -> bool {
-    let name: Option<&str> = manifest
-        .text
-        .lines()
-        .find_map(|line| line.strip_prefix("name = \"")?.strip_suffix('"'));
+    let name: Option<&str> = manifest.package_name();
     let workspace = tree.manifests.iter().filter(|root| root.path == "Cargo.toml");
     workspace
         .flat_map(|root| root.text.lines())
@@ -46,7 +43,7 @@ mod tests {
     fn finds_an_assertion_that_no_build_runs() {
         let found = |profile: &str| -> usize {
             let mut tree: Tree = Tree::of("a/src/x.rs", "fn f() { debug_assert_eq!(1, 2); }");
-            for (path, text) in [("Cargo.toml", profile), ("a/Cargo.toml", "name = \"one\"")] {
+            for (path, text) in [("Cargo.toml", profile), ("a/Cargo.toml", "[package]\nname = \"one\"")] {
                 tree.manifests.push(Manifest {
                     path: path.to_owned(),
                     text: text.to_owned(),

@@ -42,35 +42,24 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 fn one(manifest: &Manifest) -> Vec<Finding> {
-    let Some(name) = package_name(&manifest.text) else {
+    let Some(name) = manifest.package_name() else {
         return Vec::new();
     };
     // A fuzz crate stands beside the crate that it fuzzes.
     if manifest.path.ends_with("/fuzz/Cargo.toml") {
         return Vec::new();
     }
-    let Some(own) = layer(&name) else {
-        return vec![Finding::new(
-            &manifest.path,
-            1,
-            format!("{name} has no place in the layers of the tidy rule"),
-        )];
+    let finding = |line: usize, what: &str| Finding::new(&manifest.path, line, format!("{name} {what}"));
+    let Some(own) = layer(name) else {
+        return vec![finding(1, "has no place in the layers of the tidy rule")];
     };
     let mut findings = Vec::new();
     for (line, dependency) in dependencies(&manifest.text) {
         let Some(theirs) = layer(&dependency) else { continue };
         if theirs >= own {
-            findings.push(Finding::new(
-                &manifest.path,
-                line,
-                format!("{name} must not depend on {dependency}"),
-            ));
-        } else if STAND_ALONE.contains(&name.as_str()) && !JUDGES.contains(&dependency.as_str()) {
-            findings.push(Finding::new(
-                &manifest.path,
-                line,
-                format!("{name} must not link {dependency}"),
-            ));
+            findings.push(finding(line, &format!("must not depend on {dependency}")));
+        } else if STAND_ALONE.contains(&name) && !JUDGES.contains(&dependency.as_str()) {
+            findings.push(finding(line, &format!("must not link {dependency}")));
         }
     }
     findings
@@ -78,12 +67,6 @@ fn one(manifest: &Manifest) -> Vec<Finding> {
 
 fn layer(name: &str) -> Option<usize> {
     LAYERS.iter().position(|row| row.contains(&name))
-}
-
-fn package_name(text: &str) -> Option<String> {
-    let mut lines = text.lines().skip_while(|line| line.trim() != "[package]");
-    let value = lines.find_map(|line| line.trim().strip_prefix("name = "))?;
-    Some(value.trim_matches('"').to_owned())
 }
 
 /// The dependencies of a manifest, of all kinds, with their lines.

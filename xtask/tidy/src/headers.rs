@@ -6,6 +6,7 @@ use super::source::Tree;
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for source in &tree.sources {
+        let mut find = |what: &str| findings.push(Finding::new(&source.path, 1, what));
         // A build script and a fuzz target may begin with an inner attribute.
         let mut lines = source
             .text
@@ -13,21 +14,11 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             .skip_while(|line| line.starts_with("#!") || line.is_empty());
         let first = lines.next().unwrap_or_default();
         if !first.starts_with("//!") {
-            findings.push(Finding::new(
-                &source.path,
-                1,
-                "does not begin with //! and a sentence that says what it is",
-            ));
+            find("does not begin with //! and a sentence that says what it is");
         }
-        if source.path.ends_with("src/lib.rs") {
-            let is_list = |item: &syn::Item| matches!(item, syn::Item::Mod(_) | syn::Item::Use(_));
-            if source.ast.items.iter().any(|item| !is_list(item)) {
-                findings.push(Finding::new(
-                    &source.path,
-                    1,
-                    "a lib.rs holds modules and re-exports only",
-                ));
-            }
+        let is_list = |item: &syn::Item| matches!(item, syn::Item::Mod(_) | syn::Item::Use(_));
+        if source.path.ends_with("src/lib.rs") && !source.ast.items.iter().all(is_list) {
+            find("a lib.rs holds modules and re-exports only");
         }
     }
     findings

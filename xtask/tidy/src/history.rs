@@ -86,11 +86,7 @@ mod tests {
     use super::*;
 
     fn lines(path: &str, text: &str) -> Vec<usize> {
-        let pages = [(CHANGELOG, "## 0.2.0 (unreleased)\n## 0.1.0\n"), (path, text)];
-        let tree: Tree = Tree {
-            pages: Vec::from(pages.map(|(path, text)| (path.to_owned(), text.to_owned()))),
-            ..Tree::default()
-        };
+        let tree = Tree::of_pages(&[(CHANGELOG, "## 0.2.0 (unreleased)\n## 0.1.0\n"), (path, text)]);
         check(&tree).iter().map(|finding| finding.line).collect()
     }
 

@@ -25,7 +25,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let known: String =
         Vec::from_iter(lines.filter(|line| !line.starts_with("use ") && line.contains(METRIC))).join("\n");
     let mut findings = Vec::new();
-    for (path, text) in tree.pages.iter().filter(|(path, _)| path.ends_with(".md")) {
+    for (path, text) in tree.markdown() {
         for (line, number) in text.lines().zip(1..) {
             let mut find = |what: String| findings.push(Finding::new(path, number, what));
             if LEFT
@@ -159,18 +159,13 @@ mod tests {
 
     #[test]
     fn finds_what_a_page_names_and_nobody_has() {
-        let mut tree = Tree::of(
-            "cli/src/args/mod.rs",
-            "enum Command { Volume(VolumeCommand), Dev }\nenum VolumeCommand { Show, JoinToken }\nconst M: &str = \"cairn_volumes\";",
-        );
-        tree.files.insert("docs/there.md".to_owned());
+        let args = "enum Command { Volume(VolumeCommand), Dev }\nenum VolumeCommand { Show, JoinToken }\nconst M: &str = \"cairn_volumes\";";
         let page = |text: &str| {
-            let mut tree = Tree {
+            let tree = Tree {
                 pages: vec![("docs/page.md".to_owned(), text.to_owned())],
-                files: tree.files.clone(),
-                ..Tree::of("cli/src/args/mod.rs", &tree.sources[0].text)
+                files: ["docs/there.md", "README.md"].map(str::to_owned).into(),
+                ..Tree::of("cli/src/args/mod.rs", args)
             };
-            tree.files.insert("README.md".to_owned());
             check(&tree).into_iter().map(|finding| finding.what).collect::<Vec<_>>()
         };
         let fine = "[a](there.md#x) [b](../README.md) [c](https://x.example)\\n    cairn volume join-token x\\n`cairn dev --dir D` `cairn` `cairn volume NAME` `cairn_volumes_total`";

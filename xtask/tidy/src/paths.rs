@@ -9,7 +9,7 @@ const SOURCES: [&str; 2] = [".rs", ".proto"];
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let files: Vec<String> = tree.files.iter().map(|file| format!("/{file}/")).collect();
     let mut findings: Vec<Finding> = Vec::new();
-    for (page, text) in tree.pages.iter().filter(|(page, _)| page.ends_with(".md")) {
+    for (page, text) in tree.markdown() {
         for (line, number) in text.lines().zip(1..) {
             for path in line.split('`').skip(1).step_by(2).filter(|code| is_path(tree, code)) {
                 let parts: String = format!("/{}/", path.trim_end_matches('/'));

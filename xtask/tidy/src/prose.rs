@@ -7,9 +7,8 @@ const COLUMNS_MAX: usize = 100;
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let written = tree
-        .pages
-        .iter()
-        .filter(|(path, text)| path.ends_with(".md") && !text.contains("Made by `cargo xtask"));
+        .markdown()
+        .filter(|(_, text)| !text.contains("Made by `cargo xtask"));
     written
         .flat_map(|(path, text)| {
             too_long(text).map(|line| Finding::new(path, line, format!("wrap this at {COLUMNS_MAX} columns")))

@@ -3,7 +3,7 @@
 use syn::visit::{self, Visit};
 
 use super::Finding;
-use super::source::{Source, Tree};
+use super::source::{Source, Tree, has_attribute};
 
 /// The crates that may use `unsafe`.
 const UNSAFE_CRATES: [&str; 4] = [
@@ -22,7 +22,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 fn one(source: &Source) -> Vec<Finding> {
     let allowed = UNSAFE_CRATES.iter().any(|dir| source.is_below(dir));
     let mut findings = Vec::new();
-    if !allowed && source.is_crate_root() && !forbids_unsafe(&source.ast) {
+    if !allowed && source.is_crate_root() && !has_attribute(&source.ast.attrs, "forbid", "unsafe_code") {
         findings.push(Finding::new(&source.path, 1, "lacks #![forbid(unsafe_code)]"));
     }
     let mut places = Places(Vec::new());
@@ -31,30 +31,14 @@ fn one(source: &Source) -> Vec<Finding> {
     }
     let lines: Vec<&str> = source.text.lines().collect();
     for line in places.0 {
+        let mut find = |what: &str| findings.push(Finding::new(&source.path, line, what));
         if !allowed {
-            findings.push(Finding::new(
-                &source.path,
-                line,
-                format!("unsafe belongs only into one of {}", UNSAFE_CRATES.join(", ")),
-            ));
+            find(&format!("unsafe belongs only into one of {}", UNSAFE_CRATES.join(", ")));
         } else if !is_justified(&lines, line) {
-            findings.push(Finding::new(
-                &source.path,
-                line,
-                "unsafe without a SAFETY comment above it",
-            ));
+            find("unsafe without a SAFETY comment above it");
         }
     }
     findings
-}
-
-fn forbids_unsafe(file: &syn::File) -> bool {
-    file.attrs.iter().any(|attribute| {
-        let syn::Meta::List(list) = &attribute.meta else {
-            return false;
-        };
-        list.path.is_ident("forbid") && list.tokens.to_string().contains("unsafe_code")
-    })
 }
 
 /// Whether the comment above line `line` (from 1) says why it is sound.

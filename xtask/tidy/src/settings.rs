@@ -3,7 +3,7 @@
 use syn::visit::{self, Visit};
 
 use super::Finding;
-use super::source::{Source, Tree};
+use super::source::{Source, Tree, has_attribute};
 
 /// Where the engine's configuration is read.
 const READER: &str = "storage-engine/engine/src/config";
@@ -36,32 +36,28 @@ struct Keys<'a> {
     findings: Vec<Finding>,
 }
 
+impl Keys<'_> {
+    fn find(&mut self, at: &syn::Ident, what: String) {
+        let line: usize = at.span().start().line;
+        self.findings.push(Finding::new(&self.source.path, line, what));
+    }
+}
+
 impl<'ast> Visit<'ast> for Keys<'_> {
     fn visit_item_struct(&mut self, item: &'ast syn::ItemStruct) {
-        if !derives_deserialize(&item.attrs) {
+        if !has_attribute(&item.attrs, "derive", "Deserialize") {
             return;
         }
-        if !has(&item.attrs, "serde", "deny_unknown_fields") {
-            let line = item.ident.span().start().line;
-            self.findings.push(Finding::new(
-                &self.source.path,
-                line,
-                format!("{} takes unknown keys", item.ident),
-            ));
+        if !has_attribute(&item.attrs, "serde", "deny_unknown_fields") {
+            self.find(&item.ident, format!("{} takes unknown keys", item.ident));
         }
         for field in &item.fields {
             let Some(key) = &field.ident else { continue };
-            let line = key.span().start().line;
             if !field.attrs.iter().any(|attribute| attribute.path().is_ident("doc")) {
-                self.findings.push(Finding::new(
-                    &self.source.path,
-                    line,
-                    format!("the key {key} is not explained"),
-                ));
+                self.find(key, format!("the key {key} is not explained"));
             }
             if !shows(self.page, &key.to_string()) {
-                let what = format!("the key {key} is not in {PAGE}");
-                self.findings.push(Finding::new(&self.source.path, line, what));
+                self.find(key, format!("the key {key} is not in {PAGE}"));
             }
         }
         visit::visit_item_struct(self, item);
@@ -79,19 +75,6 @@ fn shows(page: &str, key: &str) -> bool {
             let section = line.trim_start_matches('[').trim_end_matches(']');
             value || (line.starts_with('[') && section.rsplit('.').next() == Some(key))
         })
-}
-
-fn derives_deserialize(attributes: &[syn::Attribute]) -> bool {
-    has(attributes, "derive", "Deserialize")
-}
-
-fn has(attributes: &[syn::Attribute], name: &str, word: &str) -> bool {
-    attributes.iter().any(|attribute| {
-        let syn::Meta::List(list) = &attribute.meta else {
-            return false;
-        };
-        list.path.is_ident(name) && list.tokens.to_string().contains(word)
-    })
 }
 
 #[cfg(test)]

@@ -30,6 +30,14 @@ pub(super) struct Manifest {
     pub(super) text: String,
 }
 
+impl Manifest {
+    /// `None` for the manifest of a workspace.
+    pub(super) fn package_name(&self) -> Option<&str> {
+        let mut lines = self.text.lines().skip_while(|line| line.trim() != "[package]");
+        lines.find_map(|line| Some(line.trim().strip_prefix("name = ")?.trim_matches('"')))
+    }
+}
+
 /// All files that rules look at.
 #[derive(Default)]
 pub(super) struct Tree {
@@ -74,6 +82,20 @@ impl Tree {
             }
         }
         Ok(tree)
+    }
+
+    /// The pages that are Markdown, each after its path.
+    pub(super) fn markdown(&self) -> impl Iterator<Item = &(String, String)> {
+        self.pages.iter().filter(|(path, _)| path.ends_with(".md"))
+    }
+
+    /// A tree of pages, for the rules' own tests.
+    #[cfg(test)]
+    pub(super) fn of_pages(pages: &[(&str, &str)]) -> Self {
+        Self {
+            pages: Vec::from_iter(pages.iter().map(|&(path, text)| (path.to_owned(), text.to_owned()))),
+            ..Self::default()
+        }
     }
 
     /// A tree of one Rust file, for the rules' own tests.
@@ -169,10 +191,11 @@ impl<'ast> Visit<'ast> for Names {
 
 /// Whether an item is there for tests only.
 pub(super) fn is_test_only(attributes: &[syn::Attribute]) -> bool {
-    attributes.iter().any(|attribute| {
-        let syn::Meta::List(list) = &attribute.meta else {
-            return false;
-        };
-        list.path.is_ident("cfg") && list.tokens.to_string().contains("test")
-    })
+    has_attribute(attributes, "cfg", "test")
+}
+
+/// Whether there is an attribute `name(..)` whose arguments contain `word`.
+pub(super) fn has_attribute(attributes: &[syn::Attribute], name: &str, word: &str) -> bool {
+    let mut lists = attributes.iter().flat_map(|attribute| attribute.meta.require_list());
+    lists.any(|list| list.path.is_ident(name) && list.tokens.to_string().contains(word))
 }
