@@ -24,7 +24,7 @@ const PAYLOAD_BYTES: usize = 4 << 20;
 pub struct Payload(Bytes);
 
 impl Payload {
-    /// So many bytes of it.
+    /// The first `bytes` of the payload.
     ///
     /// # Panics
     /// If that is more than 4 MiB.
@@ -58,7 +58,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// All of it.
+    /// The sum over all purposes.
     pub const fn total(&self) -> u64 {
         self.payload + self.headers + self.moved + self.checkpoints
     }
@@ -75,12 +75,12 @@ impl Written {
     }
 }
 
-/// See the module.
+/// A disk in memory that records one bit for each block of client data.
 #[derive(Debug)]
 pub struct MemoryDisk {
     geometry: Geometry,
     payload: Payload,
-    /// A bit a block.
+    /// One bit for each block, set if it contains client data.
     is_payload: Vec<u64>,
     others: HashMap<u64, Bytes>,
     /// What each segment was last begun for.

@@ -47,7 +47,7 @@ impl Instant {
         Self::with_volumes(1)
     }
 
-    /// The same, among so many in all. Each is attached, as those of pods are.
+    /// A cluster of `count` volumes, all attached as pods' volumes are. Requests go to the first.
     ///
     /// # Panics
     /// As [`Self::new`].
@@ -227,7 +227,7 @@ impl Instant {
         self.effects = effects;
     }
 
-    /// Takes all replies; how many succeeded.
+    /// Takes all replies, and returns how many succeeded.
     pub fn take_all(&mut self) -> usize {
         self.replies.drain(..).filter(|(_, result)| result.is_ok()).count()
     }

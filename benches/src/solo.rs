@@ -40,7 +40,7 @@ pub trait Disk {
     fn read(&mut self, offset: u64, length: u32) -> Bytes;
 }
 
-/// How a disk keeps time.
+/// The timing of a simulated disk.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskModel {
     /// From the end of the transfer to the answer.
@@ -62,10 +62,10 @@ impl DiskModel {
     };
 }
 
-/// An event that will come.
+/// A scheduled event.
 struct Coming {
     at: u64,
-    /// Those of one moment keep the order in which they were made.
+    /// Orders events of the same time by when they were scheduled.
     number: u64,
     event: Event,
 }
@@ -90,7 +90,7 @@ impl Ord for Coming {
     }
 }
 
-/// What the core has said of its own work since it was started.
+/// The background work that the core has reported since its start.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Work {
     /// Checkpoints.
@@ -101,14 +101,14 @@ pub struct Work {
     pub segments_emptied: u64,
 }
 
-/// How a start went.
+/// The cost of a core's recovery.
 #[derive(Debug)]
 pub struct Recovery {
-    /// Bytes that were read for it.
+    /// Bytes read from the disk.
     pub read_bytes: u64,
 }
 
-/// See the module.
+/// One core with its simulated disk and clock.
 pub struct Solo<D = MemoryDisk> {
     core: Core,
     disk: D,
@@ -122,7 +122,7 @@ pub struct Solo<D = MemoryDisk> {
     replies: VecDeque<(Tag, Result<BlockReply, BlockError>)>,
     command_replies: VecDeque<(CommandId, Result<CommandReply, CommandError>)>,
     is_recovered: bool,
-    /// The last name that was given to anything.
+    /// The last id that was given to a device, a request or a command.
     name_last: u64,
     work: Work,
 }
@@ -202,7 +202,7 @@ impl<D: Disk> Solo<D> {
         &self.disk
     }
 
-    /// What the core has done by itself.
+    /// The core's background work so far.
     pub const fn work(&self) -> Work {
         self.work
     }
@@ -308,7 +308,7 @@ impl<D: Disk> Solo<D> {
         }
     }
 
-    /// Lets time pass until then, if it is not past.
+    /// Runs the simulation until the clock reaches `nanos`.
     pub fn rest_until(&mut self, nanos: u64) {
         if self.now < nanos {
             self.push(nanos, Event::Tick);
@@ -345,7 +345,7 @@ impl<D: Disk> Solo<D> {
         took
     }
 
-    /// Callgrind counts it by this name.
+    /// One turn of the core. Callgrind selects this function by its name.
     #[inline(never)]
     fn turn(&mut self) {
         let deadline = self.core.next_deadline();

@@ -16,7 +16,7 @@ use cairn_benches::pattern::Pattern;
 use cairn_benches::space::{self, Case};
 use cairn_format::superblock::Geometry;
 
-/// The engine's.
+/// The allocator that the engine uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -11,14 +11,14 @@ use cairn_benches::disk::Payload;
 use cairn_benches::{Instant, VOLUME_BLOCKS};
 use cairn_history::rng::Rng;
 
-/// The engine's.
+/// The allocator that the engine uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[inline(never)]
 fn measured(work: &mut dyn FnMut()) {
     std::hint::black_box(work)();
-    // So that the call above is no jump.
+    // Prevents a tail call, which would end this function before the work is counted.
     std::hint::black_box(());
 }
 

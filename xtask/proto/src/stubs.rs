@@ -2,7 +2,7 @@
 
 use prost_build::{Comments, Method, Service, ServiceGenerator};
 
-/// See the module.
+/// The generator of our own gRPC client and server.
 pub(crate) struct Stubs;
 
 impl ServiceGenerator for Stubs {

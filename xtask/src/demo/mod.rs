@@ -24,7 +24,7 @@ use nix::sys::statvfs::{Statvfs, statvfs};
 
 use report::Report;
 
-/// Each engine's disk. It has room for every byte that the demo writes.
+/// Each engine's disk. It has space for every byte that the demo writes.
 const DISK_BYTES: u64 = 4 << 30;
 /// The disks, the images that are copied in and out, and the build.
 const FREE_GIB_MIN: u64 = 16;
@@ -60,7 +60,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let dir: PathBuf = prepare_dir(options)?;
     refuse_if_too_full(&dir)?;
     let binaries: Binaries = build_and_zero(options, &dir).inspect_err(|_| {
-        // Those that were not begun are not there.
+        // Some of the files may not exist yet.
         DISKS.iter().for_each(|name| drop(fs::remove_file(dir.join(name))));
     })?;
     let cluster_options: ClusterOptions = ClusterOptions {

@@ -199,7 +199,7 @@ impl Provided {
     }
 }
 
-/// The value of one of them.
+/// The value of the variable `name`.
 pub(super) fn find<'a>(variables: &'a Variables, name: &str) -> Result<&'a Path> {
     let found: Option<&Variable> = variables.iter().find(|(key, _)| *key == name);
     Ok(&found

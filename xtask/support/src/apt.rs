@@ -11,7 +11,7 @@ use cairn_tests::Tool;
 use self::Proof::{File, Program, PythonModule};
 use crate::{progress, target_dir};
 
-/// What tells that a package is there.
+/// How to tell that a package is installed.
 #[derive(Debug, Clone, Copy)]
 enum Proof {
     /// A program in the path or in the system's own directories.
@@ -22,7 +22,7 @@ enum Proof {
     File(&'static str),
 }
 
-/// A package and its proof.
+/// A Debian package, and how to tell that it is installed.
 #[derive(Debug, Clone, Copy)]
 pub struct Package {
     /// As `apt-get` knows it.
@@ -56,7 +56,7 @@ pub const SKOPEO: Package = package("skopeo", Program("skopeo"));
 pub const PIP: Package = package("python3-pip", PythonModule("pip"));
 /// The C compiler for arm64.
 pub const GCC_ARM64: Package = package("gcc-aarch64-linux-gnu", Program("aarch64-linux-gnu-gcc"));
-/// Its C library.
+/// The C library for arm64.
 pub const LIBC_ARM64: Package = package("libc6-dev-arm64-cross", File("/usr/aarch64-linux-gnu/lib/libc.a"));
 /// Emulates arm64 machines.
 pub const QEMU_ARM64: Package = package("qemu-system-arm", Program("qemu-system-aarch64"));
@@ -74,7 +74,7 @@ pub const E2FSPROGS: Package = package("e2fsprogs", Program("mkfs.ext4"));
 pub const OPENSSL: Package = package("openssl", Program("openssl"));
 /// `ip`, and `tc`, for networks that can be cut.
 pub const IPROUTE: Package = package("iproute2", Program("tc"));
-/// `nft`, which cuts them.
+/// `nft`, which partitions networks.
 pub const NFTABLES: Package = package("nftables", Program("nft"));
 /// `nsenter` and `setpriv`, which start an engine in its network and end it with its test.
 pub const UTIL_LINUX: Package = package("util-linux", Program("nsenter"));
@@ -84,9 +84,9 @@ pub const BTRFS_PROGS: Package = package("btrfs-progs", Program("mkfs.btrfs"));
 pub const XFSPROGS: Package = package("xfsprogs", Program("mkfs.xfs"));
 /// A whole machine, for a kernel that is not this one's.
 pub const QEMU_SYSTEM: Package = package("qemu-system-x86", Program("qemu-system-x86_64"));
-/// Installs Debian for it.
+/// Installs Debian for a virtual machine.
 pub const MMDEBSTRAP: Package = package("mmdebstrap", Program("mmdebstrap"));
-/// `sfdisk`, which partitions its disk.
+/// `sfdisk`, which partitions a virtual machine's disk.
 pub const FDISK: Package = package("fdisk", Program("sfdisk"));
 /// `mount`, `umount` and `losetup`.
 pub const MOUNT: Package = package("mount", Program("losetup"));
@@ -94,19 +94,19 @@ pub const MOUNT: Package = package("mount", Program("losetup"));
 pub const RUNC: Package = package("runc", Program("runc"));
 /// The commands of a small system in one static program.
 pub const BUSYBOX: Package = package("busybox-static", Program("busybox"));
-/// `modprobe` and `depmod`, which tell what its modules need.
+/// `modprobe` and `depmod`, which resolve the dependencies of kernel modules.
 pub const KMOD: Package = package("kmod", Program("depmod"));
-/// `xz`, which unpacks them.
+/// `xz`, which unpacks kernel modules.
 pub const XZ: Package = package("xz-utils", Program("xz"));
-/// `socat`, which leads out of that machine.
+/// `socat`, which connects a virtual machine to its host.
 pub const SOCAT: Package = package("socat", Program("socat"));
-/// Asks S3 servers as somebody else than Cairn.
+/// An S3 client that is independent of Cairn's.
 pub const CURL: Package = package("curl", Program("curl"));
-/// The authorities by which the image knows S3 servers.
+/// The CA certificates with which the image verifies S3 servers.
 pub const CA_CERTIFICATES: Package = package("ca-certificates", Program("update-ca-certificates"));
 /// A library that Longhorn's engine reads images with.
 pub const LIBQCOW: Package = package("libqcow-dev", File("/usr/include/libqcow.h"));
-/// And the one that this needs.
+/// A dependency of libqcow.
 pub const ZLIB: Package = package("zlib1g-dev", File("/usr/include/zlib.h"));
 /// Ceph's monitor, with the tool that makes its map.
 pub const CEPH_MON: Package = package("ceph-mon", Program("ceph-mon"));

@@ -77,7 +77,7 @@ impl Activity {
         }
     }
 
-    /// Says what it is at now.
+    /// Reports a step, which is always printed if there is no spinner.
     pub fn say(&self, what: &str) {
         self.pass(what);
         if self.spinner.is_none() {

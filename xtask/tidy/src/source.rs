@@ -15,9 +15,9 @@ const GENERATED: &str = "// @generated";
 pub(super) struct Source {
     /// Relative to the root, with slashes.
     pub(super) path: String,
-    /// As it is.
+    /// The file's content.
     pub(super) text: String,
-    /// As the compiler sees it.
+    /// The syntax tree.
     pub(super) ast: syn::File,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Source {
 pub(super) struct Manifest {
     /// Relative to the root, with slashes.
     pub(super) path: String,
-    /// As it is.
+    /// The file's content.
     pub(super) text: String,
 }
 

@@ -28,7 +28,7 @@ pub(super) enum Wanted {
     Default,
     /// The machine as it is.
     Keep,
-    /// So long.
+    /// This many microseconds.
     Micros(u32),
 }
 

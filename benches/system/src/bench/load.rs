@@ -43,9 +43,9 @@ pub(super) struct Load {
     pub(super) seed: u64,
     /// The IOPS limit, if there is one.
     pub(super) rate: Option<u32>,
-    /// It ends after so long,
+    /// The load ends after this time, unless it reaches `bytes_max` first.
     pub(super) seconds: u32,
-    /// or when so much was moved.
+    /// The load ends after this many bytes.
     pub(super) bytes_max: u64,
 }
 
@@ -86,7 +86,7 @@ impl Load {
         matches!(self.operation, Operation::Write | Operation::Commit)
     }
 
-    /// The same for fio.
+    /// This load as a job of fio.
     pub(super) fn fio(&self, target: Target) -> Job {
         let order: &str = if self.access == Access::Sequential { "" } else { "rand" };
         let verb: &str = match self.operation {

@@ -137,7 +137,7 @@ pub(super) fn aged_details(rows: &[Row]) -> Vec<Vec<String>> {
     rows.iter().filter_map(line).collect()
 }
 
-/// Prints those lines.
+/// Prints [`aged_details`].
 pub(super) fn print_aged(rows: &[Row]) {
     table::print(&DETAILS_HEAD, &aged_details(rows));
 }
@@ -156,7 +156,7 @@ pub(super) struct Row {
     pub(super) settled_mib_per_s: Option<f64>,
     pub(super) cpu_us_per_io: f64,
     pub(super) load_average: f64,
-    /// Requests a second and median latency of every round, in order.
+    /// IOPS and median latency of every round, in order.
     rounds: Vec<(f64, f64)>,
 }
 

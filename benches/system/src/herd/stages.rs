@@ -31,7 +31,7 @@ pub(super) const SETTLE: Duration = Duration::from_secs(12);
 const LOST_AFTER_S: u64 = 10;
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Of the median engine, and of the dearest one.
+/// What idling costs the median engine, and the most expensive one.
 #[derive(Serialize)]
 pub(super) struct Idle {
     pub(super) core_percent: f64,

@@ -26,7 +26,7 @@ const FILES: [(&str, &str, u32); 4] = [
     (include_str!("postinst"), "DEBIAN/postinst", PROGRAM),
     (include_str!("prerm"), "DEBIAN/prerm", PROGRAM),
 ];
-/// What an upgrade leaves as somebody has changed it.
+/// The conffile: an upgrade keeps the administrator's changes to it.
 const CONFIGURATION: &str = "etc/cairn/engine.toml";
 /// Where each shell looks for completions.
 const COMPLETIONS: [(&str, &str); 3] = [

@@ -41,7 +41,7 @@ impl<'a> Libraries<'a> {
             dirs.extend(text.lines().filter(|line| line.starts_with('/')).map(PathBuf::from));
         }
         dirs.sort();
-        // The image's loader finds libraries here by itself, so nothing may come from elsewhere.
+        // The image's loader searches only these folders by default, so nothing may come from elsewhere.
         dirs.retain(|dir| dir.starts_with("/lib") || dir.starts_with("/usr/lib"));
         dirs.extend(["/lib", "/usr/lib"].map(PathBuf::from));
         Ok(Self {

@@ -54,7 +54,7 @@ const TOOLS: [&str; 16] = [
     "losetup",
     "rsync",
 ];
-/// Which have them.
+/// The packages that provide the image's tools and the CA certificates.
 pub const PACKAGES: [Package; 7] = [
     BTRFS_PROGS,
     CA_CERTIFICATES,
@@ -136,7 +136,7 @@ pub fn build(profile: Profile, output: &Path) -> Result<Inventory> {
     build_variant(profile, false, output)
 }
 
-/// The same, or the image for shared filesystems.
+/// As [`build`], but writes the image for shared filesystems if `has_nfs` is set.
 pub fn build_variant(profile: Profile, has_nfs: bool, output: &Path) -> Result<Inventory> {
     build_and_store(profile, has_nfs, output, |image| image.write(output))
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use cairn_tests::{Tool, debian};
 
-/// Its root.
+/// A Debian system, by its root folder.
 #[derive(Debug)]
 pub struct System(PathBuf);
 
@@ -30,7 +30,7 @@ impl System {
         self.0.join(path.trim_start_matches('/'))
     }
 
-    /// The other way.
+    /// The inverse of [`Self::file`]: the path within the system of a file on this machine.
     pub(super) fn inside(&self, file: &Path) -> Result<PathBuf> {
         Ok(Path::new("/").join(file.strip_prefix(&self.0)?))
     }

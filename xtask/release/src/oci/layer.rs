@@ -28,7 +28,7 @@ enum Entry {
 }
 
 impl Layer {
-    /// A folder, readable by all. Folders that a file needs come by themselves.
+    /// A folder, readable by all. A file's parent folders are added automatically.
     pub fn dir(&mut self, path: impl AsRef<Path>, mode: u32) {
         self.insert(path.as_ref(), Entry::Dir { mode });
     }
@@ -137,7 +137,7 @@ impl Entry {
     }
 }
 
-/// A header of nobody's time and root's ownership.
+/// A tar header with the modification time 0, owned by root.
 pub(super) fn header(kind: EntryType, mode: u32) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);

@@ -23,7 +23,7 @@ fn git(repository: &Path, args: &[&str]) -> Result<String> {
         .to_owned())
 }
 
-/// Gives the first line that begins so another end.
+/// In the first line that begins with `start`, replaces the rest of the line with `end`.
 pub(super) fn set(file: &Path, start: &str, end: &str) -> Result<()> {
     let text: String = fs::read_to_string(file)?;
     let line: &str = text.lines().find(|line| line.starts_with(start)).unwrap_or_default();

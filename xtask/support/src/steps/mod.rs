@@ -31,7 +31,7 @@ pub struct Counts {
 /// What the work of a step reports when it did not fail.
 #[derive(Debug)]
 pub enum Report {
-    /// It holds.
+    /// The step has passed.
     Passed,
     /// It was not run, for this reason.
     Skipped(String),

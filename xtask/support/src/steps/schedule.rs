@@ -1,7 +1,7 @@
 //! Runs jobs side by side, each test of real processes in a network namespace of its own.
 //!
 //! Tests of real engines mostly wait for elections and time-outs, so more of them run at once than there are CPUs. Jobs that only compute
-//! run beside them under `SCHED_IDLE`, which gives way at once to any other process. Jobs start in the order given, except that one
+//! run beside them under `SCHED_IDLE`, which yields at once to any other process. Jobs start in the order given, except that one
 //! that fits may pass one that does not.
 //!
 //! Jobs write to files, which this thread polls. No pipe can fill up or be held open by an orphan, and the logs remain for a second look.
@@ -25,7 +25,7 @@ use crate::progress::SILENCE_MAX;
 const SLOTS_PER_CPU: usize = 2;
 /// No more than this on any machine: all of them flush to one disk, and each reserves up to 3 GiB of it.
 const SLOTS_MAX: usize = 8;
-/// After so many seconds a job is taken to hang: some ten times what the longest of its kind takes.
+/// A job counts as hung after this many seconds, about ten times what the longest of its kind takes.
 const TEST_DEADLINE_S: &str = "2400";
 const MACHINE_DEADLINE_S: &str = "10800";
 const POLL: Duration = Duration::from_millis(50);
@@ -37,7 +37,7 @@ const IN_BACKGROUND: [&str; 5] = ["nice", "--adjustment=19", "chrt", "--idle", "
 pub struct Batch {
     /// The step's name.
     pub name: String,
-    /// At least one.
+    /// There must be at least one job.
     pub jobs: Vec<Job>,
 }
 

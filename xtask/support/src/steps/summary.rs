@@ -8,8 +8,8 @@ use anyhow::{Result, ensure};
 use super::{Counts, Report, Step, times};
 use crate::table;
 
-/// How many steps are named as the dearest.
-const DEAREST: usize = 5;
+/// How many of the most expensive steps the summary names.
+const MOST_EXPENSIVE: usize = 5;
 
 /// Fails if a step did.
 pub(super) fn print(steps: &[Step], elapsed: Duration) -> Result<()> {
@@ -17,7 +17,7 @@ pub(super) fn print(steps: &[Step], elapsed: Duration) -> Result<()> {
     let head: [&str; 5] = ["step", "result", "tests", "elapsed s", "CPU s"];
     table::print(&head, &Vec::from_iter(steps.iter().map(row)));
     println!("\nthe dearest steps, by CPU time:");
-    for step in dearest(steps) {
+    for step in most_expensive(steps) {
         println!("  {}: {}", step.name, times(step.elapsed, step.cpu));
     }
     let cpu: Duration = steps.iter().map(|step| step.cpu).sum();
@@ -54,10 +54,10 @@ pub(super) fn print(steps: &[Step], elapsed: Duration) -> Result<()> {
     Ok(())
 }
 
-fn dearest(steps: &[Step]) -> Vec<&Step> {
+fn most_expensive(steps: &[Step]) -> Vec<&Step> {
     let mut sorted: Vec<&Step> = steps.iter().collect();
     sorted.sort_by_key(|step| Reverse(step.cpu));
-    sorted.truncate(DEAREST);
+    sorted.truncate(MOST_EXPENSIVE);
     sorted
 }
 
@@ -141,10 +141,10 @@ mod tests {
     }
 
     #[test]
-    fn names_the_five_dearest_steps() {
+    fn names_the_five_most_expensive_steps() {
         let steps: [Step; 7] = [3, 9, 1, 7, 5, 2, 8].map(|cpu_s| step(cpu_s, (0, 0), Ok(Report::Passed)));
         assert!(
-            dearest(&steps)
+            most_expensive(&steps)
                 .iter()
                 .map(|step| &step.name)
                 .eq(["9", "8", "7", "5", "3"])

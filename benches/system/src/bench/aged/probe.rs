@@ -20,7 +20,7 @@ const FILE_BYTES: u64 = 256 << 20;
 /// The disk is back to speed at this share of its best.
 const RECOVERED_SHARE: f64 = 0.6;
 const PAUSE: Duration = Duration::from_secs(10);
-/// Then the system is measured anyway.
+/// After this wait, the system is measured even if the disk is still slow.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
 pub(super) struct Probe {
@@ -40,7 +40,7 @@ impl Probe {
         Ok(probe)
     }
 
-    /// Of durable 4 KiB writes at queue depth 32, for a second.
+    /// The raw disk's IOPS of durable 4 KiB writes at queue depth 32, for a second.
     pub(super) fn iops(&self) -> Result<f64> {
         let load: Load = Load {
             seconds: 1,
@@ -51,7 +51,7 @@ impl Probe {
         Ok(iops)
     }
 
-    /// The same, once the disk is back to speed.
+    /// [`Self::iops`], once the disk is back to speed.
     pub(super) fn recovered_iops(&self) -> Result<f64> {
         let start: Instant = Instant::now();
         progress::during("waiting until the raw disk is back to speed", |_| {

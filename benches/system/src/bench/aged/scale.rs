@@ -46,13 +46,13 @@ impl Scale {
         4 * self.segment_bytes
     }
 
-    /// The long writes of one cluster must not overlap: to overwrite what was written in order frees whole segments at no cost. So there
-    /// is room for a burst and two others.
+    /// The long writes of one cluster must not overlap: to overwrite what was written in order frees whole segments at no cost. So the
+    /// data has space for a burst and two other long writes.
     pub(super) const fn burst(self) -> Range<u64> {
         self.range(4 * POOL_SEGMENTS + 1, BURST_SEGMENTS)
     }
 
-    /// Four pools.
+    /// As long as four burst pools.
     pub(super) const fn sustained(self) -> Range<u64> {
         self.range(0, 4 * POOL_SEGMENTS)
     }
@@ -61,7 +61,7 @@ impl Scale {
         self.range(DATA_SEGMENTS - 4 * POOL_SEGMENTS, 4 * POOL_SEGMENTS)
     }
 
-    /// Instead of the second. Its old blocks stay, so it is as long as the growth.
+    /// Replaces [`Self::second_sustained`]. Snapshots keep its old blocks, so it is only as long as the growth.
     pub(super) const fn under_snapshots(self) -> Range<u64> {
         self.range(DATA_SEGMENTS - GROWTH_SEGMENTS, GROWTH_SEGMENTS)
     }

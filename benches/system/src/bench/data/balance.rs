@@ -13,7 +13,7 @@ use super::{Report, Stage};
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const BALANCED_VOLUMES: usize = 500;
 
-/// Looks at the nodes until something holds; seldom, since each look is a process beside the engines.
+/// Polls the list of nodes until `holds` accepts it. Polls are rare, since each is a process beside the engines.
 fn until(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     let began = Instant::now();
     loop {

@@ -15,7 +15,7 @@ use super::{Report, Stage, job, round};
 /// Space is not reclaimed yet, so it holds every byte of the section.
 const DISK_BYTES: u64 = 4 << 30;
 const VOLUME_BYTES: u64 = 64 << 20;
-/// The accuracy is promised over so long.
+/// The period over which a limit's accuracy is promised.
 const SECONDS: u32 = 10;
 
 /// What `cairn volume limit` is given.
@@ -94,7 +94,7 @@ fn accuracy(cluster: &Cluster) -> Result<Report> {
     Ok(report)
 }
 
-/// Requests a second before and after five seconds; no limit afterwards.
+/// The IOPS limit for the first five seconds of a load, and the limit for the rest.
 const CHANGES: [(u32, u32); 2] = [(500, 2000), (2000, 500)];
 
 fn change(cluster: &Cluster) -> Result<Report> {

@@ -172,7 +172,7 @@ impl Stage {
         })
     }
 
-    /// The program that measures a core by itself. Like the engine, it is taken from `CAIRN_BIN_DIR` if it is there.
+    /// The program that measures a core alone. Like the engine, it is taken from `CAIRN_BIN_DIR` if it is there.
     fn core_bench(&self) -> Result<&Path> {
         let path = built(&self.core_bench, || {
             let named: Option<PathBuf> =

@@ -33,7 +33,7 @@ pub(super) use page::write as write_page;
 
 /// Copies of everything, unless a [`Shape`] says otherwise.
 pub(super) const REPLICAS: usize = 3;
-/// The name of that measurement.
+/// The name of the measurement with a stopped replica.
 pub(super) const STALL: &str = "randwrite-4k-qd8-replica-stopped";
 /// When a replica is stopped, after the load has begun.
 const STALL_BEGINS: Duration = Duration::from_secs(2);
@@ -113,7 +113,7 @@ pub(super) fn stalls(peers: &[Box<dyn Peer>]) -> Result<Vec<Row>> {
                     Stopped::new(replica)
                 });
                 let row = measure(peer.as_ref(), &[(STALL, load.clone())]);
-                // It goes on when it is no longer looked at.
+                // The replica resumes only after the measurement has ended.
                 let stopped = stopping
                     .join()
                     .unwrap_or_else(|_| bail!("nobody stopped the replica"))?;

@@ -79,7 +79,7 @@ impl Stopped {
 
 impl Drop for Stopped {
     fn drop(&mut self) {
-        // Who is gone need not go on.
+        // The process may have exited.
         let _ = kill(self.0, Signal::SIGCONT);
     }
 }

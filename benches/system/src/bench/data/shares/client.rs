@@ -33,7 +33,7 @@ const RECLAIM_COMPLETE: u32 = 58;
 const STATUS: usize = 6;
 /// The first operation's result.
 const FIRST: usize = 11;
-/// The third one's, after SEQUENCE and PUTFH.
+/// The third operation's result, after SEQUENCE and PUTFH.
 const THIRD: usize = FIRST + 13;
 
 /// The operations of a call, in XDR.
@@ -102,11 +102,11 @@ impl File {
 /// One session on one connection. Any status but success is an error.
 pub(super) struct Client {
     stream: BufReader<TcpStream>,
-    /// The last one, in so many bytes of the buffer.
+    /// The last reply is in the first `reply_bytes` of this buffer.
     reply: Vec<u8>,
     reply_bytes: usize,
     session: Vec<u8>,
-    /// Of each slot.
+    /// The sequence number of each slot.
     sequences: [u32; DEPTH_MAX as usize],
     xid_last: u32,
     root: Vec<u8>,

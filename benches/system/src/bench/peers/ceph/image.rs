@@ -15,7 +15,7 @@ use cairn_tests::Tool;
 use super::{Ceph, DATA_FILE, ROCKSDB_FILE, START_LIMIT, ceph, osd_dir, osd_uuid};
 use crate::bench::peers::{Hosts, Shape};
 
-/// Room for the default write-ahead logs, four of 256 MiB, and for the metadata of some million extents.
+/// Space for the default write-ahead logs, four of 256 MiB, and for the metadata of some million extents.
 const ROCKSDB_BYTES: u64 = 2 << 30;
 /// These save CPU time while the image is made. None of them changes where data is placed.
 const FAST_SETTINGS: &str = "[osd.0]\n\
