@@ -18,7 +18,7 @@
 //! | [`anchors`] | links to headings that exist |
 //! | [`paths`] | pages that name sources that exist |
 //! | [`history`] | earlier versions in the changelog only |
-//! | [`dialect`] | pages and help in the field's words |
+//! | [`dialect`] | pages, comments and identifiers in the field's words |
 //! | [`prose`] | pages whose diffs can be read |
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "the findings are its output")]

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use cairn_tests::Tool;
+use proc_macro2::TokenStream;
 use syn::visit::{self, Visit};
 
 /// How a file begins that a program has written: nobody reads it, and its rules are that program's.
@@ -17,6 +18,8 @@ pub(super) struct Source {
     pub(super) path: String,
     /// The file's content.
     pub(super) text: String,
+    /// All tokens, including those in the arguments of macros, which the syntax tree leaves unparsed.
+    pub(super) tokens: TokenStream,
     /// The syntax tree.
     pub(super) ast: syn::File,
 }
@@ -110,11 +113,14 @@ impl Tree {
 
 impl Source {
     fn parse(path: &str, text: &str) -> Result<Self> {
-        let ast = syn::parse_file(text).with_context(|| format!("{path} does not parse"))?;
+        let failure = || format!("{path} does not parse");
+        let lexed: Result<TokenStream, syn::Error> = text.parse::<TokenStream>().map_err(syn::Error::from);
+        let tokens: TokenStream = lexed.with_context(failure)?;
         Ok(Self {
             path: path.to_owned(),
             text: text.to_owned(),
-            ast,
+            ast: syn::parse2::<syn::File>(tokens.clone()).with_context(failure)?,
+            tokens,
         })
     }
 
