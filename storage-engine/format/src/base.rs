@@ -5,7 +5,7 @@ use cairn_api::ids::{GroupId, SnapshotId};
 
 use crate::entry::LBA_END_MAX;
 use crate::error::FormatError;
-use crate::wire::Reader;
+use crate::wire::{Reader, put_fields};
 
 /// Bytes of an encoded base, or of the word that there is none.
 pub(crate) const BASE_BYTES: usize = 24;
@@ -49,9 +49,7 @@ pub(crate) fn put_base(buffer: &mut BytesMut, base: Option<&Base>) {
         base.snapshot.0 > 0 && (1..=LBA_END_MAX).contains(&base.blocks),
         "a base is a snapshot of some size"
     );
-    for field in [base.group.0, base.snapshot.0, base.blocks] {
-        buffer.put_u64_le(field);
-    }
+    put_fields(buffer, [base.group.0, base.snapshot.0, base.blocks]);
 }
 
 pub(crate) fn take_base(reader: &mut Reader<'_>) -> Result<Option<Base>, FormatError> {

@@ -110,14 +110,7 @@ pub fn decode(bytes: &Bytes) -> Result<(ChunkInfo, Bytes), FormatError> {
     reader.magic(MAGIC)?;
     let found = reader.u32("checksum")?;
     let computed = crc32c(&bytes[CHECKED_FROM..]);
-    if found != computed {
-        return Err(FormatError::Checksum {
-            structure: STRUCTURE,
-            part: "the chunk",
-            found,
-            computed,
-        });
-    }
+    FormatError::compare_crc(STRUCTURE, "the chunk", found, computed)?;
     reader.version(VERSION)?;
     let kind = match reader.u16("kind")? {
         1 => ChunkKind::Pages,

@@ -15,7 +15,7 @@ use crate::error::FormatError;
 use crate::listing::{self, Entry, StoredLeaf};
 use crate::page::LeafKey;
 use crate::table::{put_count, take_list};
-use crate::wire::Reader;
+use crate::wire::{Reader, put_fields};
 
 /// Bytes of an encoded [`DirectoryChunk`].
 pub const DIRECTORY_CHUNK_BYTES: usize = 56;
@@ -57,9 +57,7 @@ pub struct Directory {
 
 impl SweepPosition {
     fn encode_into(&self, buffer: &mut BytesMut) {
-        for field in [self.round, self.key.group.0, self.key.owner, self.key.leaf] {
-            buffer.put_u64_le(field);
-        }
+        put_fields(buffer, [self.round, self.key.group.0, self.key.owner, self.key.leaf]);
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
@@ -74,15 +72,7 @@ impl Directory {
     /// The entries of one of its chunks that are of present maps. `bytes` is what the disk has at its place.
     pub fn entries(&self, own: &DirectoryChunk, bytes: &Bytes) -> Result<Vec<Entry>, FormatError> {
         let body: Bytes = chunk::decode(bytes)?.1;
-        let computed: u32 = crc32c(&body);
-        if computed != own.crc {
-            return Err(FormatError::Checksum {
-                structure: "directory",
-                part: "a chunk that the table names",
-                found: own.crc,
-                computed,
-            });
-        }
+        FormatError::compare_crc("directory", "a chunk that the table names", own.crc, crc32c(&body))?;
         let mut entries: Vec<Entry> = listing::decode(&body)?;
         entries.retain(|(key, _)| self.since.get(&key.group).is_some_and(|since| *since <= own.generation));
         Ok(entries)

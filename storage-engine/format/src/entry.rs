@@ -174,22 +174,7 @@ impl EntryHeader {
     /// Blocks of payload that travel with the entry.
     #[allow(clippy::cast_possible_truncation, reason = "bounded by ENTRY_BLOCKS_MAX")]
     pub fn payload_blocks(&self) -> u32 {
-        match self {
-            Self::Write { block_crcs, .. } | Self::Command { block_crcs, .. } | Self::Fill { block_crcs, .. } => {
-                block_crcs.len() as u32
-            }
-            Self::Zero { .. }
-            | Self::Attach { .. }
-            | Self::Members { .. }
-            | Self::Resize { .. }
-            | Self::Reservations { .. }
-            | Self::Keep { .. }
-            | Self::Revert { .. }
-            | Self::Elided { .. }
-            | Self::Standing(_)
-            | Self::SnapshotCreate { .. }
-            | Self::SnapshotDelete { .. } => 0,
-        }
+        self.block_crcs().len() as u32
     }
 
     /// CRC32C of each payload block.
@@ -211,9 +196,7 @@ impl EntryHeader {
             | Self::SnapshotDelete { .. } => &[],
         }
     }
-}
 
-impl EntryHeader {
     /// Length of the encoded header in bytes.
     pub fn encoded_len(&self) -> usize {
         4 + match self {

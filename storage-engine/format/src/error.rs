@@ -119,4 +119,23 @@ impl FormatError {
     pub const fn is_newer(&self) -> bool {
         matches!(self, Self::Version { .. } | Self::Unknown { .. })
     }
+
+    /// Fails unless the stored checksum of a structure's part equals the one computed from its bytes.
+    #[inline]
+    pub(crate) const fn compare_crc(
+        structure: &'static str,
+        part: &'static str,
+        found: u32,
+        computed: u32,
+    ) -> Result<(), Self> {
+        if found == computed {
+            return Ok(());
+        }
+        Err(Self::Checksum {
+            structure,
+            part,
+            found,
+            computed,
+        })
+    }
 }

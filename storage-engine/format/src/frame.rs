@@ -18,7 +18,7 @@ use crate::member::{MEMBER_BYTES, MEMBERS_MAX, Member, has_witness};
 use crate::portion::{PORTION_BYTES_MAX, Portion};
 use crate::sealed_block::aligned;
 use crate::volume_state::VolumeState;
-use crate::wire::Reader;
+use crate::wire::{Reader, put_fields};
 
 const STRUCTURE: &str = "frame";
 const RECORD: &str = "frame record";
@@ -299,12 +299,6 @@ impl FrameRecord {
     }
 }
 
-fn put_fields<const N: usize>(buffer: &mut BytesMut, fields: [u64; N]) {
-    for field in fields {
-        buffer.put_u64_le(field);
-    }
-}
-
 /// The fixed fields of a frame's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameInfo {
@@ -473,14 +467,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, FormatError> {
     let chain = reader.u64("chain value")?;
     let computed = crc32c(&bytes[CHECKED_FROM..header_bytes]);
     let found = header_crc_in(chain);
-    if found != computed {
-        return Err(FormatError::Checksum {
-            structure: STRUCTURE,
-            part: "the header",
-            found,
-            computed,
-        });
-    }
+    FormatError::compare_crc(STRUCTURE, "the header", found, computed)?;
     reader.version(VERSION)?;
     reader.no_flags()?;
     let header_blocks = take_header_blocks(&mut reader)?;
@@ -664,27 +651,13 @@ fn take_moved(body: &mut Reader<'_>) -> Result<FrameRecord, FormatError> {
 }
 
 fn take_group_created(body: &mut Reader<'_>) -> Result<FrameRecord, FormatError> {
-    let group = GroupId(body.u64("group")?);
-    let size_blocks = body.u64("size")?;
-    let index = LogIndex(body.u64("index")?);
-    let term = Term(body.u64("term")?);
-    let replica = ReplicaId(body.u64("replica")?);
-    let base = take_base(body)?;
-    let count = usize::from(body.u16("member count")?);
-    if !(1..=MEMBERS_MAX).contains(&count) {
-        return Err(body.out_of_range("member count", count as u64, "1 to 16"));
-    }
-    let mut members = Vec::with_capacity(count);
-    for _ in 0..count {
-        members.push(Member::take(body)?);
-    }
     Ok(FrameRecord::GroupCreated {
-        group,
-        size_blocks,
-        base,
-        members,
-        replica,
-        index,
-        term,
+        group: GroupId(body.u64("group")?),
+        size_blocks: body.u64("size")?,
+        index: LogIndex(body.u64("index")?),
+        term: Term(body.u64("term")?),
+        replica: ReplicaId(body.u64("replica")?),
+        base: take_base(body)?,
+        members: Member::take_counted(body)?,
     })
 }

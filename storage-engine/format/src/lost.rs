@@ -12,7 +12,7 @@ use crate::entry::LBA_END_MAX;
 use crate::error::FormatError;
 use crate::sealed_block;
 use crate::table::{put_count, take_list};
-use crate::wire::Reader;
+use crate::wire::{Reader, put_fields};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNLST");
 const BLOCK: usize = BLOCK_SIZE as usize;
@@ -106,9 +106,7 @@ impl LostReplica {
         buffer.put_u8(u8::from(self.is_truncated));
         put_count(buffer, self.words.len());
         for word in &self.words {
-            for field in [word.lba, word.birth, word.mask, word.entry.0] {
-                buffer.put_u64_le(field);
-            }
+            put_fields(buffer, [word.lba, word.birth, word.mask, word.entry.0]);
         }
     }
 

@@ -86,6 +86,15 @@ impl Member {
         })
     }
 
+    /// Decodes a 16-bit count, 1 to [`MEMBERS_MAX`], and that many members.
+    pub(crate) fn take_counted(reader: &mut Reader<'_>) -> Result<Vec<Self>, FormatError> {
+        let count = usize::from(reader.u16("member count")?);
+        if !(1..=MEMBERS_MAX).contains(&count) {
+            return Err(reader.out_of_range("member count", count as u64, "1 to 16"));
+        }
+        (0..count).map(|_| Self::take(reader)).collect()
+    }
+
     fn take_of(kind: MemberKind, reader: &mut Reader<'_>) -> Result<Self, FormatError> {
         match Self::take(reader)? {
             member if member.kind == kind => Ok(member),

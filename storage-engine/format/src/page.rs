@@ -328,14 +328,7 @@ impl<'a> EncodedPage<'a> {
         let mut reader = Reader::new(STRUCTURE, bytes);
         let found = reader.u32("checksum")?;
         let computed = crc32c(&bytes[4..]);
-        if found != computed {
-            return Err(FormatError::Checksum {
-                structure: STRUCTURE,
-                part: "the page",
-                found,
-                computed,
-            });
-        }
+        FormatError::compare_crc(STRUCTURE, "the page", found, computed)?;
         let run_count: usize = usize::from(reader.u16("run count")?);
         reader.no_flags()?;
         let key: LeafKey = LeafKey::take(&mut reader)?;

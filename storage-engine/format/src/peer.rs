@@ -66,7 +66,7 @@ pub struct PeerEntry {
     pub payload: Bytes,
 }
 
-/// Raft's message kinds that cross the wire (names as in raft-rs).
+/// Raft's message kinds that cross the wire (names as in raft-rs), in the order of their wire codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the names are Raft's")]
 pub enum RaftKind {

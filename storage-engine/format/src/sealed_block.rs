@@ -49,13 +49,6 @@ pub(crate) fn open<'a>(structure: &'static str, magic: u64, bytes: &'a [u8]) -> 
     reader.magic(magic)?;
     let found = reader.u32("checksum")?;
     let computed = crc32c(&bytes[CHECKED_FROM..]);
-    if found != computed {
-        return Err(FormatError::Checksum {
-            structure,
-            part: "the block",
-            found,
-            computed,
-        });
-    }
+    FormatError::compare_crc(structure, "the block", found, computed)?;
     Ok(reader)
 }

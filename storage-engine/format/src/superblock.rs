@@ -278,12 +278,7 @@ impl Superblock {
         reader.version(FORMAT_VERSION)?;
         let flags: u16 = reader.u16("flags")?;
         if flags & !FLAG_REGIONS != 0 {
-            return Err(FormatError::Unknown {
-                structure: STRUCTURE,
-                field: "flags",
-                found: flags.into(),
-                known: "1 regions",
-            });
+            return Err(reader.unknown("flags", flags.into(), "1 regions"));
         }
         let superblock = Self {
             cluster: reader.cluster("cluster")?,

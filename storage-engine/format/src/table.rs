@@ -20,7 +20,7 @@ use crate::reservations;
 use crate::standing::Standing;
 use crate::transfer::{CATCHING_UP_BYTES_MIN, CatchingUp, put_optional_entry, take_optional_entry};
 use crate::volume_state::VolumeState;
-use crate::wire::Reader;
+use crate::wire::{Reader, put_fields};
 
 const STRUCTURE: &str = "checkpoint table";
 /// Written as long as no log was cut, so that earlier releases can read the disk.
@@ -544,9 +544,7 @@ impl TableGroup {
         }
         put_count(buffer, self.snapshots.len());
         for snapshot in &self.snapshots {
-            for field in [snapshot.at, snapshot.id.0, snapshot.size_blocks] {
-                buffer.put_u64_le(field);
-            }
+            put_fields(buffer, [snapshot.at, snapshot.id.0, snapshot.size_blocks]);
             buffer.put_u8(u8::from(snapshot.is_deleted));
         }
         put_count(buffer, self.kept.len());
@@ -555,45 +553,34 @@ impl TableGroup {
                 entry.header.len() <= HEADER_BYTES_MAX,
                 "an entry header within its bound"
             );
-            for field in [entry.index.0, entry.term.0, entry.payload_block] {
-                buffer.put_u64_le(field);
-            }
+            put_fields(buffer, [entry.index.0, entry.term.0, entry.payload_block]);
             put_count(buffer, entry.header.len());
             buffer.put_slice(&entry.header);
         }
     }
 
     fn take(reader: &mut Reader<'_>, bytes: &Bytes) -> Result<Self, FormatError> {
-        let group = GroupId(reader.u64("group")?);
-        let created_blocks = reader.u64("size at creation")?;
-        let replica = ReplicaId(reader.u64("replica")?);
-        let revision = LogIndex(reader.u64("revision")?);
-        let replica_last = ReplicaId(reader.u64("last replica")?);
-        let epoch = Epoch(reader.u64("epoch")?);
-        let applied = EntryId {
-            index: LogIndex(reader.u64("applied")?),
-            term: Term(reader.u64("term of applied")?),
-        };
-        let hard_state = TableHardState {
-            term: Term(reader.u64("term")?),
-            vote: ReplicaId(reader.u64("vote")?),
-            commit: LogIndex(reader.u64("commit")?),
-        };
-        let begins_behind = EntryId {
-            index: LogIndex(reader.u64("beginning of the log")?),
-            term: Term(reader.u64("term of the beginning")?),
-        };
         let holder: Holder;
         Ok(Self {
-            group,
-            created_blocks,
-            replica,
-            revision,
-            replica_last,
-            epoch,
-            applied,
-            hard_state,
-            begins_behind,
+            group: GroupId(reader.u64("group")?),
+            created_blocks: reader.u64("size at creation")?,
+            replica: ReplicaId(reader.u64("replica")?),
+            revision: LogIndex(reader.u64("revision")?),
+            replica_last: ReplicaId(reader.u64("last replica")?),
+            epoch: Epoch(reader.u64("epoch")?),
+            applied: EntryId {
+                index: LogIndex(reader.u64("applied")?),
+                term: Term(reader.u64("term of applied")?),
+            },
+            hard_state: TableHardState {
+                term: Term(reader.u64("term")?),
+                vote: ReplicaId(reader.u64("vote")?),
+                commit: LogIndex(reader.u64("commit")?),
+            },
+            begins_behind: EntryId {
+                index: LogIndex(reader.u64("beginning of the log")?),
+                term: Term(reader.u64("term of the beginning")?),
+            },
             size_blocks: reader.u64("size")?,
             filled_blocks: reader.u64("blocks filled")?,
             snapshot_last: SnapshotId(reader.u64("last snapshot")?),

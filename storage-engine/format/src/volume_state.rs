@@ -5,13 +5,12 @@ use cairn_api::holder::Holder;
 use cairn_api::ids::{Epoch, LogIndex, ReplicaId, SnapshotId, Term};
 
 use crate::base::{BASE_BYTES, Base, put_base, take_base};
-use crate::entry::EntryId;
-use crate::entry::LBA_END_MAX;
+use crate::entry::{EntryId, LBA_END_MAX};
 use crate::error::FormatError;
 use crate::member::{MEMBER_BYTES, MEMBERS_MAX, Member};
 use crate::reservations;
 use crate::standing::Standing;
-use crate::wire::Reader;
+use crate::wire::{Reader, put_fields};
 
 /// The most snapshots that a volume's state can name: with one block of each under one address a reply still fits a frame of
 /// the peer wire, and all of them together a record of the log.
@@ -107,9 +106,7 @@ impl VolumeState {
     pub(crate) fn encode_into(&self, buffer: &mut BytesMut) {
         assert!((1..=MEMBERS_MAX).contains(&self.voters.len()), "1 to 16 voters");
         assert!(self.learners.len() <= MEMBERS_MAX, "at most 16 learners");
-        for field in [self.index.0, self.term.0, self.epoch.0] {
-            buffer.put_u64_le(field);
-        }
+        put_fields(buffer, [self.index.0, self.term.0, self.epoch.0]);
         buffer.put_slice(&self.holder.to_bytes());
         assert!(
             self.are_snapshots_sound(),
@@ -137,9 +134,7 @@ impl VolumeState {
             member.encode_into(buffer);
         }
         for snapshot in &self.snapshots {
-            for field in [snapshot.id.0, snapshot.at.0, snapshot.size_blocks] {
-                buffer.put_u64_le(field);
-            }
+            put_fields(buffer, [snapshot.id.0, snapshot.at.0, snapshot.size_blocks]);
         }
         if !self.reservations.is_empty() {
             reservations::put(buffer, &self.reservations);

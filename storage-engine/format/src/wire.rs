@@ -19,6 +19,14 @@ pub(crate) fn put_varint(buffer: &mut BytesMut, mut value: u64) {
     buffer.put_u8(value.to_le_bytes()[0]);
 }
 
+/// Appends each number as 8 bytes.
+#[inline]
+pub(crate) fn put_fields<const N: usize>(buffer: &mut BytesMut, fields: [u64; N]) {
+    for field in fields {
+        buffer.put_u64_le(field);
+    }
+}
+
 /// A cursor over the bytes of one structure.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
@@ -170,12 +178,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn no_flags(&mut self) -> Result<(), FormatError> {
         match self.u16("flags")? {
             0 => Ok(()),
-            found => Err(FormatError::Unknown {
-                structure: self.structure,
-                field: "flags",
-                found: u64::from(found),
-                known: "none",
-            }),
+            found => Err(self.unknown("flags", u64::from(found), "none")),
         }
     }
 
@@ -186,12 +189,8 @@ impl<'a> Reader<'a> {
         if bytes.iter().fold(0, |any: u8, byte| any | byte) == 0 {
             return Ok(());
         }
-        Err(FormatError::Unknown {
-            structure: self.structure,
-            field: "reserved byte",
-            found: bytes.iter().find(|byte| **byte != 0).map_or(0, |byte| (*byte).into()),
-            known: "0",
-        })
+        let found: u64 = bytes.iter().find(|byte| **byte != 0).map_or(0, |byte| (*byte).into());
+        Err(self.unknown("reserved byte", found, "0"))
     }
 
     /// Everything must have been taken.

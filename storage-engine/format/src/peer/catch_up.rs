@@ -15,6 +15,7 @@ use crate::error::FormatError;
 use crate::member::has_witness;
 use crate::portion::Portion;
 use crate::volume_state::{STATE_SNAPSHOTS_MAX, VolumeState};
+use crate::wire::put_fields;
 
 /// The most portions in one reply: a block of each snapshot, should all of them have one at the same address.
 pub const REPLY_PORTIONS_MAX: usize = STATE_SNAPSHOTS_MAX + 1;
@@ -171,9 +172,7 @@ impl Encoder {
                 .as_ref()
                 .map_or(MESSAGE_CATCH_UP_REPLY, |_| MESSAGE_STREAM_REPLY),
         );
-        for field in [reply.group.0, reply.mark.0, reply.have.0, reply.at.0] {
-            self.body.put_u64_le(field);
-        }
+        put_fields(&mut self.body, [reply.group.0, reply.mark.0, reply.have.0, reply.at.0]);
         if let Some(part) = &reply.stream {
             self.stream_part(part);
         }

@@ -7,6 +7,7 @@ use super::decode::Decoder;
 use super::encode::{Encoder, MESSAGE_COMPARISON};
 use crate::error::FormatError;
 use crate::member::MEMBERS_MAX;
+use crate::wire::put_fields;
 
 /// The most leaves in one answer.
 pub const COMPARED_LEAVES_MAX: usize = 128;
@@ -110,8 +111,8 @@ impl ComparisonMessage {
 impl Encoder {
     pub(super) fn comparison(&mut self, message: &ComparisonMessage) {
         self.body.put_u8(MESSAGE_COMPARISON);
-        self.numbers(&[message.group.0, message.from.0, message.to.0]);
-        self.numbers(&[message.term.0, message.round, message.at.0]);
+        put_fields(&mut self.body, [message.group.0, message.from.0, message.to.0]);
+        put_fields(&mut self.body, [message.term.0, message.round, message.at.0]);
         match &message.step {
             ComparisonStep::Question(question) => {
                 self.body.put_u8(QUESTION);
@@ -129,24 +130,22 @@ impl Encoder {
                 served,
             }) => {
                 self.body.put_u8(ANSWER);
-                self.numbers(&[running.since.0, running.sum, *state, served.0]);
+                put_fields(&mut self.body, [running.since.0, running.sum, *state, served.0]);
                 self.optional(map.next.map(|leaf| [leaf]));
                 self.list_length(map.leaves.len(), COMPARED_LEAVES_MAX);
                 for (number, digest) in &map.leaves {
-                    self.numbers(&[*number, *digest]);
+                    put_fields(&mut self.body, [*number, *digest]);
                 }
             }
             ComparisonStep::Missed => self.body.put_u8(MISSED),
         }
     }
 
-    fn numbers(&mut self, numbers: &[u64]) {
-        numbers.iter().for_each(|number| self.body.put_u64_le(*number));
-    }
-
     fn optional<const N: usize>(&mut self, numbers: Option<[u64; N]>) {
         self.body.put_u8(numbers.is_some().into());
-        numbers.iter().for_each(|numbers| self.numbers(numbers));
+        if let Some(numbers) = numbers {
+            put_fields(&mut self.body, numbers);
+        }
     }
 
     #[allow(clippy::cast_possible_truncation, reason = "asserted first")]

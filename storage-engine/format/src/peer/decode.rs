@@ -21,7 +21,7 @@ use super::{
 use crate::checksum::{BlockMismatch, crc32c, verify};
 use crate::entry::{BlockCrcs, ENTRY_BLOCKS_MAX, HEADER_BYTES_MAX, LBA_END_MAX};
 use crate::error::FormatError;
-use crate::member::{MEMBERS_MAX, Member};
+use crate::member::Member;
 use crate::reservations;
 use crate::standing::{Account, Opened, Standing};
 use crate::wire::Reader;
@@ -76,16 +76,7 @@ fn decode_body_as(
             });
         }
     }
-    let computed = crc32c(body);
-    if computed != header.body_crc {
-        let found = header.body_crc;
-        return Err(FormatError::Checksum {
-            structure: STRUCTURE,
-            part: "the body",
-            found,
-            computed,
-        });
-    }
+    FormatError::compare_crc(STRUCTURE, "the body", header.body_crc, crc32c(body))?;
     let mut decoder = Decoder {
         reader: Reader::new(STRUCTURE, body),
         body,
@@ -252,13 +243,10 @@ impl Decoder<'_> {
     }
 
     fn request(&mut self, opened: Option<Opened>) -> Result<GatewayRequest, FormatError> {
-        let group = GroupId(self.reader.u64("group")?);
-        let request = self.reader.u64("request number")?;
-        let revision = LogIndex(self.reader.u64("revision of the members")?);
         Ok(GatewayRequest {
-            group,
-            request,
-            revision,
+            group: GroupId(self.reader.u64("group")?),
+            request: self.reader.u64("request number")?,
+            revision: LogIndex(self.reader.u64("revision of the members")?),
             opened,
             op: self.operation()?,
         })
@@ -397,7 +385,7 @@ impl Decoder<'_> {
             7 => GatewayResult::Failed(self.error()?),
             8 => GatewayResult::Members {
                 revision: LogIndex(self.reader.u64("revision of the members")?),
-                voters: self.members()?,
+                voters: Member::take_counted(&mut self.reader)?,
             },
             9 => GatewayResult::Reservations(reservations::take(&mut self.reader)?.to_vec()),
             10 => GatewayResult::Account(Account::take(&mut self.reader)?.into()),
@@ -415,14 +403,6 @@ impl Decoder<'_> {
                 .reader
                 .unknown("attach mode", u64::from(found), "1 take, 2 resume, 3 force")),
         }
-    }
-
-    fn members(&mut self) -> Result<Vec<Member>, FormatError> {
-        let count = usize::from(self.reader.u16("member count")?);
-        if !(1..=MEMBERS_MAX).contains(&count) {
-            return Err(self.reader.out_of_range("member count", count as u64, "1 to 16"));
-        }
-        (0..count).map(|_| Member::take(&mut self.reader)).collect()
     }
 
     fn pieces(&mut self) -> Result<Vec<BlockPiece>, FormatError> {

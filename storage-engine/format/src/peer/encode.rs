@@ -339,14 +339,8 @@ impl Encoder {
             GatewayResult::Done => self.body.put_u8(1),
             GatewayResult::Read(pieces) => self.pieces(pieces),
             GatewayResult::Status(extents) => self.extents(extents),
-            GatewayResult::Attached { epoch } => {
-                self.body.put_u8(4);
-                self.body.put_u64_le(epoch.0);
-            }
-            GatewayResult::NotLeader { leader } => {
-                self.body.put_u8(5);
-                self.body.put_u64_le(leader.map_or(0, |leader| leader.0));
-            }
+            GatewayResult::Attached { epoch } => self.tagged(4, epoch.0),
+            GatewayResult::NotLeader { leader } => self.tagged(5, leader.map_or(0, |leader| leader.0)),
             GatewayResult::Reservations(table) => {
                 self.body.put_u8(9);
                 reservations::put(&mut self.body, table);
@@ -439,10 +433,7 @@ impl Encoder {
             // The words stay here: the gateway that hears of it sent the request and knows what it was.
             BlockError::Invalid(_) => self.body.put_u8(2),
             BlockError::NoSpace => self.body.put_u8(3),
-            BlockError::Fenced { current } => {
-                self.body.put_u8(4);
-                self.body.put_u64_le(*current);
-            }
+            BlockError::Fenced { current } => self.tagged(4, *current),
             BlockError::Busy { holder } => {
                 self.body.put_u8(5);
                 self.text(holder);
@@ -458,11 +449,7 @@ impl Encoder {
     }
 
     fn text(&mut self, text: &str) {
-        let end = (0..=TEXT_BYTES_MAX.min(text.len()))
-            .rev()
-            .find(|end| text.is_char_boundary(*end))
-            .unwrap_or(0);
-        let cut = &text[..end];
+        let cut = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
         self.body.put_u8(cut.len() as u8);
         self.body.put_slice(cut.as_bytes());
     }
@@ -491,20 +478,7 @@ pub(super) const KINDS: [RaftKind; 12] = [
 ];
 
 pub(super) const fn kind_code(kind: RaftKind) -> u8 {
-    match kind {
-        RaftKind::Append => 1,
-        RaftKind::AppendResponse => 2,
-        RaftKind::RequestVote => 3,
-        RaftKind::RequestVoteResponse => 4,
-        RaftKind::RequestPreVote => 5,
-        RaftKind::RequestPreVoteResponse => 6,
-        RaftKind::Heartbeat => 7,
-        RaftKind::HeartbeatResponse => 8,
-        RaftKind::TimeoutNow => 9,
-        RaftKind::TransferLeader => 10,
-        RaftKind::ReadIndex => 11,
-        RaftKind::ReadIndexResponse => 12,
-    }
+    kind as u8 + 1
 }
 
 const fn attach_mode(mode: AttachMode) -> u8 {

@@ -47,14 +47,7 @@ pub fn decode_header(bytes: &[u8; HEADER_BYTES]) -> Result<FrameHeader, FormatEr
     let computed = crc32c(&bytes[..HEADER_BYTES - 4]);
     let mut tail = Reader::new(STRUCTURE, &bytes[HEADER_BYTES - 4..]);
     let found = tail.u32("checksum")?;
-    if found != computed {
-        return Err(FormatError::Checksum {
-            structure: STRUCTURE,
-            part: "the header",
-            found,
-            computed,
-        });
-    }
+    FormatError::compare_crc(STRUCTURE, "the header", found, computed)?;
     reader.version(WIRE_VERSION)?;
     reader.no_flags()?;
     let header = FrameHeader {

@@ -76,18 +76,17 @@ impl Hello {
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut reader = Reader::new(HELLO, bytes);
         reader.magic(HELLO_MAGIC)?;
-        let mut hello = Self {
+        let hello = Self {
             wire_version: reader.u16("wire version")?,
             cluster: reader.cluster("cluster")?,
             from_node: reader.node("dialling node")?,
             from_disk: reader.disk("dialling disk")?,
             to_disk: reader.disk("dialled disk")?,
-            is_fallback: false,
+            is_fallback: reader.u8("whether TLS was tried")? != 0,
         };
-        hello.is_fallback = reader.u8("whether TLS was tried")? != 0;
         // Reserved bytes are a later version's to use, and such a version must still be answered by name.
         reader.take("reserved", RESERVED_BYTES)?;
-        check_crc(HELLO, &mut reader, bytes)?;
+        check_crc(HELLO, HELLO_BYTES, &mut reader, bytes)?;
         Ok(hello)
     }
 }
@@ -187,7 +186,7 @@ impl HelloReply {
         reader.magic(REPLY_MAGIC)?;
         let wire_version = reader.u16("wire version")?;
         let number = reader.u16("code")?;
-        check_crc(REPLY, &mut reader, bytes)?;
+        check_crc(REPLY, HELLO_REPLY_BYTES, &mut reader, bytes)?;
         let code = CODES
             .iter()
             .find(|(known, _)| *known == number)
@@ -197,23 +196,11 @@ impl HelloReply {
     }
 }
 
-/// Checks the checksum of everything read so far, and that only zeros follow it.
-fn check_crc(structure: &'static str, reader: &mut Reader<'_>, bytes: &[u8]) -> Result<(), FormatError> {
+/// Checks the checksum of everything read so far, and that only zeros follow it, up to `length` bytes.
+fn check_crc(structure: &'static str, length: usize, reader: &mut Reader<'_>, bytes: &[u8]) -> Result<(), FormatError> {
     let computed = crc32c(&bytes[..reader.position()]);
     let found = reader.u32("checksum")?;
-    if found != computed {
-        return Err(FormatError::Checksum {
-            structure,
-            part: "its fields",
-            found,
-            computed,
-        });
-    }
-    let padding = if structure == HELLO {
-        HELLO_BYTES
-    } else {
-        HELLO_REPLY_BYTES
-    } - reader.position();
-    reader.reserved(padding)?;
+    FormatError::compare_crc(structure, "its fields", found, computed)?;
+    reader.reserved(length - reader.position())?;
     reader.end()
 }
