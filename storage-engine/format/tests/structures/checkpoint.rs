@@ -11,7 +11,6 @@ use cairn_format::checksum::{crc32c, crc32c_append};
 use cairn_format::chunk::{self, CHUNK_BLOCKS_MAX, CHUNK_BODY_BYTES_MAX, ChunkInfo, ChunkKind};
 use cairn_format::error::FormatError;
 use cairn_format::frame::{self, FIXED_BYTES, FrameInfo, FrameRecord, MOVED_RUNS_MAX, MovedRun};
-use cairn_format::member::MEMBERS_MAX;
 use cairn_format::moved::{self, MovedBlocks};
 use cairn_format::page::{LeafKey, LeafPage, PageRun, PageSlots};
 use cairn_format::table::Table;
@@ -51,15 +50,6 @@ fn replaced(bytes: &[u8], place: usize, with: &[u8]) -> Vec<u8> {
     let mut changed = bytes.to_vec();
     changed[place..place + with.len()].copy_from_slice(with);
     changed
-}
-
-/// The encoder takes no more members than a group may have; the decoder takes as many as there are bytes for.
-fn is_encodable(table: &Table) -> bool {
-    let lists = |group: &cairn_format::table::TableGroup| {
-        let lists = [&group.created_members, &group.voters, &group.learners];
-        lists.iter().all(|members| members.len() <= MEMBERS_MAX)
-    };
-    table.groups.iter().all(lists)
 }
 
 proptest! {
@@ -183,9 +173,7 @@ proptest! {
     ) {
         // The chunks around it have the checksum.
         let bytes = flipped(&table.encode(), place, mask);
-        if let Ok(decoded) = Table::decode(&bytes)
-            && is_encodable(&decoded)
-        {
+        if let Ok(decoded) = Table::decode(&bytes) {
             prop_assert_eq!(decoded.encode(), bytes);
         }
     }
@@ -243,7 +231,7 @@ proptest! {
 
     #[test]
     fn a_full_record_of_moved_blocks_comes_back(
-        info in frame_info(),
+        info in strategies::frame_info(),
         group in any::<u64>(),
         runs in proptest::collection::vec(strategies::moved_run(), MOVED_RUNS_MAX),
     ) {
@@ -254,7 +242,7 @@ proptest! {
 
     #[test]
     fn a_record_of_moved_blocks_under_a_right_chain_value_is_what_stands_there(
-        info in frame_info(),
+        info in strategies::frame_info(),
         runs in proptest::collection::vec(strategies::moved_run(), 1..=4),
         place in any::<usize>(),
         mask in 1_u8..,
@@ -283,10 +271,6 @@ proptest! {
             let _ = LeafPage::decode(&sealed_page(bytes.to_vec()));
         }
     }
-}
-
-fn frame_info() -> impl Strategy<Value = FrameInfo> {
-    strategies::frame().prop_map(|(info, _)| info)
 }
 
 fn some_frame(record: FrameRecord) -> Vec<u8> {

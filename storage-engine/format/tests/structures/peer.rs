@@ -1,5 +1,6 @@
 //! What is sent to a peer arrives as it was; any changed byte is noticed; garbage is refused without a fuss.
 
+use super::disk::flipped;
 use super::strategies;
 use bytes::{Bytes, BytesMut};
 use cairn_api::ids::{Epoch, GroupId, LogIndex};
@@ -61,10 +62,7 @@ proptest! {
         place in any::<usize>(),
         mask in 1_u8..,
     ) {
-        let mut bytes = stream(&peer::encode(&messages)).to_vec();
-        let place = place % bytes.len();
-        bytes[place] ^= mask;
-        prop_assert!(decode(&bytes.into()).is_err());
+        prop_assert!(decode(&flipped(&stream(&peer::encode(&messages)), place, mask)).is_err());
     }
 
     #[test]
@@ -73,9 +71,7 @@ proptest! {
         place in 0..HEADER_BYTES,
         mask in 1_u8..,
     ) {
-        let mut bytes = stream(&peer::encode(&messages)).to_vec();
-        bytes[place] ^= mask;
-        prop_assert!(decode(&bytes.into()).is_err());
+        prop_assert!(decode(&flipped(&stream(&peer::encode(&messages)), place, mask)).is_err());
     }
 
     /// The checksums hold, the fields do not: what a faulty or hostile peer would send.
@@ -113,14 +109,8 @@ proptest! {
         place in any::<usize>(),
         mask in 1_u8..,
     ) {
-        let mut bytes = hello.encode().to_vec();
-        let at = place % bytes.len();
-        bytes[at] ^= mask;
-        prop_assert!(Hello::decode(&bytes).is_err());
-        let mut bytes = HelloReply::new(code).encode().to_vec();
-        let at = place % bytes.len();
-        bytes[at] ^= mask;
-        prop_assert!(HelloReply::decode(&bytes).is_err());
+        prop_assert!(Hello::decode(&flipped(&hello.encode(), place, mask)).is_err());
+        prop_assert!(HelloReply::decode(&flipped(&HelloReply::new(code).encode(), place, mask)).is_err());
     }
 
     #[test]

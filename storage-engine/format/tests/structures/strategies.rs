@@ -153,12 +153,15 @@ fn member() -> impl Strategy<Value = Member> {
     })
 }
 
-fn mirrored() -> impl Strategy<Value = Option<EntryId>> {
-    let entry = any::<(u64, u64)>().prop_map(|(index, term)| EntryId {
+fn entry_id((index, term): (u64, u64)) -> EntryId {
+    EntryId {
         index: LogIndex(index),
         term: Term(term),
-    });
-    proptest::option::weighted(0.2, entry)
+    }
+}
+
+fn mirrored() -> impl Strategy<Value = Option<EntryId>> {
+    proptest::option::weighted(0.2, any::<(u64, u64)>().prop_map(entry_id))
 }
 
 fn member_change() -> impl Strategy<Value = MemberChange> {
@@ -378,61 +381,42 @@ fn kept_entry() -> impl Strategy<Value = KeptEntry> {
     })
 }
 
-fn table_group() -> impl Strategy<Value = TableGroup> {
-    let numbers = (any::<[u64; 17]>(), holder(), base(), base());
-    let members = (vec(member(), 0..=5), vec(member(), 0..=16), vec(member(), 0..=2));
-    let lists = (
-        vec(table_snapshot(), 0..6),
-        vec(kept_entry(), 0..4),
-        proptest::option::weighted(0.2, volume_state()),
-    );
-    (numbers, members, lists, (reservations(), recorded()), mirrored()).prop_map(
-        |(
-            (n, holder, created_base, base),
-            (created_members, voters, learners),
-            (snapshots, kept, cut),
-            (reservations, standing),
+prop_compose! {
+    fn table_group()(
+        (n, holder, created_base, base) in (any::<[u64; 17]>(), holder(), base(), base()),
+        (created_members, voters, learners) in (vec(member(), 0..=5), vec(member(), 0..=16), vec(member(), 0..=2)),
+        (snapshots, kept) in (vec(table_snapshot(), 0..6), vec(kept_entry(), 0..4)),
+        cut in proptest::option::weighted(0.2, volume_state()),
+        (reservations, standing, mirrored) in (reservations(), recorded(), mirrored()),
+    ) -> TableGroup {
+        TableGroup {
             mirrored,
-        )| {
-            TableGroup {
-                mirrored,
-                reservations,
-                standing,
-                group: GroupId(n[0]),
-                created_blocks: n[1],
-                created_members,
-                replica: ReplicaId(n[2]),
-                voters,
-                learners,
-                revision: LogIndex(n[3]),
-                replica_last: ReplicaId(n[4]),
-                epoch: Epoch(n[5]),
-                holder,
-                applied: EntryId {
-                    index: LogIndex(n[6]),
-                    term: Term(n[7]),
-                },
-                hard_state: TableHardState {
-                    term: Term(n[8]),
-                    vote: ReplicaId(n[9]),
-                    commit: LogIndex(n[10]),
-                },
-                begins_behind: EntryId {
-                    index: LogIndex(n[11]),
-                    term: Term(n[12]),
-                },
-                size_blocks: n[13],
-                base,
-                filled_blocks: n[14],
-                created_base,
-                snapshots,
-                snapshot_last: SnapshotId(n[15]),
-                created_sequence: n[16],
-                kept,
-                cut,
-            }
-        },
-    )
+            reservations,
+            standing,
+            group: GroupId(n[0]),
+            created_blocks: n[1],
+            created_members,
+            replica: ReplicaId(n[2]),
+            voters,
+            learners,
+            revision: LogIndex(n[3]),
+            replica_last: ReplicaId(n[4]),
+            epoch: Epoch(n[5]),
+            holder,
+            applied: entry_id((n[6], n[7])),
+            hard_state: TableHardState { term: Term(n[8]), vote: ReplicaId(n[9]), commit: LogIndex(n[10]) },
+            begins_behind: entry_id((n[11], n[12])),
+            size_blocks: n[13],
+            base,
+            filled_blocks: n[14],
+            created_base,
+            snapshots,
+            snapshot_last: SnapshotId(n[15]),
+            created_sequence: n[16],
+            kept,
+            cut,
+        }
+    }
 }
 
 fn counts() -> impl Strategy<Value = Counts> {
@@ -476,10 +460,7 @@ fn catching_up() -> impl Strategy<Value = CatchingUp> {
     (any::<(u64, Option<(u64, u64)>)>(), proptest::option::of(transfer)).prop_map(|((group, floor), transfer)| {
         CatchingUp {
             group: GroupId(group),
-            floor: floor.map(|(index, term)| EntryId {
-                index: LogIndex(index),
-                term: Term(term),
-            }),
+            floor: floor.map(entry_id),
             transfer,
         }
     })
@@ -572,53 +553,34 @@ fn portion(blocks_max: u32) -> impl Strategy<Value = (Portion, Bytes)> {
     })
 }
 
-fn volume_state() -> impl Strategy<Value = VolumeState> {
-    let numbers = (
-        any::<[u64; 6]>(),
-        prop_oneof![Just(0), 1_u64..=1 << 51],
-        holder(),
-        base(),
-    );
-    let snapshots = proptest::collection::btree_map(0_u64..=1 << 48, any::<(u64, u64)>(), 0..20);
-    let snapshot = |(at, (id, size_blocks))| StateSnapshot {
-        id: SnapshotId(id),
-        at: LogIndex(at),
-        size_blocks,
-    };
-    (
-        numbers,
-        vec(member(), 1..=16),
-        vec(member(), 0..=16),
-        snapshots,
-        (reservations(), recorded()),
-    )
-        .prop_map(
-            move |(
-                ([filled_blocks, spent, term, epoch, revision, last], size_blocks, holder, base),
-                voters,
-                learners,
-                snapshots,
-                (reservations, standing),
-            )| {
-                VolumeState {
-                    standing,
-                    reservations,
-                    index: LogIndex(1 << 48),
-                    base,
-                    filled_blocks,
-                    snapshot_last: SnapshotId(spent),
-                    snapshots: snapshots.into_iter().map(snapshot).collect(),
-                    term: Term(term),
-                    epoch: Epoch(epoch),
-                    holder,
-                    size_blocks,
-                    revision: LogIndex(revision),
-                    replica_last: ReplicaId(last),
-                    voters,
-                    learners,
-                }
-            },
-        )
+prop_compose! {
+    fn volume_state()(
+        [filled_blocks, spent, term, epoch, revision, last] in any::<[u64; 6]>(),
+        size_blocks in prop_oneof![Just(0), 1_u64..=1 << 51],
+        (holder, base) in (holder(), base()),
+        (voters, learners) in (vec(member(), 1..=16), vec(member(), 0..=16)),
+        snapshots in proptest::collection::btree_map(0_u64..=1 << 48, any::<(u64, u64)>(), 0..20),
+        (reservations, standing) in (reservations(), recorded()),
+    ) -> VolumeState {
+        let snapshot = |(at, (id, size_blocks))| StateSnapshot { id: SnapshotId(id), at: LogIndex(at), size_blocks };
+        VolumeState {
+            standing,
+            reservations,
+            index: LogIndex(1 << 48),
+            base,
+            filled_blocks,
+            snapshot_last: SnapshotId(spent),
+            snapshots: snapshots.into_iter().map(snapshot).collect(),
+            term: Term(term),
+            epoch: Epoch(epoch),
+            holder,
+            size_blocks,
+            revision: LogIndex(revision),
+            replica_last: ReplicaId(last),
+            voters,
+            learners,
+        }
+    }
 }
 
 fn stream_grant() -> impl Strategy<Value = Option<StreamGrant>> {
@@ -698,29 +660,20 @@ fn catch_up() -> impl Strategy<Value = PeerMessage> {
     ]
 }
 
+prop_compose! {
+    pub(crate) fn frame_info()(
+        (disk, block, previous_chain) in (disk(), any::<u64>(), any::<u64>()),
+        (segment_epoch, incarnation, sequence) in (1_u64.., 1_u64.., 1_u64..),
+        ahead in 1_u64..=64,
+        payload_blocks in 0_u32..=1024,
+    ) -> FrameInfo {
+        let durable_upto = sequence.saturating_sub(ahead);
+        FrameInfo { disk, block, segment_epoch, incarnation, sequence, previous_chain, durable_upto, payload_blocks }
+    }
+}
+
 pub(crate) fn frame() -> impl Strategy<Value = (FrameInfo, Vec<FrameRecord>)> {
-    let info = (
-        (disk(), any::<u64>()),
-        1_u64..,
-        1_u64..,
-        1_u64..,
-        any::<u64>(),
-        1_u64..=64,
-        0_u32..=1024,
-    )
-        .prop_map(
-            |((disk, block), segment_epoch, incarnation, sequence, previous_chain, ahead, payload_blocks)| FrameInfo {
-                disk,
-                block,
-                segment_epoch,
-                incarnation,
-                sequence,
-                previous_chain,
-                durable_upto: sequence.saturating_sub(ahead),
-                payload_blocks,
-            },
-        );
-    info.prop_flat_map(|info| (Just(info), vec(frame_record(info.payload_blocks), 0..40)))
+    frame_info().prop_flat_map(|info| (Just(info), vec(frame_record(info.payload_blocks), 0..40)))
 }
 
 /// So many blocks, each different from the next.
@@ -776,44 +729,33 @@ fn raft_kind() -> impl Strategy<Value = RaftKind> {
     ])
 }
 
-fn raft_message() -> impl Strategy<Value = PeerMessage> {
-    let fields = any::<([u64; 12], bool)>();
-    (raft_kind(), fields, vec(any::<u8>(), 0..=64), vec(peer_entry(), 0..4)).prop_map(
-        |(kind, (numbers, reject), context, entries)| {
-            let [
-                group,
-                from,
-                to,
-                term,
-                log_term,
-                index,
-                commit,
-                commit_term,
-                hint,
-                stamp_ns,
-                free_blocks,
-                room_blocks,
-            ] = numbers;
-            PeerMessage::Raft(RaftMessage {
-                group: GroupId(group.clamp(1, u64::MAX - 2)),
-                kind,
-                from: ReplicaId(from),
-                to: ReplicaId(to),
-                term: Term(term),
-                log_term: Term(log_term),
-                index: LogIndex(index),
-                commit: LogIndex(commit),
-                commit_term: Term(commit_term),
-                reject,
-                reject_hint: LogIndex(hint),
-                context: context.into(),
-                stamp_ns,
-                free_blocks,
-                room_blocks,
-                entries,
-            })
-        },
-    )
+prop_compose! {
+    fn raft_message()(
+        [group, from, to, term, log_term, index] in any::<[u64; 6]>(),
+        [commit, commit_term, hint, stamp_ns, free_blocks, room_blocks] in any::<[u64; 6]>(),
+        (kind, reject) in (raft_kind(), any::<bool>()),
+        context in vec(any::<u8>(), 0..=64),
+        entries in vec(peer_entry(), 0..4),
+    ) -> PeerMessage {
+        PeerMessage::Raft(RaftMessage {
+            group: GroupId(group.clamp(1, u64::MAX - 2)),
+            kind,
+            from: ReplicaId(from),
+            to: ReplicaId(to),
+            term: Term(term),
+            log_term: Term(log_term),
+            index: LogIndex(index),
+            commit: LogIndex(commit),
+            commit_term: Term(commit_term),
+            reject,
+            reject_hint: LogIndex(hint),
+            context: context.into(),
+            stamp_ns,
+            free_blocks,
+            room_blocks,
+            entries,
+        })
+    }
 }
 
 fn repair_request() -> impl Strategy<Value = PeerMessage> {
@@ -965,17 +907,13 @@ pub(crate) fn peer_message() -> impl Strategy<Value = PeerMessage> {
     ]
 }
 
-pub(crate) fn hello() -> impl Strategy<Value = Hello> {
-    (any::<u16>(), cluster(), node(), disk(), disk(), any::<bool>()).prop_map(
-        |(wire_version, cluster, from_node, from_disk, to_disk, is_fallback)| Hello {
-            wire_version,
-            cluster,
-            from_node,
-            from_disk,
-            to_disk,
-            is_fallback,
-        },
-    )
+prop_compose! {
+    pub(crate) fn hello()(
+        (wire_version, is_fallback) in any::<(u16, bool)>(),
+        (cluster, from_node, from_disk, to_disk) in (cluster(), node(), disk(), disk()),
+    ) -> Hello {
+        Hello { wire_version, cluster, from_node, from_disk, to_disk, is_fallback }
+    }
 }
 
 pub(crate) fn hello_code() -> impl Strategy<Value = HelloCode> {
