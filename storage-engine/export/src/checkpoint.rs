@@ -149,9 +149,4 @@ impl Checkpoint {
         }
         Some(pages)
     }
-
-    /// The number under which each group was last dropped.
-    pub(crate) fn dropped(&self) -> BTreeMap<GroupId, cairn_api::ids::ReplicaId> {
-        self.table.dropped.iter().copied().collect()
-    }
 }

@@ -109,12 +109,10 @@ impl Walk<'_> {
         self.durable_upto = self.durable_upto.max(frame.info.durable_upto);
         self.is_end_unreadable = false;
         self.unvouched.push_back(frame);
-        while self
+        while let Some(frame) = self
             .unvouched
-            .front()
-            .is_some_and(|frame| frame.info.sequence <= self.durable_upto)
+            .pop_front_if(|frame| frame.info.sequence <= self.durable_upto)
         {
-            let Some(frame) = self.unvouched.pop_front() else { break };
             self.deliver(frame);
         }
     }

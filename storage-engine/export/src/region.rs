@@ -99,7 +99,7 @@ impl<'a> Region<'a> {
             source,
             replicas: replicas.collect(),
             witnesses: BTreeSet::new(),
-            dropped: checkpoint.dropped(),
+            dropped: checkpoint.table.dropped.iter().copied().collect(),
             checkpoint,
             is_checkpoint_damaged,
             has_gaps: false,
@@ -116,9 +116,8 @@ impl<'a> Region<'a> {
                 }
             },
         )?;
-        let witnesses = region.replicas.iter().filter(|(_, replica)| replica.is_witness);
-        region.witnesses = witnesses.map(|(group, _)| *group).collect();
-        region.replicas.retain(|_, replica| !replica.is_witness);
+        let witnesses = region.replicas.extract_if(.., |_, replica| replica.is_witness);
+        region.witnesses = witnesses.map(|(group, _)| group).collect();
         Ok(region)
     }
 

@@ -156,11 +156,13 @@ async fn enter(
         }
         let greeted = hello.into_stream(Arc::clone(server(&current))).await;
         let stream = greeted.map_err(dates::dated)?;
-        return prove(stream, &current, address).map(Entered::In);
+        let identity = identify(stream.get_ref().1, &current)?;
+        let accepted = Accepted::new(Either::Right(Box::new(stream)), address, Some(identity));
+        return Ok(Entered::In(accepted));
     }
     let address = stream.peer_addr()?;
     Ok(if plain.takes_at(address, stream.local_addr()?) {
-        Entered::In(Accepted::plain(stream, address))
+        Entered::In(Accepted::new(Either::Left(stream), address, None))
     } else {
         Entered::Unnamed(stream)
     })
@@ -189,18 +191,6 @@ pub(crate) fn identify(session: &ServerConnection, current: &Current) -> io::Res
     Ok(identity)
 }
 
-fn prove(stream: TlsStream<TcpStream>, current: &Current, address: SocketAddr) -> io::Result<Accepted> {
-    let identity: Identity = identify(stream.get_ref().1, current)?;
-    Ok(Accepted {
-        stream: Either::Right(Box::new(stream)),
-        peer: Peer {
-            address,
-            identity: Some(identity),
-        },
-        _permit: None,
-    })
-}
-
 /// Says why, and reads what he has sent: what is unread when a connection is closed takes the answer with it.
 async fn refuse(stream: &mut TcpStream) -> io::Result<()> {
     stream.write_all(&REFUSAL).await?;
@@ -210,14 +200,14 @@ async fn refuse(stream: &mut TcpStream) -> io::Result<()> {
 }
 
 impl Accepted {
-    fn plain(stream: TcpStream, address: SocketAddr) -> Self {
-        let peer = Peer {
-            address,
-            identity: None,
-        };
+    fn new(
+        stream: Either<TcpStream, Box<TlsStream<TcpStream>>>,
+        address: SocketAddr,
+        identity: Option<Identity>,
+    ) -> Self {
         Self {
-            stream: Either::Left(stream),
-            peer,
+            stream,
+            peer: Peer { address, identity },
             _permit: None,
         }
     }

@@ -298,14 +298,11 @@ impl History {
     }
 
     fn orphan(&mut self, now: u64, what: What, is_gone: impl Fn(Writer) -> bool) {
-        let gone = |(op, write): (&OpId, &Write)| is_gone(write.writer).then_some(*op);
-        let ops: Vec<OpId> = self.writes.iter().filter_map(gone).collect();
-        for op in ops {
-            if let Some(mut write) = self.writes.remove(&op) {
-                write.has_left = matches!(what, What::IsLeft);
-                self.note(now, what, op, &write);
-                self.orphans.insert(op, (write, now));
-            }
+        let gone: Vec<(OpId, Write)> = self.writes.extract_if(.., |_, write| is_gone(write.writer)).collect();
+        for (op, mut write) in gone {
+            write.has_left = matches!(what, What::IsLeft);
+            self.note(now, what, op, &write);
+            self.orphans.insert(op, (write, now));
         }
     }
 
@@ -376,14 +373,8 @@ impl History {
             None => {}
         }
         let base_at = sector.base_at;
-        let is_over = |possible: &Possible| possible.closed_at.is_some_and(|closed| closed < began);
-        let over: Vec<OpId> = sector
-            .possible
-            .iter()
-            .filter(|possible| is_over(possible))
-            .map(|p| p.op)
-            .collect();
-        sector.possible.retain(|possible| !is_over(possible));
+        let is_over = |possible: &mut Possible| possible.closed_at.is_some_and(|closed| closed < began);
+        let over: Vec<OpId> = sector.possible.extract_if(.., is_over).map(|over| over.op).collect();
         if decided.is_some() {
             // The others may have landed before what was read.
             return;
