@@ -19,7 +19,8 @@ use crate::tweaks::{AesBlock, mix, tweaks_of_unit};
 const UNIT_BYTES: usize = BLOCK_SIZE as usize;
 const AES_BYTES: usize = 16;
 
-/// A volume's expanded data key: encrypts and decrypts its blocks. Zeroed when dropped; shown by nothing.
+/// A volume's expanded data key: encrypts and decrypts its blocks. It is zeroed when dropped, and `Debug` does not
+/// print it.
 pub struct VolumeCipher {
     data: Box<Aes256>,
     tweak: Box<Aes256>,
@@ -28,7 +29,7 @@ pub struct VolumeCipher {
 }
 
 impl VolumeCipher {
-    /// Expands a key.
+    /// Computes the AES key schedules of a data key.
     pub fn new(key: &DataKey) -> Self {
         let (data, tweak) = key.expose().split_at(DATA_KEY_BYTES / 2);
         let expand = |half: &[u8]| {

@@ -13,20 +13,20 @@ pub const DATA_KEY_BYTES: usize = 64;
 #[error("the two halves of the data key are equal: it was not drawn at random")]
 pub struct WeakKey;
 
-/// What a volume is encrypted with. Zeroed when dropped; shown by nothing.
+/// The key that encrypts a volume's data. It is zeroed when dropped, and `Debug` does not print it.
 ///
-/// In a box, because what is moved leaves a copy where it was.
+/// It is boxed, because moving an inline array would leave a copy of the key behind.
 pub struct DataKey(Box<Zeroizing<[u8; DATA_KEY_BYTES]>>);
 
 impl DataKey {
-    /// Draws a key: `fill` fills what it is given with random bytes, or says why it cannot.
+    /// Generates a key. `fill` must fill its buffer with random bytes, or return an error.
     pub fn generate<E: From<WeakKey>>(fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Self, E> {
         let mut bytes = Zeroizing::new([0; DATA_KEY_BYTES]);
         fill(&mut *bytes)?;
         Ok(Self::from_bytes(&bytes)?)
     }
 
-    /// The key of these bytes.
+    /// Makes a key from raw bytes. Fails if its two halves are equal.
     pub fn from_bytes(bytes: &[u8; DATA_KEY_BYTES]) -> Result<Self, WeakKey> {
         let (data, tweak) = bytes.split_at(DATA_KEY_BYTES / 2);
         if data == tweak {
@@ -37,12 +37,12 @@ impl DataKey {
         Ok(key)
     }
 
-    /// Its bytes, to be wrapped or expanded, and kept nowhere.
+    /// The raw key, for wrapping or key expansion. Callers must not keep a copy.
     pub fn expose(&self) -> &[u8; DATA_KEY_BYTES] {
         &self.0
     }
 
-    /// Whether both are the same key, in a time that does not tell where they differ.
+    /// Compares two keys in constant time.
     pub fn is_same(&self, other: &Self) -> bool {
         let differences = self.0.iter().zip(other.0.iter()).map(|(one, two)| one ^ two);
         differences.fold(0, |all, difference| all | difference) == 0

@@ -26,36 +26,36 @@ const KEY_AT: usize = 32;
 /// Bytes of an envelope.
 pub const ENVELOPE_BYTES: usize = KEY_AT + DATA_KEY_BYTES;
 
-/// Whose a data key is.
+/// The cluster and volume that a data key belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Owner {
-    /// The cluster.
+    /// The owning cluster.
     pub cluster: ClusterId,
-    /// The volume: its number, which no other volume of the cluster ever gets.
+    /// The owning volume. Its id is never reused within the cluster.
     pub volume: GroupId,
 }
 
-/// Why an envelope is not opened.
+/// Why the data key cannot be taken out of an envelope.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EnvelopeError {
-    /// Not an envelope.
+    /// The bytes have the wrong length or magic number.
     #[error("what the key service unwrapped is not a Cairn data key")]
     Malformed,
-    /// Of another volume or cluster.
+    /// The key belongs to another volume or cluster.
     #[error("the wrapped key is that of volume {} of cluster {}, not of volume {} of cluster {}",
         found.volume, found.cluster, wanted.volume, wanted.cluster)]
     Stranger {
-        /// Whose it is.
+        /// The owner that the envelope names.
         found: Owner,
-        /// Whose it should be.
+        /// The owner that the caller expected.
         wanted: Owner,
     },
-    /// No key to encrypt with.
+    /// The envelope contains a key that is unsafe for XTS.
     #[error(transparent)]
     Weak(#[from] WeakKey),
 }
 
-/// An envelope's bytes. Zeroed when dropped; shown by nothing.
+/// A plaintext data key with its owner. It is zeroed when dropped, and `Debug` does not print it.
 pub struct Envelope(Zeroizing<Vec<u8>>);
 
 impl Envelope {
@@ -69,17 +69,17 @@ impl Envelope {
         Self(bytes)
     }
 
-    /// What a key service has unwrapped.
+    /// Takes the bytes that a key service has unwrapped. [`Self::open`] validates them.
     pub const fn from_bytes(bytes: Zeroizing<Vec<u8>>) -> Self {
         Self(bytes)
     }
 
-    /// Its bytes, to be wrapped.
+    /// The plaintext for the key service to wrap.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
 
-    /// Takes the key out, if it is this owner's.
+    /// Returns the data key if it belongs to `wanted`.
     pub fn open(&self, wanted: Owner) -> Result<DataKey, EnvelopeError> {
         let bytes: &[u8; ENVELOPE_BYTES] = self.0[..].try_into().map_err(|_| EnvelopeError::Malformed)?;
         let (head, key) = bytes.split_at(KEY_AT);

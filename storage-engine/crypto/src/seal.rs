@@ -8,27 +8,27 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 /// Bytes of a master key.
 pub const MASTER_KEY_BYTES: usize = 32;
-/// Bytes of the nonce in front of what is sealed.
+/// The length of the nonce that precedes the ciphertext.
 pub const NONCE_BYTES: usize = 12;
 /// Bytes that sealing adds: the nonce and the tag.
 pub const SEAL_BYTES: usize = NONCE_BYTES + 16;
 
-/// Why something was not sealed or opened.
+/// Why a secret could not be wrapped or unwrapped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SealError {
-    /// Not what this key has sealed under this label, or changed since.
+    /// Authentication failed: the key or the label is wrong, or the ciphertext was altered.
     #[error("it was wrapped by another key, or changed since")]
     Refused,
-    /// More than the cipher takes.
+    /// The secret is longer than AES-GCM allows.
     #[error("too long to be wrapped")]
     TooLong,
 }
 
-/// A master key. Zeroed when dropped; shown by nothing.
+/// A key that wraps data keys. It is zeroed when dropped, and `Debug` does not print it.
 pub struct MasterKey(Box<Zeroizing<[u8; MASTER_KEY_BYTES]>>);
 
 impl MasterKey {
-    /// The key of these bytes.
+    /// Makes a master key from raw bytes.
     pub fn new(bytes: &[u8; MASTER_KEY_BYTES]) -> Self {
         let mut key = Self(Box::new(Zeroizing::new([0; MASTER_KEY_BYTES])));
         key.0.copy_from_slice(bytes);
@@ -43,7 +43,8 @@ impl MasterKey {
         cipher
     }
 
-    /// Wraps `secret`; whoever opens it must name the same `label`. The nonce is random and used once.
+    /// Encrypts `secret`, with `label` as associated data that [`Self::open`] needs too. The nonce must be random and
+    /// used only once.
     pub fn seal(&self, nonce: [u8; NONCE_BYTES], label: &[u8], secret: &[u8]) -> Result<Vec<u8>, SealError> {
         let payload = Payload {
             msg: secret,
@@ -54,7 +55,7 @@ impl MasterKey {
         Ok([&nonce[..], &sealed].concat())
     }
 
-    /// Opens what was sealed under `label`.
+    /// Authenticates and decrypts a secret that was sealed under `label`.
     pub fn open(&self, label: &[u8], wrapped: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealError> {
         let (nonce, sealed) = wrapped.split_first_chunk::<NONCE_BYTES>().ok_or(SealError::Refused)?;
         let payload = Payload {

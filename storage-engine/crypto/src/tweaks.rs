@@ -7,16 +7,17 @@ use cairn_api::units::BLOCK_SIZE;
 /// A block of AES, 16 bytes. Not a volume's block.
 pub(crate) type AesBlock = Array<u8, U16>;
 
-/// What x^128 is in the field: x^7 + x^2 + x + 1.
+/// The reduction polynomial of GF(2^128): x^128 = x^7 + x^2 + x + 1.
 pub(crate) const REDUCTION: u128 = 0x87;
 
 /// AES blocks of a data unit.
 const UNIT_BLOCKS: usize = BLOCK_SIZE as usize / 16;
 
-/// Tweaks of a quarter of a data unit. All quarters are made side by side: each tweak waits for the one before it.
+/// The number of tweaks in a quarter of a data unit. Each tweak depends on the previous one, so the four quarters are
+/// computed interleaved.
 const QUARTER: usize = UNIT_BLOCKS / 4;
 
-/// All tweaks of the data unit whose encrypted number this is, as numbers whose little-endian bytes they are.
+/// All tweaks of a data unit, as little-endian integers. `first` is the unit's encrypted sequence number.
 #[inline]
 pub(crate) fn tweaks_of_unit(first: u128) -> [u128; UNIT_BLOCKS] {
     let mut tweaks = [0; UNIT_BLOCKS];
@@ -32,12 +33,12 @@ pub(crate) fn tweaks_of_unit(first: u128) -> [u128; UNIT_BLOCKS] {
     tweaks
 }
 
-/// No branch on what leaves the field: which bits of a tweak are set is a secret.
+/// Multiplies a tweak by alpha in GF(2^128). It does not branch on the carry, because the tweak's bits are secret.
 pub(crate) const fn times_alpha(tweak: u128) -> u128 {
     (tweak << 1) ^ ((tweak >> 127) * REDUCTION)
 }
 
-/// A tweak multiplied by alpha 64 times, which is as many as a quarter of a unit has.
+/// Advances a tweak by a quarter of a data unit, by multiplying it by alpha^64.
 const fn times_alpha_64(tweak: u128) -> u128 {
     let out = tweak >> 64;
     (tweak << 64) ^ out ^ (out << 1) ^ (out << 2) ^ (out << 7)
@@ -45,7 +46,7 @@ const fn times_alpha_64(tweak: u128) -> u128 {
 
 const _: () = assert!(QUARTER == 64, "the quarters begin 64 tweaks apart");
 
-/// Exclusive or with a tweak.
+/// XORs an AES block with its tweak.
 #[inline]
 pub(crate) fn mix(block: &AesBlock, tweak: u128) -> AesBlock {
     Array((u128::from_le_bytes(block.0) ^ tweak).to_le_bytes())

@@ -24,9 +24,9 @@ pub(crate) type Leaf = (LeafKey, StoredLeaf);
 #[derive(Default)]
 pub(crate) struct Checkpoint {
     pub(crate) generation: u64,
-    /// Without its leaves.
+    /// The checkpoint table, without its list of leaves.
     pub(crate) table: Table,
-    /// In order.
+    /// The locations of the table's chunks, first to last.
     chunks: Vec<ChunkPlace>,
     /// Where the leaves start in the table, in bytes.
     leaves_at: usize,
@@ -51,7 +51,7 @@ fn table_chunk(source: Source<'_>, (block, blocks): ChunkPlace) -> Option<(Chunk
 }
 
 impl Checkpoint {
-    /// The one that an anchor names, if its table is intact.
+    /// Reads the checkpoint that an anchor points to; `None` if its table is corrupt.
     pub(crate) fn of_anchor(source: Source<'_>, anchor: &Anchor) -> Result<Option<Self>, NewerFormat> {
         match anchor.checkpoint {
             Some(place) => Self::read(source, anchor.generation, (place.table.block, place.table.blocks)),
@@ -59,10 +59,11 @@ impl Checkpoint {
         }
     }
 
-    /// The newest one with an intact table in these segments, whether or not an anchor still names it.
+    /// Scans these segments for the newest checkpoint with an intact table, whether or not an anchor still points to
+    /// it.
     pub(crate) fn search(source: Source<'_>, segments: &[u32]) -> Result<Option<Self>, NewerFormat> {
         let mut chunks: BTreeSet<(u64, ChunkPlace)> = BTreeSet::new();
-        // Those that another chunk follows.
+        // The chunks that another chunk points back to, which therefore cannot end a table.
         let mut inner: BTreeSet<(u64, u64)> = BTreeSet::new();
         for segment in segments {
             let mut window: Window<'_> = Window::new(source, *segment);

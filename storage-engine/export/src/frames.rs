@@ -1,11 +1,12 @@
 //! Walks the log in the order of its frames, and across gaps.
 //!
-//! Where a frame is missing, the rest of its segment is searched for the next one. The chain value cannot be checked across a gap, so
-//! leftovers are told by their numbers: a frame counts only if it has its segment's epoch, and no later opening of the log has
-//! written its sequence or an earlier one.
+//! Where a frame is missing, the rest of its segment is searched for the next one. The chain value cannot be checked
+//! across a gap, so stale frames are recognised by their counters: a frame counts only if it has its segment's epoch,
+//! and no later opening of the log has written its sequence or an earlier one.
 //!
-//! As in the core's recovery, a missing frame is *lost* if something vouches for it. The last frames, for which nothing does, count up
-//! to the first that is missing or whose payload does not match. That is a torn tail, which was never acknowledged.
+//! As in the core's recovery, a missing frame is *lost* if a later structure records that it was durable. The last
+//! frames, which have no such record, count up to the first that is missing or whose payload does not match. That is a
+//! torn tail, which was never acknowledged.
 
 use std::collections::VecDeque;
 
@@ -17,7 +18,7 @@ use cairn_format::lost::is_as_written;
 use crate::segments::{LogSegment, Segments};
 use crate::source::{NewerFormat, Source, Window};
 
-/// What comes next in the log.
+/// The next item of a walk through the log.
 pub(crate) enum Found {
     Frame(Frame),
     /// Frames that were, or may have been, acknowledged and cannot be read.
@@ -32,18 +33,19 @@ pub(crate) fn payload_block(frame: &Frame, payload_offset: u32) -> u64 {
 struct Walk<'a> {
     source: Source<'a>,
     take: &'a mut dyn FnMut(Found),
-    /// The sequence that follows the last frame that was handed over.
+    /// The sequence number after that of the last frame that was passed to `take`.
     delivered: u64,
-    /// The sequence that follows the last frame that was found.
+    /// The sequence number after that of the last frame that was found.
     expected: u64,
     incarnation: u64,
     durable_upto: u64,
     unvouched: VecDeque<Frame>,
-    /// The place behind the last frame that was found cannot be read.
+    /// Whether the block after the last frame that was found is unreadable, so that the log may continue there.
     is_end_unreadable: bool,
 }
 
-/// Hands over the log from the frame `first` on. The caller knows that the frames up to `durable_upto` were durable.
+/// Passes the log's frames and gaps to `take`, from sequence number `first` on. The caller knows that the frames up to
+/// `durable_upto` were durable.
 pub(crate) fn walk(
     source: Source<'_>,
     segments: &Segments,
@@ -138,7 +140,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether payload was read that does not match. What cannot be read proves nothing, and is reported by whoever needs it.
+    /// Whether a readable payload block fails its checksum. Unreadable blocks do not prove a torn write, and are
+    /// reported when they are exported.
     fn is_torn(&self, frame: &Frame) -> bool {
         frame.records.iter().any(|record| {
             let (offset, crcs): (u32, Vec<u32>) = match record {

@@ -11,9 +11,10 @@ use cairn_format::superblock::{
 
 use crate::source::{BLOCK, Device};
 
-/// Of each region. A disk takes its segments in ascending order.
+/// How many segment headers are sampled per region. The first ones suffice, because segments are allocated in ascending
+/// order.
 const SEGMENTS_SAMPLED: u32 = 16;
-/// The first header is looked for in so many. Segments in which a sector has failed have none.
+/// How many segments are searched for a first intact header. Segments in which a sector has failed have none.
 const SEGMENTS_SEARCHED: u32 = 1024;
 
 /// The superblock that a device of this size would have, without its cluster and node; `None` if it shows no sign of being a disk.
@@ -47,7 +48,7 @@ pub fn derive_superblock(device: &dyn Device, device_size: u64) -> Option<Superb
         };
         std::iter::once(usual).chain(sizes).filter_map(layout)
     });
-    // Of equals the first wins: the fewest regions, and the usual segments.
+    // On a tie the first layout wins, which has the fewest regions and the default segment size.
     layouts.min_by_key(|layout| std::cmp::Reverse(headers_found(layout)))
 }
 

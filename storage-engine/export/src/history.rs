@@ -1,7 +1,7 @@
 //! The effect of a replica's whole log, committed or not, by the rules of the core's `group::apply`.
 //!
-//! Behind lost entries the rules are relaxed, because an attachment or a resize may be among them: a write counts unless its epoch is
-//! an older one, and one beyond the end makes the volume larger.
+//! After lost entries the rules are relaxed, because an attachment or a resize may be among them: a write applies
+//! unless its epoch is older, and a write beyond the end expands the volume.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use cairn_format::entry::EntryHeader;
 
 use crate::replica::{Replica, Snapshot, State};
 
-/// A replica at the end of its log.
+/// A replica's state after its whole log is applied, and the blocks that each entry changed.
 pub struct History {
     pub(crate) end: State,
     /// The entries that change blocks, in order: their indices, and the blocks.
@@ -24,7 +24,7 @@ pub struct History {
 }
 
 impl Replica {
-    /// Applies its log.
+    /// Replays the replica's whole log, including uncommitted entries.
     pub fn history(&self) -> History {
         let mut history: History = History {
             end: self.state.clone(),
@@ -60,23 +60,25 @@ impl History {
         &self.end.snapshots
     }
 
-    /// What a clone still reads from.
+    /// The snapshot or backup that an unflattened clone still reads from.
     pub const fn base(&self) -> Option<Base> {
         self.end.base
     }
 
-    /// The snapshot that the volume is being reverted to. Until then its content is a mixture.
+    /// The snapshot that the volume is being reverted to. Until the revert ends, the volume has a mix of old and new
+    /// blocks.
     pub fn revert_target(&self) -> Option<SnapshotId> {
         let revert: Revert = self.end.holder.revert()?;
         Some(self.snapshots().iter().find(|own| own.at == revert.target.get())?.id)
     }
 
-    /// Whether the volume is the standby of a copy. While a round is applied, its content is a mixture.
+    /// Whether the volume is the standby of asynchronous replication. During a sync cycle it has a mix of old and new
+    /// blocks.
     pub fn is_standby(&self) -> bool {
         matches!(self.end.holder.kind(), HolderKind::Standby(_))
     }
 
-    /// The log had all entries up to `index`.
+    /// Notes that the log reached `index`, and records any entries up to it that were not seen as lost.
     fn reach(&mut self, index: u64) {
         if index > self.end.index {
             self.lost.push(self.end.index + 1..index + 1);
@@ -118,7 +120,8 @@ impl History {
                     end.base.take_if(|base| base.blocks == blocks.end);
                     self.changes.push((index, blocks));
                 } else if is_behind_loss && end.base.is_some_and(|base| blocks.end <= base.blocks) {
-                    // The entry before it may be among the lost. It fills holes only, and with what the base has there.
+                    // The previous fill may be lost. Applying this one is safe: it only copies the base's blocks into
+                    // holes.
                     self.changes.push((index, blocks));
                 }
             }

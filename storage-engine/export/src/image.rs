@@ -16,21 +16,21 @@ use crate::replica::{Replica, Snapshot};
 
 /// A block of an image that is not simply zeros.
 pub enum Piece {
-    /// Its 4 KiB as they are stored, which match their checksum.
+    /// The block's 4 KiB as stored, verified against their checksum.
     Data(Bytes),
-    /// It cannot be had from this disk.
+    /// The block cannot be recovered from this disk.
     Lost(Loss),
 }
 
-/// See the module.
+/// The readable content of one volume or snapshot, including the blocks that it shares with its clone sources.
 pub struct Image<'a> {
     region: &'a Region<'a>,
-    /// Its own first; never empty.
+    /// The volume's own layer, then those of its clone sources. Never empty.
     layers: Vec<Layer<'a>>,
 }
 
 impl<'a> Region<'a> {
-    /// A volume, or a snapshot of it; `None` if the region does not have it.
+    /// Opens a volume, or one of its snapshots; `None` if the region does not have it.
     pub fn image(&'a self, group: GroupId, snapshot: Option<SnapshotId>) -> Option<Image<'a>> {
         let mut layers: Vec<Layer<'a>> = vec![self.layer(group, snapshot)?];
         while layers.len() <= BASES_MAX
@@ -57,12 +57,13 @@ impl<'a> Region<'a> {
 }
 
 impl Image<'_> {
-    /// Its size.
+    /// The size of the volume or snapshot, in blocks.
     pub fn size_blocks(&self) -> u64 {
         self.layers[0].size_blocks
     }
 
-    /// Why this replica is known to be older than its volume, as sentences. It still has all that it acknowledged.
+    /// Messages that say why this replica is known to lag behind its volume. It still has every write that it
+    /// acknowledged.
     pub fn caveats(&self) -> Vec<String> {
         let Layer {
             replica, history, at, ..
@@ -83,7 +84,7 @@ impl Image<'_> {
         caveats
     }
 
-    /// What is missing at places that are not known, as sentences.
+    /// Messages about data that may be missing at unknown addresses.
     pub fn doubts(&self) -> Vec<String> {
         let mut doubts: Vec<String> = doubts_of(&self.layers[0]);
         for layer in &self.layers[1..] {
@@ -97,7 +98,7 @@ impl Image<'_> {
         doubts
     }
 
-    /// Whether it has the very blocks of another image of its region. None of them is read.
+    /// Whether this image and another of the same region map every address to the same disk block. No data is read.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let mut next: u64 = 0;
         while let Some(leaf) = self.next_leaf(next).into_iter().chain(other.next_leaf(next)).min() {
@@ -112,7 +113,7 @@ impl Image<'_> {
         true
     }
 
-    /// Hands over all blocks that are not simply zeros, in the order of their addresses.
+    /// Passes every block that is not a hole or zeros to `take`, in address order.
     pub fn read<E>(&self, take: &mut dyn FnMut(Lba, Piece) -> Result<(), E>) -> Result<(), E> {
         let mut next: u64 = 0;
         while let Some(leaf) = self.next_leaf(next) {
@@ -147,7 +148,7 @@ impl Image<'_> {
     }
 
     fn next_leaf(&self, leaf: u64) -> Option<u64> {
-        // The base of the last layer, if it has one, is missing: all of that is to be reported.
+        // If the last layer has a base, that base is not on this disk, and its whole range must be reported as lost.
         let missing: Range<u64> = self.layers.last()?.base_range();
         let missing: Option<u64> = Some(leaf.max(missing.start / LEAF_SLOTS))
             .filter(|leaf| !missing.is_empty() && leaf * LEAF_SLOTS < missing.end);
@@ -160,7 +161,7 @@ impl Image<'_> {
         (next * LEAF_SLOTS < self.size_blocks()).then_some(next)
     }
 
-    /// The slots of a leaf, each with the layer that it is of.
+    /// The slots of a block map leaf, each with the index of the layer that supplies it.
     fn slots(&self, leaf: u64) -> Vec<(usize, Slot)> {
         let mut slots: Vec<(usize, Slot)> = self.layers[0].slots(leaf).into_iter().map(|slot| (0, slot)).collect();
         for (depth, layer) in self.layers.iter().enumerate() {

@@ -28,7 +28,7 @@ use crate::region::Region;
 use crate::replica::{Entry, PortionPlace, Replica};
 use crate::source::BLOCK;
 
-/// Stands for the volume as it is, where the index of a snapshot is meant.
+/// The snapshot index that means the live volume.
 pub(crate) const NOW: u64 = u64::MAX;
 
 /// An entry that covers more leaves than this, such as the trim of a whole volume, is not listed under each of them.
@@ -39,13 +39,13 @@ const LISTED_LEAVES_MAX: u64 = 16;
 pub enum Loss {
     /// The device returns an error.
     Unreadable,
-    /// They do not match their checksums.
+    /// The blocks fail their checksums.
     Corrupt,
-    /// The part of the map that locates them is damaged.
+    /// The part of the block map that locates the blocks is corrupt.
     Map,
-    /// They are in the snapshot that the volume is a clone of, which this disk does not have.
+    /// The blocks are in the clone's source snapshot, which this disk does not have.
     Base,
-    /// They are in the backup that the volume is being restored from.
+    /// The blocks are still in the backup that the volume is being restored from.
     Backup,
 }
 
@@ -73,13 +73,13 @@ pub(crate) enum Slot {
     Lost(Loss),
 }
 
-/// The slots of one leaf that the head or one delta has, by address, with their births.
+/// One leaf of the live map or of a snapshot's delta: by block address, the Raft index of the write and the slot.
 type Slots = BTreeMap<u64, (u64, Slot)>;
 
-/// The head and the deltas of one leaf, by owner; `None` for one that is lost.
+/// All versions of one leaf, by snapshot index ([`NOW`] for the live volume); `None` for a version that is lost.
 type Owners = BTreeMap<u64, Option<Slots>>;
 
-/// See the module.
+/// One replica's block map at one point in time, without the blocks of its clone source.
 pub(crate) struct Layer<'a> {
     region: &'a Region<'a>,
     pub(crate) replica: &'a Replica,
@@ -88,9 +88,10 @@ pub(crate) struct Layer<'a> {
     pub(crate) at: u64,
     pub(crate) size_blocks: u64,
     pub(crate) is_directory_damaged: bool,
-    /// By leaf; `None` if the table cannot be read.
+    /// The locations of the checkpointed pages, sorted by leaf; `None` if the table cannot be read.
     pages: Option<Vec<Leaf>>,
-    /// Places in the history's changes: by leaf, and those that cover many.
+    /// Indices into the history's changes, by the leaf that they touch. Changes that cover many leaves are in `wide`
+    /// instead.
     listed: BTreeMap<u64, Vec<usize>>,
     wide: Vec<usize>,
 }
@@ -99,7 +100,7 @@ const fn owner_of(snapshot_index: u64) -> u64 {
     if snapshot_index == 0 { NOW } else { snapshot_index }
 }
 
-/// The blocks that an entry's payload is for, with their slots, as far as they are in `leaf`.
+/// The addresses that an entry writes within `leaf`, each with the disk location of its data.
 fn payload_of(header: &EntryHeader, entry: &Entry, leaf: u64) -> impl Iterator<Item = (u64, Slot)> {
     let first: u64 = match header {
         EntryHeader::Write { lba, .. } => lba.0,
@@ -146,7 +147,7 @@ impl<'a> Layer<'a> {
         }
     }
 
-    /// The blocks at which a hole shows the base.
+    /// The addresses at which a hole reads from the clone's base.
     pub(crate) fn base_range(&self) -> Range<u64> {
         let end: u64 = self.history.base().map_or(0, |base| base.blocks.min(self.size_blocks));
         self.history.end.filled_blocks..end
@@ -203,7 +204,8 @@ impl<'a> Layer<'a> {
         slots
     }
 
-    /// What to read of the state. Pages with a transfer that was not installed have the replica's own state as a snapshot.
+    /// The Raft index at which to read the checkpointed map. During an unfinished state transfer, the replica's own
+    /// state is kept there as a snapshot.
     fn time_in_state(&self) -> u64 {
         self.replica.staged.map_or(NOW, |staged| staged.have.get()).min(self.at)
     }
@@ -225,7 +227,7 @@ impl<'a> Layer<'a> {
             return Owners::from([(NOW, None)]);
         };
         let pages = pages[pages.partition_point(|page| page.0.leaf < leaf)..].iter();
-        // A received state may keep blocks of any snapshot.
+        // A state transfer may reuse blocks of any snapshot, so after one all pages are needed.
         let is_needed =
             |page: &&Leaf| owner_of(page.0.owner) >= self.time_in_state() || self.replica.installed.is_some();
         let pages = pages.take_while(|page| page.0.leaf == leaf).filter(is_needed);
@@ -257,12 +259,13 @@ impl<'a> Layer<'a> {
         Some(slots.into_iter().collect())
     }
 
-    /// The leaf as `transfer` brought it. What the replica had already was not sent: its address and birth identify it.
+    /// The leaf as state transfer number `transfer` left it. Blocks that the replica already had were not sent, and are
+    /// found by their address and the Raft index of their write.
     fn received(&self, leaf: u64, transfer: u32, before: &Owners) -> Owners {
         let mut known: BTreeMap<(u64, u64), Slot> = BTreeMap::new();
         let slots = before.values().flatten().flatten();
         known.extend(slots.map(|(lba, (birth, slot))| ((*lba, *birth), *slot)));
-        // If it is not known what the state keeps, the best guess is all that was not sent.
+        // If parts of the transfer are lost, the best guess is that every block that was not sent is unchanged.
         let is_guess: bool = self.replica.is_state_in_doubt;
         let mut owners: Owners = if is_guess { before.clone() } else { Owners::new() };
         let places = self.replica.portions.get(&leaf).into_iter().flatten();
@@ -302,7 +305,8 @@ impl<'a> Layer<'a> {
         owners
     }
 
-    /// What an entry from before the received state wrote to a block. What flattening copied has birth 0.
+    /// The block that entry `birth`, from before the state transfer, wrote at `lba`. Blocks that flattening copied have
+    /// birth 0.
     fn superseded(&self, lba: u64, birth: u64) -> Slot {
         let written = |entry: &Entry| {
             let header: EntryHeader = EntryHeader::decode(&entry.header).ok()?;
@@ -317,7 +321,7 @@ impl<'a> Layer<'a> {
         entry.and_then(written).unwrap_or(Slot::Lost(Loss::Map))
     }
 
-    /// A portion, and the disk's block at which its data starts.
+    /// Rereads one portion of a state transfer, and returns it with the disk block at which its data starts.
     fn portion(&self, place: &PortionPlace) -> Option<(Portion, u64)> {
         let first: Bytes = self.region.source.read(place.frame_block, 1)?;
         let frame: Frame = self.region.source.frame(place.frame_block, &first).ok()??;

@@ -26,22 +26,23 @@ use crate::source::{Device, NewerFormat, Source};
 pub struct Region<'a> {
     pub(crate) source: Source<'a>,
     pub(crate) checkpoint: Checkpoint,
-    /// By group.
+    /// The data replicas that were found, by Raft group.
     pub replicas: BTreeMap<GroupId, Replica>,
-    /// The volumes of which it has only a witness. They are not among the replicas, because a witness lacks most of the data.
+    /// The volumes of which the region has only a witness. They are not among the replicas, because a witness lacks
+    /// most of the data.
     pub witnesses: BTreeSet<GroupId>,
     dropped: BTreeMap<GroupId, ReplicaId>,
-    /// An anchor or the last checkpoint is damaged.
+    /// Whether an anchor or the last checkpoint is corrupt.
     pub is_checkpoint_damaged: bool,
-    /// Frames of the log are lost.
+    /// Whether any frames of the log are lost.
     pub has_gaps: bool,
 }
 
 /// An item of the meta group's log.
 pub enum Logged {
-    /// A command, and its index.
+    /// A catalogue command, and its log index.
     Command(LogIndex, Bytes),
-    /// The entries up to this one were cut off the log, or cannot be read.
+    /// The entries up to this index were truncated from the log, or cannot be read.
     Skipped(LogIndex),
 }
 
@@ -55,7 +56,8 @@ impl<'a> Region<'a> {
             geometry,
         };
         let (segments, anchors): (Segments, Vec<Anchor>) = (Segments::read(source)?, checkpoint::anchors(source)?);
-        // The log's beginning only advances, so that of any anchor serves all later checkpoints.
+        // The start of the log only advances, so the start that an anchor records is also valid for all later
+        // checkpoints.
         let replay = |checkpoint: Checkpoint| {
             let anchor: Option<&Anchor> = anchors.iter().find(|anchor| anchor.generation <= checkpoint.generation);
             let first: u64 = anchor
@@ -182,7 +184,8 @@ impl<'a> Region<'a> {
         }
     }
 
-    /// A replica was made, or has discarded its blocks for a leader's state.
+    /// Handles a creation record, which is written for a new replica, and for one that has discarded its blocks to
+    /// receive the leader's state.
     fn create(&mut self, made: Replica, sequence: u64) {
         match self.replicas.get_mut(&made.group) {
             Some(known) if known.created_in == Some(sequence) => {
@@ -195,13 +198,13 @@ impl<'a> Region<'a> {
         }
     }
 
-    /// The block that has this checksum: at `block`, or where collection has copied it.
+    /// Reads the block with this checksum: from `block`, or from wherever garbage collection has copied it.
     pub(crate) fn find(&self, replica: &Replica, lba: u64, block: u64, crc: u32) -> Option<Bytes> {
         let mut places = std::iter::once(block).chain(replica.copies_of(lba, block));
         places.find_map(|place| self.source.read(place, 1).filter(|bytes| crc32c(bytes) == crc))
     }
 
-    /// Hands over the log of the meta group, if the region has a member of it.
+    /// Passes the meta group's log to `take`, if the region has a replica of that group.
     pub fn meta_log(&self, take: &mut dyn FnMut(Logged)) {
         let Some(meta) = self.replicas.get(&GroupId::META) else {
             return;

@@ -1,4 +1,4 @@
-//! A replica as the disk records it: a state, and the Raft log behind that state.
+//! A replica as the disk records it: a base state, and the Raft log that follows that state.
 //!
 //! The state is the checkpoint's, an empty volume, or one that was received from a leader later. Entries are only collected here, as
 //! Raft appends and replaces them; [`crate::history`] works out their effect once the log has been read to its end.
@@ -20,7 +20,7 @@ use cairn_format::table::{KeptEntry, TableGroup};
 use cairn_format::transfer::{CHECKPOINTED, CatchingUp, PRIVATE_SNAPSHOT, Transfer};
 use cairn_format::volume_state::VolumeState;
 
-/// Entries that the state contains are remembered so far back, to tell one that is written again from one that replaces another.
+/// How many already applied entries are remembered, to tell a rewritten entry from one that replaces another.
 const CONTAINED_MAX: u64 = 1 << 16;
 
 /// A snapshot that a replica has.
@@ -28,9 +28,9 @@ const CONTAINED_MAX: u64 = 1 << 16;
 pub struct Snapshot {
     /// The id of the snapshot within its volume.
     pub id: SnapshotId,
-    /// The index of the entry that made it.
+    /// The Raft index of the entry that created the snapshot.
     pub at: u64,
-    /// The volume's size then.
+    /// The volume's size when the snapshot was taken.
     pub size_blocks: u64,
 }
 
@@ -56,10 +56,11 @@ pub(crate) struct Entry {
     pub(crate) payload_block: u64,
 }
 
-/// Where a portion of a received state is. A state is as large as its volume, so portions are read again when they are needed.
+/// The location of one portion of a state transfer. A transfer can be as large as its volume, so portions are reread on
+/// demand.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PortionPlace {
-    /// Which of the replica's transfers it belongs to, from 1.
+    /// The state transfer that the portion belongs to, counted from 1.
     pub(crate) transfer: u32,
     pub(crate) record: usize,
     pub(crate) frame_block: u64,
@@ -67,48 +68,50 @@ pub(crate) struct PortionPlace {
 
 /// A replica that was found on a disk.
 pub struct Replica {
-    /// Its group.
+    /// The Raft group (volume) that the replica belongs to.
     pub group: GroupId,
-    /// Its number; 0 if the record of its creation is lost.
+    /// The replica's id in its group; 0 if the record of its creation is lost.
     pub id: ReplicaId,
     pub(crate) is_witness: bool,
     pub(crate) state: State,
-    /// The checkpoint has pages of its map.
+    /// Whether the checkpoint has pages of this replica's block map.
     pub(crate) has_pages: bool,
-    /// The frame that created it, as long as the log has not come there: earlier records are of a predecessor.
+    /// The sequence number of the frame that created the replica, until replay reaches it. Earlier records belong to a
+    /// previous replica of the group.
     pub(crate) created_in: Option<u64>,
     pub(crate) entries: BTreeMap<u64, Entry>,
-    /// Entries that a received state has superseded. That state may keep their blocks.
+    /// Entries from before a state transfer. The transferred state may still refer to their blocks.
     pub(crate) superseded: BTreeMap<u64, Entry>,
-    /// The indices of those of them that flatten a clone, by their first blocks.
+    /// The indices of the superseded entries that flatten a clone, by the first block that each writes.
     pub(crate) fills: BTreeMap<u64, u64>,
-    /// Of the meta group: the entries up to the state's index, and the index behind which they begin.
+    /// For the meta group: the entries that the checkpoint keeps. They run from after index `cut` to the state's index.
     pub(crate) kept: Vec<KeptEntry>,
     pub(crate) cut: u64,
     pub(crate) commit: u64,
-    /// By leaf, in the order of the log.
+    /// The locations of state transfer portions, by block map leaf and in log order.
     pub(crate) portions: BTreeMap<u64, Vec<PortionPlace>>,
     transfers: u32,
     /// The index of the state that is being received, and whether the log has all of it.
     pub(crate) receiving: Option<(u64, bool)>,
-    /// The transfer of which the pages have a part, until it is installed.
+    /// The unfinished state transfer that the checkpointed pages are part-way through.
     pub(crate) staged: Option<Transfer>,
-    /// The transfer that brought [`Self::state`], unless the pages have that.
+    /// The number of the state transfer that brought [`Self::state`], unless the checkpointed pages already contain
+    /// that state.
     pub(crate) installed: Option<u32>,
-    /// Portions of that transfer may be lost.
+    /// Whether portions of the installed state transfer may be lost.
     pub(crate) is_state_in_doubt: bool,
-    /// It has discarded its blocks to make room for the state at this index.
+    /// If the replica has discarded its blocks to free space for a state transfer: the Raft index of that state.
     pub(crate) floor: Option<u64>,
-    /// By leaf, in the order of the log.
+    /// The blocks that garbage collection has moved, by block map leaf and in log order.
     pub(crate) moves: BTreeMap<u64, Vec<MovedRun>>,
-    /// Frames are lost behind its last entry.
+    /// Whether log frames are lost after the replica's last entry.
     pub(crate) is_end_in_doubt: bool,
     /// Lost frames may have replaced the entries from this one on.
     pub(crate) replaced_from: Option<u64>,
 }
 
 impl Replica {
-    /// One without blocks or entries.
+    /// An empty replica, without blocks or entries.
     pub(crate) fn new(group: GroupId, id: ReplicaId, size_blocks: u64, base: Option<Base>, members: &[Member]) -> Self {
         Self {
             group,
@@ -193,7 +196,7 @@ impl Replica {
         }
     }
 
-    /// Frames are lost here.
+    /// Notes that log frames are lost at this point of the replay.
     pub(crate) fn gap(&mut self) {
         self.is_end_in_doubt = true;
         self.receiving = self.receiving.map(|(mark, _)| (mark, false));
@@ -202,7 +205,7 @@ impl Replica {
     pub(crate) fn append(&mut self, index: u64, entry: Entry) {
         self.is_witness |= EntryHeader::is_elided(&entry.header);
         if let Some(same) = self.entries.get_mut(&index).filter(|known| known.term == entry.term) {
-            // An uncommitted entry that was written again: all behind it stays.
+            // An uncommitted entry was rewritten unchanged, so the entries after it stay valid.
             *same = entry;
             return;
         }
@@ -242,7 +245,7 @@ impl Replica {
         }
     }
 
-    /// A received state is complete.
+    /// Installs the state of a completed transfer, which supersedes the entries so far.
     pub(crate) fn install(&mut self, state: &VolumeState) {
         self.is_witness |= state.is_witness(self.id);
         let is_whole: bool = self.receiving.take() == Some((state.index.get(), true));
@@ -295,7 +298,8 @@ impl Replica {
         }
     }
 
-    /// Where collection has copied a block of the disk since, in order. `lba` is its address, or the index of its command.
+    /// The disk blocks that garbage collection has since copied `block` to, in order. `lba` is its volume address or,
+    /// in the meta group, its command's index.
     pub(crate) fn copies_of(&self, lba: u64, mut block: u64) -> impl Iterator<Item = u64> {
         let moves = self.moves.get(&(lba / LEAF_SLOTS)).into_iter().flatten();
         moves.filter_map(move |run| {
@@ -305,7 +309,7 @@ impl Replica {
         })
     }
 
-    /// The entries behind the state. One of an earlier term than the state's was replaced.
+    /// The entries after the base state. Those of an earlier term than the state's were replaced, and are skipped.
     pub(crate) fn log(&self) -> impl Iterator<Item = (u64, &Entry)> {
         let behind = self.entries.range(self.state.index + 1..);
         behind

@@ -10,26 +10,26 @@ use cairn_format::segment::{HeadKind, SegmentHeader};
 
 use crate::source::{NewerFormat, Source, Window, intact};
 
-/// A segment that the log is or was in.
+/// A segment that contains log frames, current or stale.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogSegment {
     pub(crate) segment: u32,
     pub(crate) epoch: u64,
     pub(crate) incarnation: u64,
-    /// Of its first frame that is known.
+    /// The sequence number of the segment's first known frame.
     pub(crate) sequence: u64,
 }
 
-/// What the segments of a region hold.
+/// The segments of a region, classified by content.
 #[derive(Default)]
 pub(crate) struct Segments {
-    /// By sequence, then by incarnation.
+    /// The log segments, sorted by sequence number, then by incarnation.
     pub(crate) log: Vec<LogSegment>,
-    /// Those that hold checkpoints, or may.
+    /// The segments that contain, or may contain, checkpoints.
     pub(crate) index: Vec<u32>,
-    /// Their headers vouch for all frames up to this one.
+    /// The highest frame sequence number that a segment header records as durable.
     pub(crate) durable_upto: u64,
-    /// The start of some segment cannot be read: the log may go on there.
+    /// Whether the start of some segment is unreadable, so that the log may continue there.
     pub(crate) is_any_unreadable: bool,
 }
 
@@ -59,7 +59,7 @@ impl Segments {
         Ok(found)
     }
 
-    /// Whether the start of the segment says what it holds.
+    /// Classifies a segment by its first two blocks. Returns false if they do not say what it contains.
     fn identify(&mut self, source: Source<'_>, segment: u32) -> Result<bool, NewerFormat> {
         let first: u64 = source.blocks_of(segment).start;
         let blocks: Vec<Option<Bytes>> = source.read_each(first, 2);
@@ -98,7 +98,8 @@ impl Segments {
         Ok(true)
     }
 
-    /// Whether there are frames further on in a segment. Those of its latest use come first.
+    /// Scans the rest of a segment for a frame, and returns whether it found one. Frames of the segment's latest use
+    /// come first.
     fn search(&mut self, source: Source<'_>, segment: u32) -> Result<bool, NewerFormat> {
         let mut window: Window<'_> = Window::new(source, segment);
         for block in source.blocks_of(segment).skip(2) {

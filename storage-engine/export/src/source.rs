@@ -18,12 +18,12 @@ pub trait Device {
     fn read(&self, offset: u64, length: usize) -> Option<Bytes>;
 }
 
-/// The disk holds an intact structure that this build does not know. Skipping it as damage would give wrong data.
+/// The disk holds an intact structure that this build does not know. Skipping it as corrupt would give wrong data.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct NewerFormat(FormatError);
 
-/// `None` for damage.
+/// Maps corruption to `None`, and a structure of a newer format to an error.
 pub(crate) fn intact<T>(decoded: Result<T, FormatError>) -> Result<Option<T>, NewerFormat> {
     match decoded {
         Err(error) if error.is_newer() => Err(NewerFormat(error)),
@@ -36,7 +36,7 @@ pub(crate) fn intact<T>(decoded: Result<T, FormatError>) -> Result<Option<T>, Ne
 pub(crate) struct Source<'a> {
     pub(crate) device: &'a dyn Device,
     pub(crate) disk: DiskId,
-    /// Of the region, in bytes.
+    /// The byte offset of the region on the device.
     pub(crate) start: u64,
     pub(crate) geometry: Geometry,
 }
@@ -50,7 +50,8 @@ impl Source<'_> {
         self.device.read(self.start + block * BLOCK_BYTES, blocks * BLOCK)
     }
 
-    /// Each of the blocks; they are read one by one if they cannot be read together.
+    /// Reads consecutive blocks, with `None` for each unreadable one. If the whole read fails, they are retried one by
+    /// one.
     pub(crate) fn read_each(&self, block: u64, blocks: usize) -> Vec<Option<Bytes>> {
         let all: Option<Bytes> = self.read(block, blocks);
         let one = |at: usize| match &all {
@@ -65,7 +66,8 @@ impl Source<'_> {
         self.geometry.segment_offset(segment) / BLOCK_BYTES..self.geometry.segment_end(segment) / BLOCK_BYTES
     }
 
-    /// The intact frame that was written to `block` of this region, whose content is `first`.
+    /// Decodes the frame at `block`, given that block's content; `None` unless the frame is intact and was written for
+    /// this location.
     pub(crate) fn frame(&self, block: u64, first: &Bytes) -> Result<Option<Frame>, NewerFormat> {
         let is_own: bool = frame::claims_of(first).is_some_and(|(disk, _)| disk == self.disk);
         let header: Option<Bytes> = match frame::header_bytes_of(first) {
@@ -78,7 +80,7 @@ impl Source<'_> {
     }
 }
 
-/// Reads ahead for somebody who goes through a segment.
+/// A read-ahead buffer for scanning a segment.
 pub(crate) struct Window<'a> {
     source: Source<'a>,
     first: u64,

@@ -16,58 +16,58 @@ const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNANC");
 const VERSION: u16 = 1;
 /// Length of an encoded anchor in bytes.
 pub const ANCHOR_BYTES: usize = BLOCK_SIZE as usize;
-/// Byte offsets of the two anchors on the disk: in the first MiB, behind the superblock, and far enough apart that one
+/// Byte offsets of the two anchors on the disk: in the first MiB, after the superblock, and far enough apart that one
 /// misdirected write of a few blocks does not hit both.
 pub const ANCHOR_OFFSETS: [u64; 2] = [64 << 10, 128 << 10];
 
 /// The first frame of the log that is still needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogBeginning {
-    /// The segment that starts with it.
+    /// The segment that starts with this frame.
     pub segment: u32,
-    /// That segment's epoch.
+    /// The epoch (reuse counter) of that segment.
     pub epoch: u64,
-    /// The opening of the log in which the segment was begun.
+    /// The log's incarnation, which rises each time the log is opened, when the segment was started.
     pub incarnation: u64,
-    /// The frame's sequence.
+    /// The frame's sequence number.
     pub sequence: u64,
-    /// The chain value of the frame before.
+    /// The checksum chain value of the previous frame.
     pub chain_before: u64,
 }
 
-/// Where the table of a checkpoint is: its last chunk, which names the one before.
+/// The location of a checkpoint table's last chunk. Each chunk points to the previous one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TablePlace {
-    /// The disk's block that the last chunk starts at.
+    /// The disk block at which the last chunk starts.
     pub block: u64,
-    /// Blocks of that chunk.
+    /// The length of the last chunk, in blocks.
     pub blocks: u32,
-    /// Chunks in all.
+    /// The total number of chunks in the table.
     pub chunks: u32,
 }
 
-/// A checkpoint, as an anchor names it.
+/// The checkpoint that an anchor points to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckpointPlace {
-    /// Where the log begins.
+    /// The first log frame that recovery must replay.
     pub begins: LogBeginning,
-    /// Where the table is.
+    /// The location of the checkpoint table.
     pub table: TablePlace,
 }
 
 /// One of the two anchors of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Anchor {
-    /// The disk: what an older format of the device left behind names another.
+    /// The id of the disk, which tells this anchor from one that an earlier formatting of the device left behind.
     pub disk: DiskId,
-    /// One more than that of the checkpoint before; 0 for a disk that was just formatted.
+    /// The checkpoint's generation, which rises by one with each checkpoint; 0 for a newly formatted disk.
     pub generation: u64,
     /// The checkpoint; `None` with generation 0 only.
     pub checkpoint: Option<CheckpointPlace>,
 }
 
 impl Anchor {
-    /// Both anchors of a disk that was just formatted.
+    /// The anchor that formatting writes to both locations.
     pub const fn formatted(disk: DiskId) -> Self {
         Self {
             disk,

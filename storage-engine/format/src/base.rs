@@ -7,24 +7,24 @@ use crate::entry::LBA_END_MAX;
 use crate::error::FormatError;
 use crate::wire::{Reader, put_fields};
 
-/// Bytes of an encoded base, or of the word that there is none.
+/// The encoded length of a base. An absent base is encoded as that many zeros.
 pub(crate) const BASE_BYTES: usize = 24;
 
-/// See the module.
+/// The snapshot or backup from which a clone reads the blocks that it does not have itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Base {
-    /// The volume that the snapshot is of. Never the clone itself.
+    /// The source volume. Never the clone itself.
     pub group: GroupId,
-    /// The snapshot.
+    /// The source snapshot.
     pub snapshot: SnapshotId,
-    /// Blocks of the clone that the snapshot may show through, from the first on: at least as many as the snapshot has, unless the
-    /// clone is smaller; 1 to [`LBA_END_MAX`].
+    /// How many of the clone's first blocks may be read from the base, 1 to [`LBA_END_MAX`]. It is at least the
+    /// snapshot's size, unless the clone is smaller.
     pub blocks: u64,
 }
 
 impl Base {
-    /// The base of a volume that is restored. No group has its number, so an engine that does not know this takes it for one that is not on its
-    /// disk yet, and never for zeros.
+    /// The base of a volume that is being restored from a backup. No group has id 0, so an engine that does not know
+    /// this marker waits for the base to appear on its disk, and never reads zeros.
     pub const fn backup(blocks: u64) -> Self {
         Self {
             group: GroupId(0),
@@ -33,7 +33,7 @@ impl Base {
         }
     }
 
-    /// Whether it is no snapshot in this cluster, but a backup.
+    /// Whether the base is a backup rather than a snapshot in this cluster.
     pub const fn is_backup(self) -> bool {
         self.group.0 == 0
     }

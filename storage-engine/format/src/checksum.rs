@@ -9,14 +9,14 @@ pub use crc32c::{crc32c, crc32c_append};
 /// A block whose bytes do not match its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BlockMismatch {
-    /// The bytes differ.
+    /// A block's content does not match its checksum.
     #[error("block {block}: the checksum says {expected:#010x}, the bytes give {computed:#010x}")]
     Checksum {
         /// Which block of the payload, from 0.
         block: usize,
-        /// What the list says.
+        /// The checksum that came with the block.
         expected: u32,
-        /// What the bytes give.
+        /// The checksum of the block's actual content.
         computed: u32,
     },
     /// The payload is not as many whole blocks as there are checksums.
@@ -24,7 +24,7 @@ pub enum BlockMismatch {
     Length {
         /// Bytes of payload.
         bytes: usize,
-        /// Checksums.
+        /// The number of checksums.
         blocks: usize,
     },
 }

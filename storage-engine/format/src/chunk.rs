@@ -24,39 +24,39 @@ pub const CHUNK_BLOCKS_MAX: u32 = 256;
 /// The longest body in bytes.
 pub const CHUNK_BODY_BYTES_MAX: usize = CHUNK_BLOCKS_MAX as usize * BLOCK_SIZE as usize - CHUNK_HEAD_BYTES;
 
-/// What a chunk holds.
+/// The type of a chunk's content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChunkKind {
     /// Leaf pages of block maps.
     Pages,
-    /// A stretch of a checkpoint's table.
+    /// A piece of a checkpoint table.
     Table,
-    /// The names of the blocks that collection has moved behind it.
+    /// The volumes and addresses of the blocks that garbage collection has written after this chunk.
     Moved,
-    /// Entries of the directory.
+    /// Entries of the directory, which locates the leaf pages of block maps.
     Directory,
 }
 
-/// What a chunk says of itself.
+/// The fields of a chunk's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkInfo {
-    /// The disk.
+    /// The disk that the chunk was written to.
     pub disk: DiskId,
-    /// The disk's block that it starts at.
+    /// The disk block at which the chunk starts.
     pub block: u64,
-    /// The epoch of its segment.
+    /// The epoch (reuse counter) of the chunk's segment.
     pub epoch: u64,
-    /// What it holds.
+    /// The type of the chunk's content.
     pub kind: ChunkKind,
     /// The generation of the checkpoint that it was written for; 0 for moved blocks.
     pub generation: u64,
-    /// The chunk of the same table before it: its block, 0 for none.
+    /// The disk block of the same table's previous chunk; 0 if there is none.
     pub previous_block: u64,
-    /// Its length in blocks.
+    /// The length of the previous chunk, in blocks.
     pub previous_blocks: u32,
 }
 
-/// Blocks of a chunk with a body of so many bytes.
+/// The length in blocks of a chunk whose body has `body_bytes` bytes.
 #[allow(clippy::cast_possible_truncation, reason = "bodies are at most 1 MiB")]
 pub const fn chunk_blocks(body_bytes: usize) -> u32 {
     (CHUNK_HEAD_BYTES + body_bytes).div_ceil(BLOCK_SIZE as usize) as u32
@@ -99,12 +99,12 @@ pub fn encode(info: &ChunkInfo, body: &[u8]) -> Bytes {
     buffer.freeze()
 }
 
-/// Whether something is, or was meant to be, a chunk.
+/// Whether the bytes start with a chunk's magic number. Nothing else is verified.
 pub fn is_chunk(bytes: &Bytes) -> bool {
     bytes.starts_with(&MAGIC.to_le_bytes())
 }
 
-/// Decodes a chunk from exactly its blocks: what it says of itself, and its body, a slice of `bytes`.
+/// Decodes a chunk from exactly its blocks. Returns its header, and its body as a slice of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<(ChunkInfo, Bytes), FormatError> {
     let mut reader = Reader::new(STRUCTURE, bytes);
     reader.magic(MAGIC)?;

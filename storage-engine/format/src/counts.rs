@@ -1,12 +1,13 @@
-//! The block counts of a checkpoint: what a start would otherwise have to read all pages for.
+//! The block counts that a checkpoint stores, so that startup need not read every block map page to compute them.
 //!
-//! They are optional. In a table of version 1 or 2 they stand among the table's free ranges, four bytes in each, with a length of 0. Such a range names no segment,
-//! so earlier releases pass over it, and an upgrade can be rolled back. Their own tables have no counts.
+//! They are optional. In a table of version 1 or 2 they are stored among the table's free ranges, four bytes in each,
+//! with a length of 0. Such a range names no segment, so earlier releases skip it, and an upgrade can be rolled back.
+//! Their own tables have no counts.
 //!
 //! The words are: a marker, the number of segments, each segment's live blocks, eight for each [`SlotCount`], and the marker again.
 //!
-//! A table of version 3 ends with them: the slot counts, and then one record for each segment, in numbers of variable length. A record
-//! also repeats what a start needs of the segment's header ([`SegmentUse`]).
+//! A table of version 3 ends with them: the slot counts, and then one record for each segment, in numbers of variable
+//! length. A record also repeats what startup needs of the segment's header ([`SegmentUse`]).
 
 use std::ops::Range;
 
@@ -23,7 +24,8 @@ const MARKER: u32 = u32::MAX - 1;
 const SLOT_COUNT_WORDS: usize = 8;
 /// Bytes of an encoded range.
 pub(crate) const RANGE_BYTES: usize = 8;
-/// The uses that a segment's record can have, by the lowest two bits of its first number. The live blocks are above them.
+/// The segment types, indexed by the lowest two bits of a record's first number. The higher bits are the live block
+/// count.
 const HEADS: [Option<HeadKind>; 4] = [None, Some(HeadKind::Hot), Some(HeadKind::Cold), Some(HeadKind::Index)];
 const RECORD_BYTES_MAX: usize = 5 + 2 * VARINT_BYTES_MAX;
 
@@ -32,38 +34,38 @@ const RECORD_BYTES_MAX: usize = 5 + 2 * VARINT_BYTES_MAX;
 pub struct Counts {
     /// For each segment, the blocks that the pages refer to. The payloads of kept entries are not among them.
     pub live_blocks: Vec<u32>,
-    /// None of them is 0.
+    /// The data slots of each volume, counted by snapshot interval. No count is 0.
     pub slots: Vec<SlotCount>,
-    /// In version 3, for each segment, its use. `None` if it is free, or in the log.
+    /// In version 3, what each segment is used for; `None` if it is free or part of the log.
     pub uses: Vec<Option<SegmentUse>>,
 }
 
-/// What a segment was last started for.
+/// The fields of a segment's header that startup needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentUse {
-    /// What is in it.
+    /// Whether the segment contains log frames, moved blocks or checkpoints.
     pub head: HeadKind,
-    /// The epoch of that use.
+    /// The segment's epoch (reuse counter).
     pub epoch: u64,
-    /// The log's sequence at about that time.
+    /// The log's sequence number at about the time when the segment was started.
     pub sequence: u64,
 }
 
-/// The data slots of one owner that were written between two snapshots.
+/// The number of data blocks, in a live volume or one snapshot's delta, that were written between two snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlotCount {
     /// The volume.
     pub group: GroupId,
-    /// As [`crate::page::LeafKey::owner`].
+    /// 0 for the live volume, otherwise the snapshot's Raft index, as in [`crate::page::LeafKey::owner`].
     pub owner: u64,
-    /// The Raft index of the first snapshot at or after their birth, or `u64::MAX` if there is none.
+    /// The Raft index of the first snapshot at or after the blocks' write, or `u64::MAX` if there is none.
     pub interval: u64,
-    /// How many there are.
+    /// The number of such blocks.
     pub slots: u64,
 }
 
 impl Counts {
-    /// By how much they lengthen a table; with uses, at most.
+    /// The bytes that the counts add to a table. In version 3 this is an upper bound.
     pub const fn encoded_bytes(&self) -> usize {
         if !self.uses.is_empty() {
             return 8 + self.uses.len() * RECORD_BYTES_MAX + self.slots.len() * SLOT_COUNT_WORDS * 4;
@@ -122,7 +124,7 @@ impl Counts {
         })
     }
 
-    /// Version 3: all that precedes the segments.
+    /// Version 3: encodes the part of the counts that precedes the segment records.
     pub(crate) fn encode_head(&self, buffer: &mut BytesMut) {
         put_count(buffer, self.slots.len());
         for field in self.slots.iter().flat_map(SlotCount::fields) {
@@ -134,7 +136,7 @@ impl Counts {
     /// Version 3: appends the records of some segments.
     ///
     /// # Panics
-    /// If it has no counts or no uses of them.
+    /// If `segments` reaches beyond `live_blocks` or `uses`.
     pub fn encode_segments(&self, segments: Range<usize>, buffer: &mut BytesMut) {
         for (live, used) in self.live_blocks[segments.clone()].iter().zip(&self.uses[segments]) {
             let kind: Option<usize> = HEADS.iter().position(|head| *head == used.map(|used| used.head));
@@ -146,7 +148,7 @@ impl Counts {
         }
     }
 
-    /// Version 3: a flag, and the counts if it is set.
+    /// Version 3: decodes a presence flag, and the counts if it is set.
     pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Option<Self>, FormatError> {
         if !reader.bool("whether there are counts")? {
             return Ok(None);

@@ -1,8 +1,9 @@
 //! The directory of a table of version 3: where each leaf is stored, as a log that successive checkpoints append to.
 //!
-//! A checkpoint appends chunks of [entries](crate::listing) for the leaves that have changed, and for the next slice of a *sweep* over
-//! all keys. A chunk is dropped from the front of the log once the sweep has repeated all that it says. So the log has an entry for
-//! every leaf. Of several, the newest counts, and none counts that is older than its group's map.
+//! A checkpoint appends chunks of [entries](crate::listing) for the leaves that have changed, and for the next slice of
+//! a *sweep* over all keys. A chunk is dropped from the front of the log once the sweep has repeated all its entries.
+//! So the log has an entry for every leaf. If a leaf has several, the newest wins. Entries older than their group's
+//! current map are ignored.
 
 use std::collections::BTreeMap;
 
@@ -20,38 +21,38 @@ use crate::wire::{Reader, put_fields};
 /// Bytes of an encoded [`DirectoryChunk`].
 pub const DIRECTORY_CHUNK_BYTES: usize = 56;
 
-/// A point of the sweep. Later ones are greater.
+/// A position of the sweep that cyclically rewrites all directory entries. Later positions compare greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SweepPosition {
-    /// How often it has started again at [`LeafKey::FIRST`].
+    /// How often the sweep has wrapped around to [`LeafKey::FIRST`].
     pub round: u64,
-    /// The key that it lists next.
+    /// The next leaf that the sweep will rewrite.
     pub key: LeafKey,
 }
 
-/// One chunk of the log.
+/// The location and checksum of one chunk of directory entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DirectoryChunk {
-    /// Of the checkpoint that wrote it.
+    /// The generation of the checkpoint that wrote the chunk.
     pub generation: u64,
-    /// The disk's block that it starts at.
+    /// The disk block at which the chunk starts.
     pub block: u64,
-    /// Its length.
+    /// The chunk's length in blocks.
     pub blocks: u32,
-    /// CRC32C of its body.
+    /// CRC32C of the chunk's body.
     pub crc: u32,
-    /// It is needed until the sweep is here.
+    /// The chunk can be dropped once the sweep has reached this position.
     pub until: SweepPosition,
 }
 
-/// See the module.
+/// The index of where each block map leaf is stored, kept as a log of chunks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Directory {
     /// For each group, the generation of the first checkpoint that had its present map.
     pub since: BTreeMap<GroupId, u64>,
-    /// Where the sweep continues.
+    /// The position at which the next checkpoint resumes the sweep over all entries.
     pub next: SweepPosition,
-    /// Oldest first.
+    /// The chunks of the directory, oldest first.
     pub chunks: Vec<DirectoryChunk>,
 }
 
@@ -69,7 +70,8 @@ impl SweepPosition {
 }
 
 impl Directory {
-    /// The entries of one of its chunks that are of present maps. `bytes` is what the disk has at its place.
+    /// Verifies and decodes one chunk from its `bytes` on disk, and drops the entries of block maps that have since
+    /// been replaced.
     pub fn entries(&self, own: &DirectoryChunk, bytes: &Bytes) -> Result<Vec<Entry>, FormatError> {
         let body: Bytes = chunk::decode(bytes)?.1;
         FormatError::compare_crc("directory", "a chunk that the table names", own.crc, crc32c(&body))?;

@@ -25,7 +25,7 @@ pub const HEADER_BYTES_MAX: usize = 1280;
 /// The longest [`EntryHeader::Command`], in bytes.
 pub const COMMAND_BYTES_MAX: u32 = ENTRY_BLOCKS_MAX * BLOCK_SIZE;
 
-/// No block of a volume is at or beyond this: its byte offset would not fit in 63 bits.
+/// The exclusive upper bound on a volume's block addresses, so that byte offsets fit in 63 bits.
 pub const LBA_END_MAX: u64 = 1 << 51;
 
 /// The version of the encoding: its first byte.
@@ -49,15 +49,16 @@ const OPS_KNOWN: &str = "1 write, 2 zero, 3 attach, 4 command, 5 members, 6 resi
                          8 deletion of a snapshot, 9 fill, 10 reservations, 11 keep, 12 revert, 13 elided, 14 standing";
 /// Flag of [`OP_ZERO`]: keep the range allocated.
 const FLAG_ALLOCATE: u16 = 1;
-/// Of an entry that takes or drops a recovery point. Earlier releases refuse it, instead of spending all snapshot ids.
+/// Flag of an entry that creates or deletes a recovery point. Earlier releases refuse it, instead of using up all
+/// snapshot ids.
 const FLAG_POINT: u16 = 1;
 
-/// Names an entry of a group's log: one of the same index and another term is another leader's.
+/// Identifies a Raft log entry. An entry with the same index and another term came from another leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct EntryId {
-    /// Its place in the log.
+    /// The entry's index in the log.
     pub index: LogIndex,
-    /// The term in which it was proposed.
+    /// The term in which the entry was proposed.
     pub term: Term,
 }
 
@@ -66,7 +67,7 @@ pub struct EntryId {
 pub enum EntryHeader {
     /// Writes whole blocks. Refused when applied if `epoch` is not the group's.
     Write {
-        /// The attachment under which the write was made.
+        /// The epoch of the attachment under which the write was issued.
         epoch: Epoch,
         /// First block.
         lba: Lba,
@@ -75,7 +76,7 @@ pub enum EntryHeader {
     },
     /// Makes a range read as zeros. No payload.
     Zero {
-        /// The attachment under which it was asked.
+        /// The epoch of the attachment under which the request was issued.
         epoch: Epoch,
         /// First block.
         lba: Lba,
@@ -84,11 +85,12 @@ pub enum EntryHeader {
         /// Keep the range allocated instead of leaving a hole.
         allocate: bool,
     },
-    /// Gives the volume to a node and raises the epoch to `epoch`. Refused if `epoch` is not the group's plus one.
+    /// Attaches the volume to a new holder, and raises the epoch to `epoch`. Refused unless `epoch` is the group's plus
+    /// one.
     Attach {
-        /// The epoch that rules from here on.
+        /// The new attachment's epoch, which fences all earlier ones.
         epoch: Epoch,
-        /// Who writes from here on; [`Holder::NOBODY`] detaches.
+        /// The new writer; [`Holder::NOBODY`] detaches.
         holder: Holder,
     },
     /// A command of the meta group's state machine. The payload is `length` bytes, zero-padded to whole blocks.
@@ -98,54 +100,55 @@ pub enum EntryHeader {
         /// CRC32C of each 4 KiB block of the padded payload.
         block_crcs: Vec<u32>,
     },
-    /// One step from the group's members to the next. No payload.
+    /// A change of the group's membership. No payload.
     Members {
-        /// The step.
+        /// The membership change.
         change: MemberChange,
     },
-    /// Makes the volume larger. Has no effect if it is as large already, so that one that is repeated does no harm. No payload.
+    /// Expands the volume. It is idempotent: a volume that is already this large stays unchanged. No payload.
     Resize {
-        /// Blocks from here on, 1 to [`LBA_END_MAX`].
+        /// The new size in blocks, 1 to [`LBA_END_MAX`].
         size_blocks: u64,
     },
-    /// Makes a snapshot of the volume as the entries before this one made it. No payload. Numbers rise: one that is not
-    /// above all that were made or deleted before is not made.
+    /// Takes a snapshot of the volume at this point of the log. It is ignored unless its id is above every id that was
+    /// created or deleted before. No payload.
     SnapshotCreate {
         /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
     },
-    /// Deletes a snapshot, and sees to it that none of this number is made later. No payload.
+    /// Deletes a snapshot, and prevents any later creation with this id. No payload.
     SnapshotDelete {
         /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
     },
-    /// Copies blocks of a clone's base into the clone, where the base still shows. Has an effect only if the clone is filled up to
-    /// `lba` exactly, so that one that is repeated or comes out of turn does no harm.
+    /// One step of flattening: copies blocks of a clone's base into its holes. It applies only if the clone is
+    /// flattened up to exactly `lba`, so duplicated or reordered steps are harmless.
     Fill {
-        /// Up to where the clone was filled before.
+        /// The block up to which the clone was flattened before this entry.
         lba: Lba,
-        /// So many blocks from there on need nothing.
+        /// The number of blocks from `lba` on that need no copy.
         skip: u64,
-        /// CRC32C of each block of the payload, which belongs behind them; at most [`ENTRY_BLOCKS_MAX`], and at least one if
-        /// nothing is skipped.
+        /// CRC32C of each block of the payload, which goes after the skipped blocks. There are at most
+        /// [`ENTRY_BLOCKS_MAX`], and at least one if nothing is skipped.
         block_crcs: Vec<u32>,
     },
     /// Replaces the table of persistent reservations. Refused when applied if `epoch` is not the group's. No payload.
     Reservations {
-        /// The attachment under which it was asked.
+        /// The epoch of the attachment under which the request was issued.
         epoch: Epoch,
-        /// The new table.
+        /// The new table of persistent reservations, as opaque bytes.
         table: Vec<u8>,
     },
-    /// Gives a recovery point the id of an ordinary snapshot. If the point is gone, that id is spent. No payload.
+    /// Turns a recovery point into an ordinary snapshot with a new id. If the point is gone, the id is still used up.
+    /// No payload.
     Keep {
-        /// The new id.
+        /// The snapshot id that the recovery point gets.
         snapshot: SnapshotId,
-        /// The point.
+        /// The recovery point to keep.
         point: SnapshotId,
     },
-    /// Takes a snapshot, and attaches the volume to a revert. If it is attached, is not flattened or lacks the target, the snapshot's id is
-    /// spent instead. No payload.
+    /// Starts a revert: takes an undo snapshot, and attaches the volume to the revert. If the volume is attached, is
+    /// not flattened or lacks the target, only the snapshot's id is used up. No payload.
     Revert {
         /// The id of the snapshot of the present content.
         snapshot: SnapshotId,
@@ -155,10 +158,10 @@ pub enum EntryHeader {
     /// What a witness gets in place of a write, a trim or a fill that the data replicas have (`docs/internals/witness.md`). It is never
     /// proposed, and is committed wherever it is found. No payload.
     Elided {
-        /// Of a fill: the blocks by which it advances the fill position.
+        /// If the entry replaces a flattening step: the range of blocks that the step covers.
         filled: Option<Range<u64>>,
     },
-    /// Raises the bounds of the volume's standing to these. No payload.
+    /// Raises the bounds below which catalogue revisions and connections are stale for this volume. No payload.
     Standing(Standing),
 }
 
@@ -335,7 +338,7 @@ impl EntryHeader {
         })
     }
 
-    /// Whether an encoded header is that of [`Self::Members`], which Raft treats in its own way.
+    /// Whether an encoded header is a membership change, which Raft handles as a configuration change.
     pub fn is_members(header: &[u8]) -> bool {
         header.get(1) == Some(&OP_MEMBERS)
     }
@@ -488,7 +491,7 @@ pub struct BlockCrcs<'a> {
 }
 
 impl<'a> BlockCrcs<'a> {
-    /// Those in an encoded header, all of which is checked; none for Raft's own no-op, whose header is empty.
+    /// Validates an encoded header and returns its checksums. Raft's own no-op has an empty header and no checksums.
     pub fn of_header(header: &'a [u8]) -> Result<Self, FormatError> {
         if header.is_empty() {
             return Ok(Self { encoded: &[] });
@@ -499,7 +502,7 @@ impl<'a> BlockCrcs<'a> {
         })
     }
 
-    /// The rest of a header: checksums, at least one.
+    /// Reads the rest of a header as checksums, of which there must be at least one.
     fn take(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
         let bytes = reader.remaining();
         if !bytes.is_multiple_of(4) || bytes == 0 || bytes > 4 * ENTRY_BLOCKS_MAX as usize {
@@ -525,12 +528,13 @@ impl<'a> BlockCrcs<'a> {
             .map(|crc| u32::from_le_bytes(*crc))
     }
 
-    /// Checks a payload against them.
+    /// Verifies each block of a payload against these checksums.
     pub fn verify(&self, payload: &[u8]) -> Result<(), BlockMismatch> {
         checksum::verify_with(payload, self.iter())
     }
 
-    /// The same for payload from another replica, which may have [placeholders](crate::lost).
+    /// Like [`Self::verify`], for payload from another replica, which may contain [placeholders](crate::lost) for lost
+    /// blocks.
     pub fn verify_copy(&self, payload: &[u8]) -> Result<(), BlockMismatch> {
         crate::lost::verify_copy(payload, self.iter())
     }
@@ -603,7 +607,7 @@ fn put_crcs(buffer: &mut BytesMut, crcs: &[u32]) {
     }
 }
 
-/// Version, operation and flags, each known.
+/// Reads a header's version, operation and flags, and refuses unknown values.
 fn take_op(reader: &mut Reader<'_>) -> Result<(u8, u16), FormatError> {
     let version = reader.u8("version")?;
     if version != VERSION {
@@ -646,7 +650,7 @@ fn take_flagged(reader: &mut Reader<'_>, flags: u16) -> Result<SnapshotId, Forma
     Err(reader.contradiction("flags", flags.into(), "the snapshot's id", point_flag(snapshot).into()))
 }
 
-/// Length and checksums of a command: one checksum for each begun block.
+/// Reads a command's length and checksums: one for each block, including a partial last block.
 fn take_command<'a>(reader: &mut Reader<'a>) -> Result<(u32, BlockCrcs<'a>), FormatError> {
     let length = reader.u32("length of the command")?;
     if !(1..=COMMAND_BYTES_MAX).contains(&length) {

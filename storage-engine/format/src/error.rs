@@ -8,9 +8,9 @@ pub enum FormatError {
     /// The bytes end inside a field.
     #[error("{structure}: {field} needs {needed} bytes, {available} are left")]
     Truncated {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// Which field.
+        /// The name of the offending field.
         field: &'static str,
         /// Bytes the field needs.
         needed: usize,
@@ -20,25 +20,25 @@ pub enum FormatError {
     /// Something follows where the structure should have ended.
     #[error("{structure}: {excess} bytes follow its end")]
     Excess {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// How many.
+        /// The number of trailing bytes.
         excess: usize,
     },
-    /// The bytes are not this structure at all.
+    /// The bytes do not start with the structure's magic number.
     #[error("{structure}: the magic number is {found:#018x}, expected {expected:#018x}")]
     Magic {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// What the bytes start with.
+        /// The magic number that was found.
         found: u64,
-        /// What they should start with.
+        /// The structure's magic number.
         expected: u64,
     },
     /// The structure is of a version that this build does not know.
     #[error("{structure}: version {found}, but this build reads version {supported}: use a build that knows it")]
     Version {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
         /// The version found.
         found: u16,
@@ -48,9 +48,9 @@ pub enum FormatError {
     /// The bytes were changed after they were written.
     #[error("{structure}: the checksum of {part} is {found:#010x}, its bytes give {computed:#010x}")]
     Checksum {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// Which part of it the checksum covers.
+        /// The part of the structure that the checksum covers.
         part: &'static str,
         /// The checksum that was stored.
         found: u32,
@@ -60,21 +60,21 @@ pub enum FormatError {
     /// A number outside its bounds.
     #[error("{structure}: {field} is {found}, expected {expected}")]
     OutOfRange {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// Which field.
+        /// The name of the offending field.
         field: &'static str,
         /// The value found.
         found: u64,
         /// The bounds, in words.
         expected: &'static str,
     },
-    /// A code that this build gives no meaning.
+    /// A code or flag that this build does not know.
     #[error("{structure}: {field} {found} is unknown, known are {known}")]
     Unknown {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// Which field.
+        /// The name of the offending field.
         field: &'static str,
         /// The code found.
         found: u64,
@@ -84,38 +84,38 @@ pub enum FormatError {
     /// Two fields that contradict each other.
     #[error("{structure}: {field} is {found}, but {other} makes it {expected}")]
     Contradiction {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// Which field.
+        /// The name of the offending field.
         field: &'static str,
-        /// Its value.
+        /// The offending field's value.
         found: u64,
-        /// What it contradicts.
+        /// The field that it contradicts.
         other: &'static str,
-        /// What the other makes it.
+        /// The value that the other field implies.
         expected: u64,
     },
     /// A text that is not UTF-8.
     #[error("{structure}: {field} is not UTF-8 text")]
     Text {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// Which field.
+        /// The name of the offending field.
         field: &'static str,
     },
     /// A payload that does not match its checksums.
     #[error("{structure}: payload {mismatch}")]
     Payload {
-        /// What was being decoded.
+        /// The structure that was being decoded.
         structure: &'static str,
-        /// Which block, and how.
+        /// The block that failed, and its checksums.
         mismatch: BlockMismatch,
     },
 }
 
 impl FormatError {
-    /// Whether the bytes are whole and intact, but say something that this build does not understand. Such bytes were
-    /// written on purpose: they must never be taken for a torn write.
+    /// Whether the bytes are intact but of a newer format than this build knows. They were written on purpose, and must
+    /// never be mistaken for a torn write.
     pub const fn is_newer(&self) -> bool {
         matches!(self, Self::Version { .. } | Self::Unknown { .. })
     }

@@ -26,21 +26,21 @@ const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNFRM");
 const VERSION: u16 = 1;
 /// The header's fixed fields, in bytes.
 pub const FIXED_BYTES: usize = 104;
-/// Where the bytes under the checksum begin: behind magic and chain value.
+/// The offset at which the checksummed bytes begin, after the magic number and the chain value.
 const CHECKED_FROM: usize = 16;
 /// The longest header in blocks.
 pub const HEADER_BLOCKS_MAX: u32 = 16;
-/// The longest header in bytes: reading so much from a frame's offset is enough to decode it.
+/// The longest header in bytes. Reading this much from a frame's offset is always enough to decode it.
 pub const FRAME_HEADER_BYTES_MAX: usize = (HEADER_BLOCKS_MAX * BLOCK_SIZE) as usize;
-/// The longest payload in blocks: 4 MiB, so that a frame's write never keeps the disk from others for long.
+/// The longest payload in blocks: 4 MiB, so that one frame's write never delays other I/O for long.
 pub const PAYLOAD_BLOCKS_MAX: u32 = 1024;
-/// A frame is composed at most so many sequences ahead of what is durable: the largest window a writer may use.
+/// The most frames that a writer may have in flight beyond the last durable one.
 pub const WINDOW_FRAMES_MAX: u64 = 64;
 
 const RECORD_ENTRY: u8 = 1;
 const RECORD_HARD_STATE: u8 = 2;
 const RECORD_GROUP_DROPPED: u8 = 4;
-/// Kind 3 was the same without the replica's own number, in builds before the first release.
+/// Builds before the first release used kind 3 for this record, without the replica's id.
 const RECORD_GROUP_CREATED: u8 = 5;
 const RECORD_STAGE_BEGIN: u8 = 15;
 const RECORD_STAGE_BLOCKS: u8 = 16;
@@ -48,7 +48,7 @@ const RECORD_STAGE_DONE: u8 = 17;
 const RECORD_MOVED: u8 = 20;
 const RECORDS_KNOWN: &str = "1 entry, 2 hard state, 4 group dropped, 5 group created, 15 stage begin, 16 stage blocks, \
     17 stage done, 20 moved";
-/// Of a record that names a witness. Earlier releases refuse it.
+/// Flag of a record whose members include a witness. Earlier releases refuse it.
 const FLAG_WITNESS: u8 = 1;
 /// Kind, flags and length in front of each record.
 const RECORD_HEAD_BYTES: usize = 4;
@@ -59,7 +59,7 @@ const STAGE_BEGIN_BYTES: usize = 32;
 const STAGE_BLOCKS_FIXED_BYTES: usize = 12;
 const STAGE_DONE_FIXED_BYTES: usize = 8;
 const MOVED_RUN_BYTES: usize = 24;
-/// Runs that one record of moved blocks names at most.
+/// The most runs in one record of moved blocks.
 pub const MOVED_RUNS_MAX: usize = 256;
 
 /// One record of a frame.
@@ -67,95 +67,95 @@ pub const MOVED_RUNS_MAX: usize = 256;
 pub enum FrameRecord {
     /// A Raft entry.
     Entry {
-        /// Its group.
+        /// The Raft group whose log has the entry.
         group: GroupId,
-        /// Its term.
+        /// The entry's Raft term.
         term: Term,
-        /// Its index.
+        /// The entry's Raft index.
         index: LogIndex,
-        /// Its payload's first block, counted from the start of the frame's payload; 0 where it has none.
+        /// The offset of the record's data in the frame's payload, in blocks; 0 if it has no data.
         payload_offset: u32,
         /// The encoded [`crate::entry::EntryHeader`]; empty for Raft's own no-op.
         header: Bytes,
     },
-    /// What a replica must not forget.
+    /// The Raft state that a replica must persist: term, vote and commit index.
     HardState {
-        /// Its group.
+        /// The Raft group of the replica.
         group: GroupId,
         /// The current term.
         term: Term,
-        /// Whom it voted for in that term; 0 for nobody.
+        /// The replica that it voted for in that term; 0 for none.
         vote: ReplicaId,
-        /// The highest index it knows to be committed.
+        /// The highest index that the replica knows to be committed.
         commit: LogIndex,
     },
-    /// The disk holds a replica of this group from here on.
+    /// A replica of this group was created on the disk.
     GroupCreated {
-        /// The group.
+        /// The Raft group that the record applies to.
         group: GroupId,
         /// Size in blocks; 0 for the meta group.
         size_blocks: u64,
-        /// What it shows where it has nothing, if it is a clone.
+        /// For a clone, the snapshot or backup that supplies the blocks it lacks.
         base: Option<Base>,
-        /// The members at the beginning of its log.
+        /// The group's members at the beginning of its log.
         members: Vec<Member>,
-        /// The number of this replica. It is no member at the beginning if it came later.
+        /// This replica's id. It is not in `members` if it joined later.
         replica: ReplicaId,
-        /// The index that its log starts behind.
+        /// The Raft index after which the replica's log starts.
         index: LogIndex,
         /// The term of that index.
         term: Term,
     },
-    /// The disk holds no replica of this group from here on.
+    /// The disk's replica of this group was deleted.
     GroupDropped {
-        /// The group.
+        /// The Raft group that the record applies to.
         group: GroupId,
     },
-    /// A replica begins to receive a state.
+    /// A replica starts to receive a state transfer (Raft snapshot).
     StageBegin {
-        /// Its group.
+        /// The Raft group of the receiving replica.
         group: GroupId,
-        /// The index of the mark whose state it is.
+        /// The Raft index of the state that is being transferred.
         mark: LogIndex,
-        /// The mark's term, or [`crate::transfer::CHECKPOINTED`].
+        /// The term of the entry at `mark`, or [`crate::transfer::CHECKPOINTED`].
         term: Term,
-        /// Entries up to here are committed, and applied to the map that the replica has.
+        /// The entries up to this index are committed, and applied to the replica's own block map.
         have: LogIndex,
     },
-    /// A portion of that state.
+    /// One portion of the blocks of a state transfer.
     StageBlocks {
-        /// The group.
+        /// The Raft group that the record applies to.
         group: GroupId,
-        /// Its payload's first block, counted from the start of the frame's payload; 0 where it has none.
+        /// The offset of the record's data in the frame's payload, in blocks; 0 if it has no data.
         payload_offset: u32,
-        /// The portion.
+        /// The block map rows that were received.
         portion: Portion,
     },
-    /// The state is complete, and takes the place of the replica's own; its log goes on behind it.
+    /// The state transfer is complete and replaces the replica's own state. The log continues after it.
     StageDone {
-        /// The group.
+        /// The Raft group that the record applies to.
         group: GroupId,
-        /// All of it but the blocks.
+        /// The transferred state, except its blocks.
         state: VolumeState,
     },
-    /// Collection has copied blocks of this group to another place. A slot that still names the old place names the new one
-    /// from here on.
+    /// Garbage collection has moved blocks of this group. Block map slots that point to the old location point to the
+    /// new one from here on.
     Moved {
-        /// The group.
+        /// The Raft group that the record applies to.
         group: GroupId,
-        /// The blocks; 1 to [`MOVED_RUNS_MAX`] runs.
+        /// The moved blocks, in 1 to [`MOVED_RUNS_MAX`] runs.
         runs: Vec<MovedRun>,
     },
 }
 
-/// Blocks that lay together and lie together again.
+/// A contiguous run of blocks that garbage collection has moved to another contiguous location.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MovedRun {
-    /// The first block of the volume.
+    /// The volume address of the first block.
     pub lba: u64,
-    /// The disk's block where it was.
+    /// The disk block at which the run started before the move.
     pub from: u64,
-    /// The disk's block where it is.
+    /// The disk block at which the run starts after the move.
     pub to: u64,
     /// Blocks, at least 1.
     pub blocks: u32,
@@ -172,7 +172,7 @@ impl MovedRun {
 }
 
 impl FrameRecord {
-    /// The group that it is of.
+    /// The Raft group that the record applies to.
     pub const fn group(&self) -> GroupId {
         match self {
             Self::Entry { group, .. }
@@ -302,18 +302,18 @@ impl FrameRecord {
 /// The fixed fields of a frame's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameInfo {
-    /// The disk it was written to.
+    /// The disk that the frame was written to.
     pub disk: DiskId,
-    /// Where it was written: the address of its first block on the disk. A frame that stands elsewhere was misdirected,
-    /// or is an image of a frame in somebody's payload.
+    /// The disk block at which the frame was written. A frame found elsewhere is a misdirected write, or part of a disk
+    /// image in a volume's data.
     pub block: u64,
-    /// The epoch of the segment it was written to.
+    /// The epoch (reuse counter) of the frame's segment.
     pub segment_epoch: u64,
-    /// The opening of the log, counted from 1, during which it was composed.
+    /// The log's incarnation when the frame was built. It starts at 1, and rises each time the log is opened.
     pub incarnation: u64,
-    /// Its place in the log: one more than the frame's before. The first is 1.
+    /// The frame's sequence number: 1 for the first frame, and one more for each that follows.
     pub sequence: u64,
-    /// The chain value of the frame before.
+    /// The checksum chain value of the previous frame.
     pub previous_chain: u64,
     /// Every frame up to this sequence was durable when this one was composed.
     pub durable_upto: u64,
@@ -326,11 +326,11 @@ pub struct FrameInfo {
 pub struct Frame {
     /// The fixed fields.
     pub info: FrameInfo,
-    /// Its own chain value.
+    /// The frame's own checksum chain value.
     pub chain: u64,
     /// Blocks of header.
     pub header_blocks: u32,
-    /// What it says.
+    /// The frame's records, in order.
     pub records: Vec<FrameRecord>,
 }
 
@@ -339,12 +339,12 @@ pub fn genesis_chain(disk: DiskId) -> u64 {
     u64::from(crc32c(&disk.to_bytes()))
 }
 
-/// Blocks of header that records of so many encoded bytes take.
+/// The number of header blocks needed for records of `records_bytes` encoded bytes.
 pub fn header_blocks_for(records_bytes: usize) -> u32 {
     u32::try_from((FIXED_BYTES + records_bytes).div_ceil(BLOCK_SIZE as usize)).unwrap_or(u32::MAX)
 }
 
-/// Encodes a header; gives the whole blocks, page-aligned, and the frame's chain value.
+/// Encodes a frame header. Returns its page-aligned blocks and the frame's chain value.
 ///
 /// # Panics
 /// If the header or the payload is longer than a frame may be: the writer's batches are bounded.
@@ -352,7 +352,7 @@ pub fn encode(info: &FrameInfo, records: &[FrameRecord]) -> (Bytes, u64) {
     encode_over(Bytes::new(), info, records)
 }
 
-/// As [`encode`], in the memory of a header that it has returned before, if that is large enough and nobody else refers to it any more.
+/// Like [`encode`], but reuses the buffer of an earlier header if that is large enough and no longer shared.
 ///
 /// # Panics
 /// As [`encode`].
@@ -425,8 +425,8 @@ const fn header_crc_in(chain: u64) -> u32 {
     chain as u32
 }
 
-/// How many bytes of header the block at hand announces, if it is the first of a frame header at all. Nothing is
-/// checked but the magic number and the bound: it says how much to read before [`decode`].
+/// The header length that a frame's first block announces, which is how much to read for [`decode`]. Only the magic
+/// number and the length's bounds are checked.
 pub fn header_bytes_of(first_block: &[u8]) -> Result<usize, FormatError> {
     let mut reader = Reader::new(STRUCTURE, first_block);
     reader.magic(MAGIC)?;
@@ -435,10 +435,10 @@ pub fn header_bytes_of(first_block: &[u8]) -> Result<usize, FormatError> {
     take_header_blocks(&mut reader).map(|blocks| (blocks * BLOCK_SIZE) as usize)
 }
 
-/// The disk and the opening of the log that a block at hand claims to be a frame header of, whether or not it is whole.
+/// The disk id and the log incarnation in a frame's first block, without verifying the frame.
 ///
-/// For the beginnings of frames that were torn: on a disk that writes sectors whole, these fields are intact as soon as
-/// the magic number is there.
+/// This works for torn frames too: on a disk that writes sectors atomically, these fields are intact if the magic
+/// number is.
 pub fn claims_of(first_block: &[u8]) -> Option<(DiskId, u64)> {
     let mut reader = Reader::new(STRUCTURE, first_block);
     reader.magic(MAGIC).ok()?;
@@ -457,8 +457,8 @@ fn take_header_blocks(reader: &mut Reader<'_>) -> Result<u32, FormatError> {
     }
 }
 
-/// Decodes the frame header at the start of `bytes`, which may go on behind it. The records' headers are slices of
-/// `bytes`: they keep it alive.
+/// Decodes the frame header at the start of `bytes`, and ignores what follows. The records' entry headers are slices of
+/// `bytes`, and keep it alive.
 pub fn decode(bytes: &Bytes) -> Result<Frame, FormatError> {
     let header_bytes = header_bytes_of(bytes)?;
     let mut reader = Reader::new(STRUCTURE, bytes);
@@ -615,7 +615,7 @@ fn take_record(
     }
 }
 
-/// Whether a record's payload is within its frame's.
+/// Checks that a record's data lies within its frame's payload.
 fn check_payload(body: &Reader<'_>, offset: u32, blocks: u32, payload_blocks: u32) -> Result<(), FormatError> {
     if offset.checked_add(blocks).is_none_or(|end| end > payload_blocks) {
         return Err(body.out_of_range("payload offset", u64::from(offset), "within the frame's payload"));

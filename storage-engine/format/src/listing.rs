@@ -19,20 +19,20 @@ const STRUCTURE: &str = "directory entry";
 const HAS_KEY: u8 = 1;
 const IS_REMOVED: u8 = 2;
 const COUNT_SHIFT: u32 = 2;
-/// The longest entry.
+/// The longest encoded directory entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = 9 + 5 * VARINT_BYTES_MAX + PATCH_SLOTS_MAX * PATCH_SLOT_BYTES;
 
-/// What is known of a leaf without reading its page. By default nothing is.
+/// What is known about a block map leaf without reading its page. The default value knows nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Summary(u64);
 
 impl Summary {
-    /// `birth_max` has at most 48 bits.
+    /// Summarises a leaf by its highest write index, of at most 48 bits, and whether all its slots have data.
     pub const fn new(birth_max: u64, is_full: bool) -> Self {
         Self((birth_max + 1) << 1 | is_full as u64)
     }
 
-    /// No slot was born later.
+    /// An upper bound on the Raft index at which any slot of the leaf was written.
     pub const fn birth_max(self) -> u64 {
         (self.0 >> 1).wrapping_sub(1)
     }
@@ -46,11 +46,11 @@ impl Summary {
 /// All that is needed to load a leaf.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoredLeaf {
-    /// Where its page is.
+    /// The location of the leaf's page on the disk.
     pub page: PagePlace,
-    /// Of the patched page.
+    /// The summary of the leaf with its patch applied.
     pub summary: Summary,
-    /// What has changed since the page was written.
+    /// The slots that have changed since the page was written.
     pub patch: Patch,
 }
 
@@ -77,7 +77,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// `body_bytes_max` is at least [`ENTRY_BYTES_MAX`].
+    /// An encoder for bodies of at most `body_bytes_max` bytes, which must be at least [`ENTRY_BYTES_MAX`].
     pub fn new(body_bytes_max: usize) -> Self {
         Self {
             body_bytes_max,
@@ -87,10 +87,10 @@ impl Encoder {
         }
     }
 
-    /// Adds an entry. Any order will do, and ascending keys are the shortest.
+    /// Adds an entry. Any order is valid, but ascending keys encode shortest.
     ///
     /// # Panics
-    /// If its page cannot be on a disk.
+    /// If the page's block needs more than 48 bits, or its offset is not within a block.
     pub fn push(&mut self, key: LeafKey, stored: Option<&StoredLeaf>) {
         if self.open.len() + ENTRY_BYTES_MAX > self.body_bytes_max {
             self.close();
@@ -130,13 +130,13 @@ impl Encoder {
         self.closed.front().map(|(body, _)| body.len())
     }
 
-    /// Takes that body, with its last key.
+    /// Removes the first complete body, and returns it with its last key.
     pub fn pop(&mut self) -> Option<(Bytes, LeafKey)> {
         self.closed.pop_front()
     }
 }
 
-/// Decodes a body.
+/// Decodes the entries in the body of one directory chunk.
 pub fn decode(body: &[u8]) -> Result<Vec<Entry>, FormatError> {
     let (mut reader, mut entries): (Reader<'_>, Vec<Entry>) = (Reader::new(STRUCTURE, body), Vec::new());
     while reader.remaining() > 0 {

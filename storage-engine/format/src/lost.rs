@@ -16,7 +16,7 @@ use crate::wire::{Reader, put_fields};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNLST");
 const BLOCK: usize = BLOCK_SIZE as usize;
-/// The blocks that one [`LostWord`] covers.
+/// The number of consecutive addresses that one [`LostWord`] covers.
 pub const WORD_BLOCKS: u64 = u64::BITS as u64;
 const WORD_BYTES: usize = 32;
 /// The checksum of a block that a backup lacks. Nobody knows the real one, so only a write or a trim ends such a loss.
@@ -43,7 +43,7 @@ pub fn is_placeholder(block: &[u8], crc: u32) -> bool {
     block.starts_with(&MAGIC.to_le_bytes()) && placeholder(crc) == block
 }
 
-/// Whether a payload needs a closer look for placeholders. It reads eight bytes of each block.
+/// A fast pre-check for placeholders of lost blocks. It reads only the first eight bytes of each block.
 #[inline]
 pub fn may_have_placeholder(payload: &[u8]) -> bool {
     let (blocks, _): (&[[u8; BLOCK]], &[u8]) = payload.as_chunks();
@@ -79,24 +79,25 @@ fn is_all_as_written(payload: &[u8], crcs: impl Iterator<Item = u32>) -> bool {
 /// The lost blocks of one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LostReplica {
-    /// Its group.
+    /// The replica's Raft group.
     pub group: GroupId,
-    /// More are lost than are listed.
+    /// Whether more blocks are lost than `words` lists.
     pub is_truncated: bool,
-    /// By address, then by birth.
+    /// Bitmaps of the lost blocks, sorted by address, then by the Raft index of their write.
     pub words: Vec<LostWord>,
 }
 
-/// Lost blocks that one entry wrote, among [`WORD_BLOCKS`] consecutive addresses. Address and birth identify a block on every replica.
+/// A bitmap of the lost blocks that one log entry wrote, among [`WORD_BLOCKS`] consecutive addresses. An address and
+/// that entry's index identify a block on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LostWord {
     /// The first address; a multiple of [`WORD_BLOCKS`].
     pub lba: u64,
-    /// The index of that entry; 0 for blocks that a clone has copied from its base.
+    /// The Raft index of the entry that wrote the blocks; 0 for blocks that a clone has copied from its base.
     pub birth: u64,
     /// One bit for each address, the lowest for the first.
     pub mask: u64,
-    /// The block map may lack them until this entry is applied.
+    /// The block map may not contain these blocks until the entry at this index is applied.
     pub entry: LogIndex,
 }
 

@@ -6,7 +6,7 @@ use cairn_api::ids::{DiskId, NodeId, ReplicaId};
 use crate::error::FormatError;
 use crate::wire::Reader;
 
-/// A group has at most so many members (5 voters, and room for replacements on their way).
+/// The most members of a group: 5 voters, plus headroom for replacements that are being added.
 pub const MEMBERS_MAX: usize = 16;
 /// Length of an encoded member.
 pub(crate) const MEMBER_BYTES: usize = 40;
@@ -15,37 +15,39 @@ const CHANGE_ADD_LEARNER: u8 = 1;
 const CHANGE_PROMOTE: u8 = 2;
 const CHANGE_REMOVE: u8 = 3;
 const CHANGE_SALVAGE: u8 = 4;
-/// As [`CHANGE_ADD_LEARNER`], so that earlier releases refuse it instead of misreading the member.
+/// Like [`CHANGE_ADD_LEARNER`], but with a code of its own, so that earlier releases refuse it instead of misreading
+/// the member.
 const CHANGE_ADD_WITNESS: u8 = 5;
 const CHANGE_DEMOTE: u8 = 6;
 const CHANGES_KNOWN: &str = "1 add learner, 2 promote, 3 remove, 4 salvage, 5 add witness, 6 demote";
-/// In the encoded number of a member. Whatever stores such a member also has a flag that earlier releases refuse.
+/// Marks a witness in a member's encoded replica id. Every structure that stores a witness also sets a flag that
+/// earlier releases refuse.
 const WITNESS_BIT: u64 = 1 << 63;
 
-/// What a member stores.
+/// Whether a member is a full replica or a witness.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum MemberKind {
-    /// The whole volume.
+    /// A full replica, which stores the whole volume.
     #[default]
     Data,
-    /// Only what a data replica lacks (`docs/internals/witness.md`).
+    /// A witness, which stores only the writes that a data replica lacks (`docs/internals/witness.md`).
     Witness,
 }
 
 /// A member of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its number in the group.
+    /// The member's replica id within the group.
     pub replica: ReplicaId,
-    /// The node it is on.
+    /// The node that hosts the replica.
     pub node: NodeId,
-    /// The disk, and with it the core, that it is on.
+    /// The disk that stores the replica, which also determines the core that runs it.
     pub disk: DiskId,
-    /// What it stores. It never changes.
+    /// Whether the member is a full replica or a witness. This never changes.
     pub kind: MemberKind,
 }
 
-/// Whether one of these is a witness.
+/// Whether any of the members is a witness.
 pub fn has_witness<'a>(members: impl IntoIterator<Item = &'a Member>) -> bool {
     members.into_iter().any(Member::is_witness)
 }
@@ -61,7 +63,7 @@ impl Member {
         }
     }
 
-    /// Whether it stores only what a data replica lacks.
+    /// Whether the member is a witness rather than a full replica.
     pub const fn is_witness(&self) -> bool {
         matches!(self.kind, MemberKind::Witness)
     }
@@ -103,25 +105,25 @@ impl Member {
     }
 }
 
-/// One replica goes on alone, after its group has lost its quorum for good.
+/// A forced quorum: one replica continues alone, after its group has permanently lost its quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Salvage {
     /// The only member from then on.
     pub survivor: Member,
-    /// Every other replica up to this number counts as removed.
+    /// Every other replica with an id up to this one counts as removed.
     pub replica_last: ReplicaId,
-    /// How often the group has been salvaged, with this time.
+    /// How often the group has been salvaged, including this time.
     pub generation: u8,
 }
 
-/// One step from a group's members to the next.
+/// A single change of a Raft group's membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberChange {
-    /// A new replica, under a number that was never used in the group, learns the log. It does not count yet.
+    /// Adds a non-voting replica, with an id that the group has never used.
     AddLearner(Member),
     /// A learner that has caught up becomes a voter.
     Promote(ReplicaId),
-    /// A voter or learner is no member any more. Its number is never used again.
+    /// Removes a voter or learner. Its id is never reused.
     Remove(ReplicaId),
     /// All members but one are removed, without a quorum.
     Salvage(Salvage),
@@ -130,7 +132,7 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    /// The replica it is about.
+    /// The replica that the change applies to.
     pub const fn replica(&self) -> ReplicaId {
         match self {
             Self::AddLearner(member) => member.replica,
@@ -148,7 +150,7 @@ impl MemberChange {
     }
 
     /// # Panics
-    /// If the replica's number is 0, which names nobody.
+    /// If the replica's id is 0, which is not a valid id.
     pub(crate) fn encode_into(&self, buffer: &mut BytesMut) {
         assert!(self.replica().0 != 0, "a change of a replica that has a number");
         match self {

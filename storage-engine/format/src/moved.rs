@@ -15,13 +15,13 @@ use crate::wire::Reader;
 const STRUCTURE: &str = "names of moved blocks";
 /// Bytes of an encoded run.
 const RUN_BYTES: usize = 20;
-/// Blocks that one chunk of moved blocks names at most: as many as one entry may have.
+/// The most blocks that one chunk of moved blocks describes, which equals the limit of one log entry.
 pub const MOVED_BLOCKS_MAX: usize = 256;
 
-/// Blocks of one volume in a row.
+/// A run of consecutive blocks of one volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MovedBlocks {
-    /// The volume; for the meta group the index of an entry stands for the address.
+    /// The volume. For the meta group, `lba` is the index of a log entry instead of an address.
     pub group: GroupId,
     /// The address of the first block.
     pub lba: u64,
@@ -29,16 +29,17 @@ pub struct MovedBlocks {
     pub blocks: u32,
 }
 
-/// What a block's slot has besides its place. With it, the block can be checked and moved again without reading its leaf.
+/// A moved block's write index and checksum. With them, the block can be verified and moved again without reading its
+/// block map leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
     /// The Raft index of the entry that wrote the block; at most 48 bits.
     pub birth: u64,
-    /// Its CRC32C.
+    /// The block's CRC32C.
     pub crc: u32,
 }
 
-/// Encodes the runs, with a stamp for each of their blocks or with none.
+/// Encodes runs of moved blocks, followed by `stamps`, which has either one stamp per block or none.
 pub fn encode_stamped(runs: &[MovedBlocks], stamps: &[Stamp]) -> BytesMut {
     let mut body: BytesMut = encode(runs);
     if !stamps.is_empty() {
@@ -51,7 +52,7 @@ pub fn encode_stamped(runs: &[MovedBlocks], stamps: &[Stamp]) -> BytesMut {
     body
 }
 
-/// Decodes the runs, and their stamps if they have any.
+/// Decodes runs of moved blocks, and their stamps if there are any.
 pub fn decode_stamped(body: &[u8]) -> Result<(Vec<MovedBlocks>, Vec<Stamp>), FormatError> {
     let Some(count @ 1..) = body.chunks(RUN_BYTES).position(|run| run == [0; RUN_BYTES]) else {
         return Ok((decode(body)?, Vec::new()));
@@ -73,7 +74,7 @@ pub fn decode_stamped(body: &[u8]) -> Result<(Vec<MovedBlocks>, Vec<Stamp>), For
     Ok((runs, stamps))
 }
 
-/// Encodes the runs.
+/// Encodes runs of moved blocks, without stamps.
 pub fn encode(runs: &[MovedBlocks]) -> BytesMut {
     let mut body = BytesMut::with_capacity(RUN_BYTES * runs.len());
     for run in runs {
@@ -84,7 +85,7 @@ pub fn encode(runs: &[MovedBlocks]) -> BytesMut {
     body
 }
 
-/// Decodes the runs.
+/// Decodes runs of moved blocks from a body without stamps.
 pub fn decode(body: &[u8]) -> Result<Vec<MovedBlocks>, FormatError> {
     let mut reader = Reader::new(STRUCTURE, body);
     let mut runs = Vec::with_capacity(body.len() / RUN_BYTES);

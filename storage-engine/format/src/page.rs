@@ -16,19 +16,20 @@ use crate::wire::Reader;
 pub use parts::{PagePart, PageParts};
 
 const STRUCTURE: &str = "leaf page";
-/// Slots of a leaf: 2 MiB of a volume.
+/// The slots in a block map leaf. Each maps one block, so a leaf covers 2 MiB of a volume.
 pub const LEAF_SLOTS: u16 = 512;
-/// No block of a disk and no birth is at or above this: they share a slot's 16 bytes with the checksum.
+/// The exclusive upper bound on disk block addresses and Raft indices of writes. Both must fit in a 16-byte slot with
+/// the checksum.
 pub const U48_END: u64 = 1 << 48;
 const PAGE_HEAD_BYTES: usize = 32;
 const RUN_HEAD_BYTES: usize = 16;
 const KIND_DATA: u8 = 1;
 const KIND_ZERO: u8 = 2;
 const KIND_TRIMMED: u8 = 3;
-/// The first word of a run of one block of data, without its slot.
+/// The first word of a run that has a single data block, with its slot number left 0.
 const ONE_BLOCK: u32 = 1 << 10 | (KIND_DATA as u32) << 20;
 
-/// The length of a page with so many runs, and so many slots with data among them.
+/// An upper bound on the encoded length of a page with `runs` runs and `data_slots` slots of data.
 pub const fn page_bytes(runs: usize, data_slots: usize) -> usize {
     PAGE_HEAD_BYTES + runs * RUN_HEAD_BYTES + (data_slots + 1) * size_of::<u32>()
 }
@@ -36,19 +37,19 @@ pub const fn page_bytes(runs: usize, data_slots: usize) -> usize {
 /// An upper bound on the length of a page.
 pub const PAGE_BYTES_MAX: usize = page_bytes(LEAF_SLOTS as usize, LEAF_SLOTS as usize);
 
-/// Whose leaf it is.
+/// Identifies a leaf of a block map.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LeafKey {
-    /// The group.
+    /// The Raft group (volume) that the block map belongs to.
     pub group: GroupId,
-    /// 0 for the volume's head, else the Raft index of the snapshot whose delta it is of.
+    /// 0 for the live volume; otherwise the Raft index of the snapshot whose delta has the leaf.
     pub owner: u64,
-    /// Its number: the first block of the volume that it covers / 512.
+    /// The leaf's number: the address of the first block that it covers, divided by 512.
     pub leaf: u64,
 }
 
 impl LeafKey {
-    /// Before every other.
+    /// The smallest key.
     pub const FIRST: Self = Self {
         group: GroupId(0),
         owner: 0,
@@ -64,25 +65,25 @@ impl LeafKey {
     }
 }
 
-/// Slots of one kind in a row, written by one entry.
+/// Consecutive block map slots of one kind, written by one log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageRun<'a> {
     /// The first slot, counted from the leaf's first.
     pub first: u16,
-    /// The Raft index of the entry that wrote them.
+    /// The Raft index of the entry that wrote the slots.
     pub birth: u64,
-    /// What they are.
+    /// Whether the slots are data, zeros or trimmed.
     pub slots: PageSlots<'a>,
 }
 
 impl PageRun<'_> {
-    /// Its slots.
+    /// The slot numbers that the run covers.
     #[inline]
     pub const fn range(&self) -> Range<usize> {
         self.first as usize..self.first as usize + self.slots.count()
     }
 
-    /// Its part in a range of slots, if it has one.
+    /// The run's intersection with a range of slots; `None` if it is empty.
     #[expect(clippy::cast_possible_truncation, reason = "at most 512")]
     pub fn within(&self, slots: Range<usize>) -> Option<Self> {
         let own: Range<usize> = self.range();
@@ -103,19 +104,19 @@ impl PageRun<'_> {
     }
 }
 
-/// What the slots of a run are.
+/// The content of a run of slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PageSlots<'a> {
     /// Data that is contiguous on the disk.
     Data {
-        /// The disk's block of the first.
+        /// The disk block of the first slot.
         block: u64,
-        /// CRC32C of each, 1 to 512 of them.
+        /// CRC32C of each of the 1 to 512 blocks.
         crcs: &'a [u32],
     },
-    /// So many allocated zeros.
+    /// This many blocks of allocated zeros.
     Zero(u16),
-    /// So many that read as zeros and hide what is below them.
+    /// This many trimmed blocks, which read as zeros and hide a clone's base.
     Trimmed(u16),
 }
 
@@ -128,7 +129,7 @@ impl<'a> PageSlots<'a> {
         }
     }
 
-    /// Slots.
+    /// The number of slots.
     #[inline]
     pub const fn count(&self) -> usize {
         match self {
@@ -138,7 +139,7 @@ impl<'a> PageSlots<'a> {
     }
 }
 
-/// A run without its checksums, which stand together: most pages of a volume that is written at random have hundreds of runs.
+/// A run without its checksums. Those share one vector per page, because a randomly written page has hundreds of runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Head {
     first: u16,
@@ -148,10 +149,10 @@ struct Head {
     birth: u64,
 }
 
-/// A leaf page: whose it is, and its slots, those without anything left out.
+/// A decoded leaf of a block map: its key, and the runs of its non-empty slots.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeafPage {
-    /// Whose.
+    /// The leaf that the page stores.
     pub key: LeafKey,
     heads: Vec<Head>,
     crcs: Vec<u32>,
@@ -167,16 +168,17 @@ impl LeafPage {
         }
     }
 
-    /// Adds a run behind the others.
+    /// Appends a run.
     ///
     /// # Panics
-    /// If it is empty, does not stand behind the others, or leaves the leaf; or if a block or birth needs more than 48 bits.
+    /// If the run is empty, starts before the end of the previous one or extends beyond the leaf, or if its block or
+    /// birth needs more than 48 bits.
     pub fn push(&mut self, run: PageRun<'_>) {
         self.heads.push(Head::of(&run, self.end()));
         self.crcs.extend_from_slice(run.slots.crcs());
     }
 
-    /// The slot behind the last run.
+    /// The first slot after the last run.
     fn end(&self) -> usize {
         self.heads.last().map_or(0, |head| usize::from(head.first + head.count))
     }
@@ -210,12 +212,13 @@ impl LeafPage {
         })
     }
 
-    /// Appends the encoded page; gives its length in bytes, and its checksum.
+    /// Appends the encoded page. Returns its length in bytes, and its checksum.
     pub fn encode_into(&self, buffer: &mut BytesMut) -> (usize, u32) {
         encode(self.key, self.runs(), buffer)
     }
 
-    /// The checksum that a page has, right or wrong: it tells pages apart that were written at one place for two checkpoints.
+    /// The stored checksum of an encoded page, unverified. It tells apart pages that two checkpoints wrote to the same
+    /// location.
     pub fn checksum_in(bytes: &[u8]) -> Option<u32> {
         bytes.first_chunk().copied().map(u32::from_le_bytes)
     }
@@ -261,14 +264,14 @@ pub fn encode<'a>(key: LeafKey, runs: impl Iterator<Item = PageRun<'a>>, buffer:
     (length, crc)
 }
 
-/// A page as it was read, with the right checksum. Its runs can be used without a copy of it.
+/// An encoded page whose checksum has been verified. Its runs can be read in place, without a copy.
 #[derive(Clone, Copy, Debug)]
 pub struct EncodedPage<'a> {
-    /// Whose leaf it is.
+    /// The leaf that the page stores.
     pub key: LeafKey,
-    /// How many runs it has.
+    /// The number of runs in the page.
     pub run_count: usize,
-    /// All of them.
+    /// All runs of the page, still encoded.
     pub runs: EncodedRuns<'a>,
 }
 
@@ -280,9 +283,9 @@ pub struct EncodedRuns<'a>(&'a [u8]);
 struct Skimmed<'a> {
     slots: Range<usize>,
     block: u64,
-    /// Empty unless it is data.
+    /// The blocks' checksums; empty unless the run is data.
     crcs: &'a [[u8; 4]],
-    /// Its encoded length.
+    /// The run's encoded length.
     bytes: usize,
 }
 
@@ -323,7 +326,7 @@ impl<'a> EncodedRuns<'a> {
 }
 
 impl<'a> EncodedPage<'a> {
-    /// Checks the checksum and the head of exactly one page.
+    /// Verifies the checksum and the header of exactly one page.
     pub fn open(bytes: &'a [u8]) -> Result<Self, FormatError> {
         let mut reader = Reader::new(STRUCTURE, bytes);
         let found = reader.u32("checksum")?;
@@ -342,7 +345,8 @@ impl<'a> EncodedPage<'a> {
         })
     }
 
-    /// Checks the runs, and hands them over in order. After an error, those before it must be discarded.
+    /// Validates the runs, and passes them to `visit` in order. After an error, the runs already visited must be
+    /// discarded.
     #[inline]
     pub fn visit(&self, mut visit: impl FnMut(PageRun<'_>)) -> Result<(), FormatError> {
         let (mut rest, mut next): (&[u8], u16) = (self.runs.0, 0);
@@ -425,7 +429,8 @@ impl Head {
         }
     }
 
-    /// 9 bits of slot, 10 of count, 2 of kind: with two numbers of 48 bits they make 16 bytes.
+    /// Packs a run's header into 16 bytes: slot (9 bits), count (10), kind (2), and the 48-bit disk block and Raft
+    /// index.
     #[inline]
     fn encode(&self) -> [u8; RUN_HEAD_BYTES] {
         let word = u32::from(self.first) | u32::from(self.count) << 10 | u32::from(self.kind) << 20;
@@ -433,7 +438,7 @@ impl Head {
     }
 }
 
-/// The first word, the block and the birth of a run.
+/// Unpacks a run's header into its first word, its disk block and the Raft index of its write.
 #[allow(clippy::cast_possible_truncation, reason = "masked to their bits")]
 #[inline]
 const fn fields_of(head: [u8; RUN_HEAD_BYTES]) -> (u32, u64, u64) {

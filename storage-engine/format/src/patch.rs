@@ -22,13 +22,13 @@ const DISPLACES: u16 = 1 << 11;
 /// What a patched slot holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Patched {
-    /// Nothing.
+    /// An unallocated block.
     Hole,
     /// A block of data.
     Data {
-        /// Its address on the disk.
+        /// The block's address on the disk.
         block: u64,
-        /// Its CRC32C.
+        /// The block's CRC32C.
         crc: u32,
     },
     /// Allocated zeros.
@@ -57,7 +57,7 @@ const fn widen([a, b, c, d, e, f]: [u8; 6]) -> u64 {
 }
 
 impl PatchSlot {
-    /// See [`Self::displaces`] for the last argument.
+    /// A patched slot. `displaces` says that it was written without reading the page: see [`Self::displaces`].
     ///
     /// # Panics
     /// If the slot is not in a leaf, or the block or the birth needs more than 48 bits.
@@ -81,17 +81,17 @@ impl PatchSlot {
         }
     }
 
-    /// Its number in the leaf.
+    /// The slot's number within its leaf.
     pub const fn slot(&self) -> usize {
         (self.head % LEAF_SLOTS) as usize
     }
 
-    /// The Raft index of the entry that wrote it; 0 for a hole.
+    /// The Raft index of the entry that wrote the slot; 0 for a hole.
     pub const fn birth(&self) -> u64 {
         widen(self.birth)
     }
 
-    /// What it holds.
+    /// The slot's new content.
     pub const fn content(&self) -> Patched {
         match self.head >> KIND_SHIFT & 3 {
             0 => Patched::Hole,
@@ -104,8 +104,8 @@ impl PatchSlot {
         }
     }
 
-    /// Whether it was written without reading the page. The block that the page has in this slot is then *displaced*: it is garbage, but
-    /// still counts as live in its segment.
+    /// Whether the slot was written without reading the page. The block that the page has in this slot is then
+    /// *displaced*: it is garbage, but still counts as live in its segment.
     pub const fn displaces(&self) -> bool {
         self.head & DISPLACES != 0
     }
@@ -125,12 +125,12 @@ impl PatchSlot {
     }
 }
 
-/// Patched slots, in order. The default has none, and allocates nothing.
+/// The slots of a leaf that have changed since its page was written, sorted. An empty patch allocates nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Patch(Box<[PatchSlot]>);
 
 impl Patch {
-    /// In the order of their numbers.
+    /// The patched slots, sorted by slot number.
     pub fn slots(&self) -> &[PatchSlot] {
         &self.0
     }
@@ -140,12 +140,12 @@ impl Patch {
         self.0.iter().find(|own| own.slot() == slot)
     }
 
-    /// How many slots of a range it does not have.
+    /// The number of slots in the range that are not patched.
     pub fn lacks(&self, slots: &Range<usize>) -> usize {
         slots.len() - self.0.iter().filter(|own| slots.contains(&own.slot())).count()
     }
 
-    /// How many blocks it displaces.
+    /// The number of blocks of the page that are overwritten by the patch, but still counted as live.
     pub fn displaced_count(&self) -> usize {
         self.0.iter().filter(|own| own.displaces()).count()
     }
@@ -164,7 +164,7 @@ impl Patch {
         }
     }
 
-    /// The displaced blocks are counted no more.
+    /// Clears all displacement flags, once the overwritten blocks are no longer counted as live.
     pub fn settle(&mut self) {
         self.0.iter_mut().for_each(|own| own.head &= !DISPLACES);
     }
@@ -185,7 +185,7 @@ impl Patch {
         runs
     }
 
-    /// The addresses of the page's blocks that it displaces.
+    /// The disk addresses of the page's blocks that the patch has overwritten, and that still count as live.
     pub fn displaced<'a>(&'a self, page: &'a LeafPage) -> impl Iterator<Item = u64> {
         self.0.iter().filter(|own| own.displaces()).filter_map(|own| {
             match page

@@ -42,15 +42,15 @@ pub use stream::{KEPT_MAX, KeptSlots, SlotMask, StreamGrant, StreamPart, Urgency
 pub const WIRE_VERSION: u16 = 4;
 /// Length of a frame's header in bytes.
 pub const HEADER_BYTES: usize = 64;
-/// The longest body in bytes: what a receiver buffers before it can check a frame.
+/// The longest frame body in bytes, which bounds what a receiver buffers before it can verify a frame.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 /// The longest payload of one frame in bytes: four full entries, so that no frame holds a link for long.
 pub const PAYLOAD_BYTES_MAX: usize = 4 << 20;
-/// The most messages in one frame: the shortest message takes 17 bytes of body, so a body has room for no more.
+/// The most messages that fit in one frame, given that the shortest takes 17 bytes of body.
 pub const MESSAGES_MAX: usize = BODY_BYTES_MAX / 17;
 /// The most extents in one [`GatewayResult::Status`].
 pub const STATUS_EXTENTS_MAX: usize = 65_536;
-/// The longest text (a node's name, an error's words) in bytes; longer ones are cut.
+/// The longest string, such as a node name or an error message, in bytes. Longer ones are truncated.
 pub const TEXT_BYTES_MAX: usize = 255;
 
 /// One entry of an append message.
@@ -96,12 +96,13 @@ pub struct RaftMessage {
     pub log_term: Term,
     pub index: LogIndex,
     pub commit: LogIndex,
-    /// In a leader's message to a witness: the term of the mirrored entry, whose index is in `reject_hint`. In a data replica's
-    /// heartbeat response: 1 if it asks to be demoted.
+    /// In a leader's message to a witness: the term of the last entry that all data replicas have, whose index is in
+    /// `reject_hint`. In a data replica's heartbeat response: 1 if it asks to be demoted.
     pub commit_term: Term,
     pub reject: bool,
     pub reject_hint: LogIndex,
-    /// At most [`CONTEXT_BYTES_MAX`] bytes (ReadIndex tokens, the mark of a transfer's campaign).
+    /// Raft's opaque context, such as a ReadIndex token or the marker of a leadership transfer. At most
+    /// [`CONTEXT_BYTES_MAX`] bytes.
     pub context: Bytes,
     /// The leader's monotonic clock when it sent this, in nanoseconds; in a response, the stamp of what it answers.
     /// Opaque to the follower. 0 where there is none.
@@ -117,15 +118,15 @@ pub struct RaftMessage {
 /// The longest [`RaftMessage::context`], in bytes.
 pub const CONTEXT_BYTES_MAX: usize = 64;
 
-/// When an attachment may be taken.
+/// The condition under which a volume may be attached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AttachMode {
-    /// Unless another node holds it and is alive.
+    /// Attach unless another live node has the attachment.
     Take,
-    /// Only if the requester holds it already: the condition for sending again what was not acknowledged, so that a
-    /// node that was away while another one wrote can never overwrite that node's data.
+    /// Attach only if the requester is still the holder. Unacknowledged writes are resent under this condition, so a
+    /// node that was unreachable while another one wrote can never overwrite that node's data.
     Resume,
-    /// From whoever holds it.
+    /// Take the attachment from its current holder, even a live one.
     Force,
 }
 
@@ -140,7 +141,7 @@ pub enum GatewayOp {
         lba: Lba,
         /// CRC32C of each block.
         block_crcs: Vec<u32>,
-        /// The blocks.
+        /// The data to write.
         payload: Bytes,
     },
     /// Commit a zeroing of a range.
@@ -149,41 +150,41 @@ pub enum GatewayOp {
         epoch: Epoch,
         /// First block.
         lba: Lba,
-        /// Blocks.
+        /// The number of blocks.
         blocks: u64,
-        /// Keep it allocated.
+        /// Keep the range allocated instead of leaving a hole.
         allocate: bool,
     },
     /// Read blocks: 1 to `ENTRY_BLOCKS_MAX`.
     Read {
         /// First block.
         lba: Lba,
-        /// Blocks.
+        /// The number of blocks.
         blocks: u32,
-        /// As this snapshot shows them; else as they are.
+        /// The snapshot to read; `None` for the live volume.
         snapshot: Option<SnapshotId>,
     },
-    /// Allocation of a range.
+    /// Report which blocks of a range are data, zeros or holes.
     Status {
         /// First block.
         lba: Lba,
-        /// Blocks.
+        /// The number of blocks.
         blocks: u64,
-        /// At most so many extents.
+        /// The most extents to return.
         extents_max: u32,
-        /// As this snapshot shows it; else as it is.
+        /// The snapshot to read; `None` for the live volume.
         snapshot: Option<SnapshotId>,
     },
     /// Take the attachment for `holder`, raising the epoch.
     Attach {
-        /// Who will write; [`Holder::NOBODY`] to detach.
+        /// The new writer; [`Holder::NOBODY`] to detach.
         holder: Holder,
-        /// Under which condition.
+        /// Whether the attachment may be taken from another holder.
         mode: AttachMode,
-        /// Who asks; differs from `holder` only when it detaches.
+        /// The sender of the request. It differs from `holder` only for a detach.
         requester: Holder,
     },
-    /// Give the attachment of `epoch` back; without effect if another one rules by now.
+    /// Release the attachment of `epoch`. Has no effect if a newer attachment has replaced it.
     Detach {
         /// The attachment's epoch.
         epoch: Epoch,
@@ -193,8 +194,8 @@ pub enum GatewayOp {
         /// The attachment's epoch.
         epoch: Epoch,
     },
-    /// Please hand leadership to this replica. A follower that is named itself asks its leader for that. With replica 0 it is a
-    /// probe, which a leader answers with `Done` and a follower with `NotLeader`.
+    /// Transfer leadership to replica `to`. A follower that is itself the target forwards this to its leader. With
+    /// replica 0 it is a probe, which a leader answers with `Done` and a follower with `NotLeader`.
     TransferLeader {
         /// The replica to lead.
         to: ReplicaId,
@@ -205,19 +206,19 @@ pub enum GatewayOp {
     WriteReservations {
         /// The attachment's epoch.
         epoch: Epoch,
-        /// The table.
+        /// The new table, as opaque bytes.
         table: Vec<u8>,
     },
-    /// Give an [`Account`] of the volume.
+    /// Read the volume's current metadata linearizably, as an [`Account`].
     Consult {
-        /// The snapshot that is asked about, if any.
+        /// A snapshot whose existence is to be reported too.
         snapshot: Option<SnapshotId>,
     },
-    /// Commit these bounds, unless the volume's standing has them already.
+    /// Commit these staleness bounds, unless the volume has recorded them already.
     Record(Standing),
 }
 
-/// In the number of a request to read a snapshot: the read gives way to clients, and a follower may serve it.
+/// A flag in the id of a request to read a snapshot: the read yields to client I/O, and a follower may serve it.
 pub const BACKGROUND_REQUEST: u64 = 1 << 63;
 
 /// A request of a gateway.
@@ -225,13 +226,15 @@ pub const BACKGROUND_REQUEST: u64 = 1 << 63;
 pub struct GatewayRequest {
     /// The volume.
     pub group: GroupId,
-    /// Names the request to its sender; echoed. See [`BACKGROUND_REQUEST`].
+    /// The sender's id for the request, which the reply echoes. See [`BACKGROUND_REQUEST`].
     pub request: u64,
-    /// The log index of the members that the gateway knows; 0 for those of the creation. Who knows newer ones says so.
+    /// The log index of the membership that the gateway knows; 0 for the initial one. A replica that knows a newer one
+    /// sends it back.
     pub revision: LogIndex,
-    /// When the client's connection was opened, if the leader is to check that. Release 0.1.0 does not parse such a request.
+    /// When the client's connection was opened, if the leader is to check that it is not stale. Release 0.1.0 cannot
+    /// parse such a request.
     pub opened: Option<Opened>,
-    /// What to do.
+    /// The requested operation.
     pub op: GatewayOp,
 }
 
@@ -240,18 +243,18 @@ pub struct GatewayRequest {
 pub enum BlockPiece {
     /// Whole blocks of data.
     Data(Bytes),
-    /// So many blocks of zeros.
+    /// This many blocks of zeros.
     Zeros(u32),
 }
 
 /// How a gateway's request ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GatewayResult {
-    /// Committed (writes), or noted.
+    /// A write was committed, or another request without a result was accepted.
     Done,
     /// A read's pieces, in order.
     Read(Vec<BlockPiece>),
-    /// Allocation, lengths in bytes.
+    /// The allocation extents of the requested range, with lengths in bytes.
     Status(Vec<StatusExtent>),
     /// The table of persistent reservations.
     Reservations(Vec<u8>),
@@ -262,18 +265,19 @@ pub enum GatewayResult {
         /// The new epoch.
         epoch: Epoch,
     },
-    /// This replica does not lead: ask there. The request has had no effect that an epoch would not fence.
+    /// This replica is not the leader, so the gateway must retry elsewhere. Any effect that the request has had is
+    /// fenced by the attachment's epoch.
     NotLeader {
-        /// Who leads, where known.
+        /// The current leader, if this replica knows it.
         leader: Option<ReplicaId>,
     },
-    /// Not now (leadership is moving, or a bound is reached): ask again.
+    /// A transient refusal, because leadership is moving or a limit is reached. The gateway should retry.
     Retry,
-    /// Failed for good.
+    /// A permanent failure, which the gateway does not retry.
     Failed(BlockError),
-    /// Answers nothing (its request number is 0): the volume has other members than the gateway knows.
+    /// An unsolicited reply, with request id 0: the volume's membership is newer than the gateway knows.
     Members {
-        /// The index of the entry that made them.
+        /// The log index of the last membership change.
         revision: LogIndex,
         /// The voters; at most [`crate::member::MEMBERS_MAX`].
         voters: Vec<Member>,
@@ -285,47 +289,49 @@ pub enum GatewayResult {
 pub struct GatewayReply {
     /// The volume.
     pub group: GroupId,
-    /// As in the request.
+    /// The id of the request that this answers.
     pub request: u64,
-    /// How it ended.
+    /// The request's result.
     pub result: GatewayResult,
 }
 
 /// A message between cores.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
-    /// Raft.
+    /// A Raft message of one group.
     Raft(RaftMessage),
     /// A gateway's request to a leader.
     Request(GatewayRequest),
-    /// A leader's answer.
+    /// The reply to a gateway's request.
     Reply(GatewayReply),
     /// A replica asks for blocks that its disk has lost.
     RepairRequest(RepairRequest),
-    /// What was found of them.
+    /// The reply to a repair request, with the blocks that were found.
     RepairReply(RepairReply),
-    /// A leader offers a state to a replica that is behind its log. It is boxed, because its size would slow every message.
+    /// A leader offers a state transfer to a replica that has fallen behind the start of its log. It is boxed, because
+    /// its size would slow every message.
     CatchUpOffer(Box<CatchUpOffer>),
-    /// The replica asks for a portion of it.
+    /// A lagging replica asks for the next part of a state transfer.
     CatchUpRequest(CatchUpRequest),
-    /// A portion of it.
+    /// The next part of a state transfer.
     CatchUpReply(CatchUpReply),
-    /// A leader compares a follower with itself. Engines before version 14 of the rules close the link at it.
+    /// A consistency check between a leader and a follower. Engines before version 14 of the cluster's rules close the
+    /// link when they receive it.
     Comparison(Box<ComparisonMessage>),
     /// A heartbeat between two disks.
     Beat(DiskBeat),
-    /// A replica hibernates, or is awake.
+    /// A replica announces that it has suspended its Raft heartbeats, or resumed them.
     Hibernation {
-        /// As in the sender's beats.
+        /// The sender's link session, as in its disk heartbeats.
         session: u64,
-        /// What the replica says.
+        /// The replica, and whether it hibernates.
         notice: Notice,
     },
     /// A window for flow control.
     Grant(WindowGrant),
     /// A measurement of a congested link.
     Receipt(Receipt),
-    /// A probe of a voter, or a request for leadership or its grant.
+    /// A reachability probe of a voter, a request for leadership, or the grant of that request.
     Reach(ReachMessage),
 }
 

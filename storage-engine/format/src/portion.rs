@@ -13,42 +13,42 @@ use crate::wire::Reader;
 
 /// The longest encoded portion, in bytes: with the fixed fields of a frame and of its record it fits one block.
 pub const PORTION_BYTES_MAX: usize = 3800;
-/// The most blocks of data in a portion: those of an entry, so that nothing in a log is longer.
+/// The most data blocks in a portion. It equals the limit of an entry, so that no log record is longer.
 pub const PORTION_BLOCKS_MAX: u32 = ENTRY_BLOCKS_MAX;
 /// The most slots in a row: those of 2 MiB, which is what a map's leaf holds.
 pub const ROW_SLOTS_MAX: u32 = 512;
-/// Bytes of a row in front of its checksums.
+/// The encoded length of a row, without its checksums.
 const ROW_BYTES: usize = 19;
 const FIXED_BYTES: usize = 10;
 
-/// What a row's slots hold.
+/// The content of a run of blocks in a state transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RowContent {
-    /// Data, which travels along; the CRC32C of each block.
+    /// Data that is sent with the row, and the CRC32C of each block.
     Data(Vec<u32>),
-    /// Data that the receiver has under the same address and birth.
+    /// Data that is not sent, because the receiver has it at the same address, written by the same log entry.
     Kept,
     /// Allocated zeros.
     Zero,
-    /// Trimmed, over a base.
+    /// Trimmed blocks, which hide a clone's base.
     Trimmed,
 }
 
-/// Slots of one kind and birth in a row.
+/// A run of consecutive blocks with the same kind of content, written by the same log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// The first one.
+    /// The address of the first block.
     pub lba: Lba,
-    /// How many; 1 to [`ROW_SLOTS_MAX`].
+    /// The number of blocks, 1 to [`ROW_SLOTS_MAX`].
     pub slots: u32,
-    /// The index of the entry that filled them.
+    /// The Raft index of the entry that wrote the blocks.
     pub birth: LogIndex,
-    /// What they hold.
+    /// Whether the blocks are sent, kept, zeros or trimmed.
     pub content: RowContent,
 }
 
 impl Row {
-    /// Bytes that it takes in a portion.
+    /// The row's encoded length in bytes.
     pub const fn encoded_len(&self) -> usize {
         match &self.content {
             RowContent::Data(crcs) => ROW_BYTES + 4 * crcs.len(),
@@ -56,7 +56,7 @@ impl Row {
         }
     }
 
-    /// Blocks of data that travel with it.
+    /// The number of data blocks that are sent with the row.
     pub const fn data_blocks(&self) -> u32 {
         match self.content {
             RowContent::Data(_) => self.slots,
@@ -65,12 +65,12 @@ impl Row {
     }
 }
 
-/// See the module.
+/// One piece of a state transfer: runs of blocks from the live volume, or from one snapshot's delta.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Portion {
-    /// The index of the snapshot whose delta the slots belong to; 0 for the volume as it is.
+    /// The Raft index of the snapshot whose delta has the rows; 0 for the live volume.
     pub owner: LogIndex,
-    /// In the order of their addresses.
+    /// The runs of blocks, in address order.
     pub rows: Vec<Row>,
 }
 
@@ -80,12 +80,12 @@ impl Portion {
         FIXED_BYTES + self.rows.iter().map(Row::encoded_len).sum::<usize>()
     }
 
-    /// Blocks of data that travel with it.
+    /// The number of data blocks that are sent with the portion.
     pub fn data_blocks(&self) -> u32 {
         self.rows.iter().map(Row::data_blocks).sum()
     }
 
-    /// The checksums of that data, in order.
+    /// The checksums of the portion's data blocks, in order.
     pub fn crcs(&self) -> impl Iterator<Item = u32> + '_ {
         self.rows.iter().flat_map(|row| {
             match &row.content {
@@ -97,13 +97,13 @@ impl Portion {
         })
     }
 
-    /// Checks the data that came with it.
+    /// Verifies the data that came with the portion against its checksums.
     pub fn verify(&self, payload: &[u8]) -> Result<(), BlockMismatch> {
         let crcs: Vec<u32> = self.crcs().collect();
         crate::lost::verify_copy(payload, crcs.iter().copied())
     }
 
-    /// Whether it keeps to its bounds.
+    /// Whether the portion is non-empty, sorted, and within all size and address limits.
     pub fn is_sound(&self) -> bool {
         let is_sound = |row: &Row| {
             let counted = match &row.content {
@@ -119,7 +119,7 @@ impl Portion {
     }
 
     /// # Panics
-    /// If it does not keep to its bounds: a receiver, or a recovery, would refuse it.
+    /// If the portion breaks its limits, because a receiver or a recovery would refuse it.
     pub(crate) fn encode_into(&self, buffer: &mut BytesMut) {
         assert!(self.is_sound(), "a portion within its bounds");
         buffer.put_u64_le(self.owner.0);

@@ -26,7 +26,7 @@ pub(crate) fn take<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], FormatError>
     reader.take("reservations", length.into())
 }
 
-/// The table of a structure that leaves an empty one out.
+/// Reads the table from a structure that omits it when it is empty.
 pub(crate) fn take_if(is_present: bool, reader: &mut Reader<'_>) -> Result<Vec<u8>, FormatError> {
     match is_present.then(|| take(reader)).transpose()? {
         Some([]) => Err(reader.out_of_range("length of the reservations", 0, "at least 1 with its flag")),

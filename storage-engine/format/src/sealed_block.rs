@@ -10,10 +10,10 @@ use crate::checksum::crc32c;
 use crate::error::FormatError;
 use crate::wire::Reader;
 
-/// Where the bytes under the checksum begin.
+/// The offset at which the checksummed bytes begin.
 const CHECKED_FROM: usize = 12;
 
-/// A page-aligned, empty buffer of at least `capacity` bytes: what direct I/O asks of the memory it transfers.
+/// An empty buffer of at least `capacity` bytes, page-aligned as direct I/O requires.
 ///
 /// It must not be grown beyond `capacity`: the bytes would move and lose their alignment.
 pub(crate) fn aligned(capacity: usize) -> BytesMut {
@@ -41,7 +41,8 @@ pub(crate) fn seal(magic: u64, write: impl FnOnce(&mut BytesMut)) -> Bytes {
     block.freeze()
 }
 
-/// Checks magic and checksum of a block and gives a reader of its fields; what it leaves must be zeros.
+/// Verifies a block's magic number and checksum, and returns a reader of its fields. The caller must check that only
+/// zeros follow them.
 pub(crate) fn open<'a>(structure: &'static str, magic: u64, bytes: &'a [u8]) -> Result<Reader<'a>, FormatError> {
     let mut whole = Reader::new(structure, bytes);
     let mut reader = Reader::new(structure, whole.take("block", BLOCK_SIZE as usize)?);

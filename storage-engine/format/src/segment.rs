@@ -14,33 +14,33 @@ const VERSION: u16 = 1;
 /// Length of an encoded segment header in bytes.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_SIZE as usize;
 
-/// Which of a disk's append heads fills the segment.
+/// Which of a disk's three append streams writes to a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HeadKind {
-    /// Raft entries as they come.
+    /// The log: Raft entries, in arrival order.
     Hot,
-    /// Live blocks that collection has moved.
+    /// Live blocks that garbage collection has moved.
     Cold,
-    /// Runs of the block map.
+    /// Checkpoints: the pages of block maps, and their tables.
     Index,
 }
 
 /// The header of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
-    /// The disk: what an older format of the device left behind names another.
+    /// The id of the disk, which tells this header from one that an earlier formatting of the device left behind.
     pub disk: DiskId,
     /// The segment's own number.
     pub segment: u32,
-    /// What fills it.
+    /// Whether the segment contains log frames, moved blocks or checkpoints.
     pub head: HeadKind,
-    /// Raised whenever the segment is begun anew; its frames carry it too.
+    /// Rises each time the segment is reused. The segment's frames carry it too.
     pub epoch: u64,
-    /// The opening of the log, counted from 1, during which the segment was begun.
+    /// The log's incarnation when the segment was started. It starts at 1, and rises each time the log is opened.
     pub incarnation: u64,
-    /// The sequence of its first frame.
+    /// The sequence number of the segment's first frame.
     pub first_sequence: u64,
-    /// The chain value of the frame before that.
+    /// The checksum chain value of the frame before the segment's first.
     pub chain_before: u64,
     /// Every frame up to this sequence was durable when the segment was begun.
     pub durable_upto: u64,

@@ -1,4 +1,4 @@
-//! What a volume's own log says about copies of the catalogue and about connections: which of them are out of date.
+//! The bounds, recorded in a volume's own log, below which copies of the catalogue and client connections are stale.
 //!
 //! States and checkpoints have a [`Standing`] only once an entry has recorded one, so every other volume keeps its earlier encoding.
 
@@ -8,36 +8,40 @@ use cairn_api::ids::{Epoch, LogIndex};
 use crate::error::FormatError;
 use crate::wire::Reader;
 
-/// Three lower bounds. Each only rises, so a record may be repeated, or arrive late. 0 excludes nothing.
+/// The bounds below which a catalogue revision or a connection is stale for a volume. Each only rises, so a record may
+/// be repeated or arrive late. 0 excludes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Standing {
-    /// A revision of the catalogue in which the volume was deleted. Whoever found it in an earlier one has missed that.
+    /// A catalogue revision in which the volume is deleted. A lookup in an earlier revision has missed the deletion.
     pub deleted_at: LogIndex,
-    /// A revision of the catalogue by which the name of a snapshot had ceased to mean that snapshot, although the volume still has it.
+    /// A catalogue revision by which a snapshot's name had stopped referring to that snapshot, although the volume
+    /// still has it.
     pub snapshot_unnamed_at: LogIndex,
-    /// The attachment's epoch under which the content was last replaced, by a revert or by a copy's round.
+    /// The attachment's epoch under which the content was last replaced, by a revert or by a sync cycle of asynchronous
+    /// replication.
     pub rewritten_at: Epoch,
 }
 
-/// When a connection was opened, by the two clocks that a [`Standing`] uses.
+/// When a client connection was opened, as a catalogue revision and an attachment epoch, to be compared with a
+/// [`Standing`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Opened {
-    /// The revision of the catalogue in which its volume was found.
+    /// The catalogue revision in which the connection's volume was looked up.
     pub revision: LogIndex,
-    /// The attachment's epoch then, whoever held it.
+    /// The volume's attachment epoch when the connection was opened, whoever the holder was.
     pub epoch: Epoch,
 }
 
-/// A leader's linearizable account of its volume.
+/// A volume's metadata, as its leader has read it linearizably.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Account {
-    /// What is recorded; `None` if nothing ever was.
+    /// The volume's staleness bounds; `None` if none were ever recorded.
     pub standing: Option<Standing>,
     /// The attachment's epoch.
     pub epoch: Epoch,
     /// The volume's size.
     pub size_blocks: u64,
-    /// Whether a revert or a copy holds the volume.
+    /// Whether a revert or asynchronous replication has the volume's attachment, and may be rewriting it.
     pub is_rewriting: bool,
     /// Whether the volume has the snapshot that was asked about.
     pub has_snapshot: bool,
@@ -46,7 +50,7 @@ pub struct Account {
 impl Standing {
     pub(crate) const BYTES: usize = 24;
 
-    /// The higher of each bound.
+    /// The maximum of each bound of `self` and `other`.
     #[must_use]
     pub fn raised_to(self, other: Self) -> Self {
         Self {
@@ -70,7 +74,7 @@ impl Standing {
         })
     }
 
-    /// That of a structure which has one only if it says so.
+    /// Reads a standing if the enclosing structure has flagged one as present.
     pub(crate) fn take_if(is_present: bool, reader: &mut Reader<'_>) -> Result<Option<Self>, FormatError> {
         is_present.then(|| Self::take(reader)).transpose()
     }

@@ -5,8 +5,9 @@
 //!
 //! A disk's regions are consecutive. Each is laid out like a disk without regions, with its own anchors and segments.
 //!
-//! A disk without regions grows with its device, by more segments at its end. Nothing else on it changes: the last checkpoint does not
-//! list them as free, so recovery takes them for segments without live blocks, and the next checkpoint frees them.
+//! A disk without regions expands with its device, by more segments at its end. Nothing else on it changes: the last
+//! checkpoint does not list them as free, so recovery takes them for segments without live blocks, and the next
+//! checkpoint frees them.
 
 use bytes::{BufMut, Bytes};
 use cairn_api::ids::{ClusterId, DiskId, NodeId, REGIONS_MAX};
@@ -21,31 +22,34 @@ const STRUCTURE: &str = "superblock";
 pub const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNDSK");
 /// The version of the disk format that this build reads and writes.
 pub const FORMAT_VERSION: u16 = 1;
-/// The disk has several regions, whose number is the last field. Builds that do not know this refuse it.
+/// Flag: the disk has several regions, whose count is the last field. Builds that do not know the flag refuse the disk.
 const FLAG_REGIONS: u16 = 1;
 /// Length of an encoded superblock in bytes.
 pub const SUPERBLOCK_BYTES: usize = BLOCK_SIZE as usize;
-/// The usual segment: long enough that its header and the unused end weigh nothing, short enough to be collected. That of a
-/// small disk is shorter, see [`segment_size_for`].
+/// The default segment size: large enough that the header and the unused tail are negligible, and small enough for
+/// garbage collection. Small disks use less, see [`segment_size_for`].
 pub const SEGMENT_SIZE_DEFAULT: u64 = 64 << 20;
-/// The shortest segment: room for the longest entry (1 MiB), its frame header and the segment header.
+/// The smallest segment size, which fits the longest entry (1 MiB), its frame header and the segment header.
 pub const SEGMENT_SIZE_MIN: u64 = 2 << 20;
-/// The longest segment: beyond this, block numbers within a segment would still fit, but collection would be coarse.
+/// The largest segment size. Block numbers within a larger segment would still fit, but garbage collection would be too
+/// coarse.
 pub const SEGMENT_SIZE_MAX: u64 = 1 << 30;
-/// Where segments start unless told otherwise: the first MiB is left to the superblock and to what comes later.
+/// The default offset of the first segment. The first MiB is reserved for the superblock, the anchors and future
+/// structures.
 pub const SEGMENTS_START_DEFAULT: u64 = 1 << 20;
-/// A disk has at least so many segments: four in reserve, one each for the log, for moved blocks and for checkpoints with what
-/// they replace, and as many again that hold data.
+/// The fewest segments of a disk: four in reserve, one each for the log and for moved blocks, two for a checkpoint and
+/// the one that it replaces, and as many again for data.
 pub const SEGMENT_COUNT_MIN: u32 = 16;
 /// The smallest disk: both superblocks and the fewest segments a log can live with.
 pub const DEVICE_BYTES_MIN: u64 = SEGMENTS_START_DEFAULT + SEGMENT_COUNT_MIN as u64 * SEGMENT_SIZE_MIN + BLOCK_BYTES;
-/// A disk has so many segments unless they would be shorter than may be: collection works in whole segments.
+/// Segments are shrunk, down to the minimum size, until a disk has this many, because garbage collection frees whole
+/// segments.
 const SEGMENT_COUNT_WANTED: u64 = 64;
 
-/// A disk with the short segments of a small one does not grow beyond so many, since each is read at a start.
+/// A disk that was formatted with small segments cannot expand beyond this many, because startup reads each one.
 const SHORT_SEGMENTS_MAX: u32 = 1 << 16;
 
-/// The segment for a device of `device_size` bytes: 64 MiB from 4 GiB on, and down to 2 MiB below.
+/// The segment size for a device of `device_size` bytes: 64 MiB from 4 GiB on, and down to 2 MiB below.
 pub const fn segment_size_for(device_size: u64) -> u64 {
     let mut size = SEGMENT_SIZE_DEFAULT;
     while size > SEGMENT_SIZE_MIN && device_size / size < SEGMENT_COUNT_WANTED {
@@ -61,12 +65,12 @@ pub struct Geometry {
     pub segments_start: u64,
     /// Length of each segment in bytes; a multiple of the block.
     pub segment_size: u64,
-    /// How many there are.
+    /// The number of segments.
     pub segment_count: u32,
 }
 
 impl Geometry {
-    /// As many segments as a device of `device_size` bytes holds.
+    /// The geometry with as many segments as fit on a device of `device_size` bytes.
     pub fn for_device(device_size: u64, segment_size: u64) -> Result<Self, FormatError> {
         let space = second_copy_offset(device_size).saturating_sub(SEGMENTS_START_DEFAULT);
         let segment_count = u32::try_from(space / segment_size.max(1)).unwrap_or(u32::MAX);
@@ -85,12 +89,12 @@ impl Geometry {
         self.segments_start + segment as u64 * self.segment_size
     }
 
-    /// Byte offset just behind a segment.
+    /// Byte offset just after a segment.
     pub const fn segment_end(&self, segment: u32) -> u64 {
         self.segment_offset(segment) + self.segment_size
     }
 
-    /// Byte offset just behind the last segment.
+    /// Byte offset just after the last segment.
     pub const fn end(&self) -> u64 {
         self.segments_start + self.segment_count as u64 * self.segment_size
     }
@@ -153,24 +157,24 @@ impl Geometry {
     }
 }
 
-/// What a disk says of itself.
+/// A disk's identity and layout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
-    /// The cluster it belongs to; NIL while no cluster has claimed it.
+    /// The cluster that owns the disk; NIL while no cluster has claimed it.
     pub cluster: ClusterId,
-    /// The node it belongs to; NIL while unclaimed.
+    /// The node that owns the disk; NIL while it is unclaimed.
     pub node: NodeId,
-    /// The disk's own name, made when it was formatted.
+    /// The disk's id, generated when it was formatted.
     pub disk: DiskId,
-    /// Size of the device in bytes when it was formatted, or when the disk last grew.
+    /// Size of the device in bytes when it was formatted, or when the disk was last expanded.
     pub device_size: u64,
     /// Where the segments of a region are, from its start.
     pub geometry: Geometry,
-    /// 1 to [`REGIONS_MAX`].
+    /// The number of regions (shards with their own log), 1 to [`REGIONS_MAX`].
     pub regions: u8,
-    /// Raised by each change.
+    /// Rises with each update. Of the two copies, the one with the higher generation is current.
     pub generation: u64,
-    /// When it was formatted, in seconds since 1970.
+    /// When the disk was formatted, in seconds since 1970.
     pub created_unix_s: u64,
 }
 
@@ -199,7 +203,7 @@ impl Superblock {
         })
     }
 
-    /// The same with so many regions.
+    /// This superblock with the device divided into `regions` regions.
     pub fn divided(self, regions: u8) -> Result<Self, FormatError> {
         let geometry = Geometry::for_device(self.device_size / u64::from(regions.max(1)), self.geometry.segment_size)?;
         Self {
@@ -210,7 +214,8 @@ impl Superblock {
         .checked()
     }
 
-    /// The same on all of a device that has grown; `None` if it has not, or if the disk cannot grow that far.
+    /// This superblock expanded to a device of `device_size` bytes; `None` if the device is no larger, or the disk
+    /// cannot expand that far.
     pub fn grown(self, device_size: u64) -> Option<Self> {
         let space: u64 = second_copy_offset(device_size).checked_sub(self.geometry.segments_start)?;
         let segment_count: u32 = u32::try_from(space / self.geometry.segment_size).ok()?;
@@ -309,15 +314,15 @@ fn decode_geometry(reader: &mut Reader<'_>) -> Result<Geometry, FormatError> {
     })
 }
 
-/// Why a disk has no superblock to go by.
+/// Why neither copy of a disk's superblock can be chosen.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChooseError {
     /// Neither copy can be used.
     #[error("neither copy of the superblock can be used; the first: {first}; the second: {second}")]
     Neither {
-        /// What is wrong with the first.
+        /// Why the first copy cannot be decoded.
         first: Box<FormatError>,
-        /// What is wrong with the second.
+        /// Why the second copy cannot be decoded.
         second: Box<FormatError>,
     },
     /// One copy was written by a newer build: an upgrade has begun that this build must not undo.
@@ -333,7 +338,7 @@ pub enum ChooseError {
     },
 }
 
-/// The valid copy of the highest generation.
+/// Decodes both copies of the superblock, and returns the valid one with the highest generation.
 pub fn choose(first: &[u8], second: &[u8]) -> Result<Superblock, ChooseError> {
     match (Superblock::decode(first), Superblock::decode(second)) {
         (Ok(first), Ok(second)) if first.disk != second.disk => Err(ChooseError::Different {

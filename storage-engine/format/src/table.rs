@@ -23,187 +23,196 @@ use crate::volume_state::VolumeState;
 use crate::wire::{Reader, put_fields};
 
 const STRUCTURE: &str = "checkpoint table";
-/// Written as long as no log was cut, so that earlier releases can read the disk.
+/// The version that is written as long as no log was truncated, so that earlier releases can read the disk.
 const VERSION: u16 = 1;
-/// Each group says where its log was cut.
+/// The version in which each group records where its log was truncated.
 const VERSION_WITH_CUTS: u16 = 2;
-/// The leaves are in a directory. Only disks with large maps have it.
+/// The version in which a directory locates the block map leaves. Only disks with large maps have it.
 const VERSION_WITH_DIRECTORY: u16 = 3;
-/// In any version: the list of replicas that are [catching up](crate::transfer) follows the flags.
+/// Flag, in any version: the list of replicas that are [catching up](crate::transfer) follows the flags.
 const FLAG_CATCHING_UP: u16 = 1;
-/// In any version: the list of [lost blocks](crate::lost) follows that one. Earlier releases refuse it.
+/// Flag, in any version: the list of [lost blocks](crate::lost) follows the replicas that are catching up. Earlier
+/// releases refuse it.
 const FLAG_LOST: u16 = 2;
-/// In any version: a group has a witness, and each group ends with its mirrored entry. Earlier releases refuse it.
+/// Flag, in any version: some group has a witness, so each group ends with [`TableGroup::mirrored`]. Earlier releases
+/// refuse it.
 const FLAG_WITNESS: u16 = 4;
-/// In the place of a group's count of snapshots: its reservations come first.
+/// Precedes a group's persistent reservations, at the offset where its snapshot count would otherwise be.
 const RESERVATIONS_MARKER: [u8; 4] = [0xff; 4];
-/// Before that count, if the group has a recovery point or a revert. Earlier releases refuse it, instead of misreading those.
+/// Precedes the snapshot count if the group has a recovery point or a revert. Earlier releases refuse it, instead of
+/// misreading those.
 const HISTORY_MARKER: [u8; 4] = [0xfe, 0xff, 0xff, 0xff];
-/// Between those two, if the group has a standing, which follows it. Earlier releases refuse it.
+/// Precedes a group's [`Standing`], which comes after its reservations and before its snapshots. Earlier releases
+/// refuse it.
 const STANDING_MARKER: [u8; 4] = [0xfd, 0xff, 0xff, 0xff];
 /// Bytes of an encoded [`LeafPlace`].
 pub const LEAF_BYTES: usize = 36;
-/// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
-/// a flag they would refuse.
+/// The last free range of a table in which [`Table::vouches`] is set. It is an empty range rather than a flag, because
+/// earlier releases skip empty ranges but refuse unknown flags.
 const VOUCHES: (u32, u32) = (u32::MAX, 0);
-/// Precedes the [freed](Table::freed) ranges, which stand after the free ones. Earlier releases take them for free ones, which they are.
+/// Precedes the [recently freed](Table::freed) ranges, which follow the free ones. Earlier releases treat both as free,
+/// which is correct.
 const FREED: (u32, u32) = (u32::MAX - 2, 0);
-/// Follows the [suspects](Table::suspects), which stand before the free ranges as ranges of length 0. Earlier releases pass over them.
+/// Ends the list of [suspect segments](Table::suspects), which precede the free ranges as ranges of length 0. Earlier
+/// releases skip them.
 const SUSPECTS: (u32, u32) = (u32::MAX - 3, 0);
-/// Frames that were under way at most when a table was begun that does not vouch.
+/// The most frames that could be in flight when a table without [`Table::vouches`] was started.
 const EARLIER_WINDOW_FRAMES: u64 = 2;
 
-/// The whole table.
+/// A checkpoint of all replicas on a disk, and of its free space.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Table {
     /// The replicas on the disk, in the order of their groups.
     pub groups: Vec<TableGroup>,
-    /// Those among them that receive a state or wait for one, in the same order.
+    /// The replicas that are receiving a state transfer or waiting for one, in the order of their groups.
     pub catching_up: Vec<CatchingUp>,
-    /// Those among them that have lost blocks, in the same order.
+    /// The replicas that have lost blocks, in the order of their groups.
     pub lost: Vec<LostReplica>,
-    /// The number under which each group was last dropped.
+    /// For each group that had a replica deleted from this disk, the id of the last such replica.
     pub dropped: Vec<(GroupId, ReplicaId)>,
     /// Where each leaf of each map is, unless there is a directory.
     pub leaves: Vec<LeafPlace>,
-    /// In version 3.
+    /// The directory that locates the leaves, in version 3 only.
     pub directory: Option<Directory>,
-    /// The segments that may be taken, as ranges: the first, and how many.
+    /// The free segments, as ranges of first segment and count.
     pub free: Vec<(u32, u32)>,
-    /// Those among them that could not be taken yet while the checkpoint was written. Earlier releases do not say.
+    /// The free segments that could not be reused yet while the checkpoint was written. Earlier releases do not record
+    /// them.
     pub freed: Vec<(u32, u32)>,
     /// The free segments in which a sector has failed, and that have not been overwritten and read back since.
     pub suspects: Vec<u32>,
-    /// The sequence of the first frame that was composed later: moves that older ones record are contained.
+    /// The sequence number of the first frame after the checkpoint. The block moves of earlier frames are already
+    /// reflected in it.
     pub next_sequence: u64,
-    /// All older frames were durable before the anchor was written. Earlier releases did not wait for them.
+    /// Whether all frames before `next_sequence` were durable before the anchor was written. Earlier releases did not
+    /// wait for them.
     pub vouches: bool,
-    /// The sums over its pages, if they were known exactly.
+    /// The block counts over all pages of the checkpoint, if they were known exactly.
     pub counts: Option<Counts>,
 }
 
-/// A replica.
+/// The checkpointed state of one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableGroup {
-    /// Its group.
+    /// The replica's Raft group.
     pub group: GroupId,
     /// Size in blocks at its creation; 0 for the meta group.
     pub created_blocks: u64,
-    /// The base that it was created with, if it is a clone.
+    /// For a clone, the snapshot or backup that it was created from.
     pub created_base: Option<Base>,
     /// The members at the beginning of the group's log.
     pub created_members: Vec<Member>,
-    /// The replica's number.
+    /// The replica's id within its group.
     pub replica: ReplicaId,
-    /// Who votes, as far as the log is applied.
+    /// The voting members, as of the last applied entry.
     pub voters: Vec<Member>,
-    /// Who only learns.
+    /// The non-voting members.
     pub learners: Vec<Member>,
     /// The index of the last change of members.
     pub revision: LogIndex,
-    /// The highest number that any replica of the group ever had.
+    /// The highest id that any replica of the group has ever had.
     pub replica_last: ReplicaId,
     /// The attachment's epoch.
     pub epoch: Epoch,
-    /// Its holder.
+    /// The holder of the attachment, which alone may write.
     pub holder: Holder,
     /// The table of persistent reservations; empty if there never was one.
     pub reservations: Vec<u8>,
-    /// Which catalogues and connections are out of date, if that was ever recorded.
+    /// The bounds below which catalogue revisions and connections are stale, if any were recorded.
     pub standing: Option<Standing>,
     /// The last entry that is applied.
     pub applied: EntryId,
-    /// What the replica must not forget.
+    /// The replica's Raft term, vote and commit index.
     pub hard_state: TableHardState,
-    /// The entry that its Raft log begins behind.
+    /// The entry after which the replica's Raft log begins.
     pub begins_behind: EntryId,
-    /// The map's size in blocks now.
+    /// The volume's current size in blocks.
     pub size_blocks: u64,
-    /// What it shows where it has nothing, if it is a clone that is not whole yet.
+    /// For a clone that is not flattened yet, the snapshot or backup that supplies the blocks it lacks.
     pub base: Option<Base>,
-    /// Up to which block it is filled, or was when it became whole; 0 for a volume that is no clone.
+    /// The block up to which the clone has been flattened; 0 for a volume that never was a clone.
     pub filled_blocks: u64,
-    /// Its snapshots, oldest first.
+    /// The volume's snapshots, oldest first.
     pub snapshots: Vec<TableSnapshot>,
-    /// The highest id that any snapshot of it ever had.
+    /// The highest id that any snapshot of the volume has ever had.
     pub snapshot_last: SnapshotId,
     /// The sequence of the frame that created the replica.
     pub created_sequence: u64,
-    /// Entries before the beginning of the disk's log that are kept all the same: those of the meta group.
+    /// Raft entries that are retained although they precede the start of the disk's log. Only the meta group has them.
     pub kept: Vec<KeptEntry>,
-    /// The entry behind which the meta group's log was cut, with the members there: the kept entries follow it.
+    /// If the meta group's log was truncated: the last removed entry, and the members at that point. `kept` follows it.
     pub cut: Option<VolumeState>,
     /// If the replica is a witness: the entry up to which the data replicas have everything. Its map has only what came later.
     pub mirrored: Option<EntryId>,
 }
 
-/// What a replica must not forget.
+/// The Raft state that a replica must persist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TableHardState {
     /// The current term.
     pub term: Term,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// The replica that it voted for in that term; 0 for none.
     pub vote: ReplicaId,
-    /// The highest index that it knows to be committed.
+    /// The highest index that the replica knows to be committed.
     pub commit: LogIndex,
 }
 
 /// A snapshot of a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TableSnapshot {
-    /// The Raft index of the entry that made it.
+    /// The Raft index of the entry that created the snapshot.
     pub at: u64,
-    /// Its id.
+    /// The snapshot's id within its volume.
     pub id: SnapshotId,
-    /// The volume's size when it was made, in blocks.
+    /// The volume's size when the snapshot was taken, in blocks.
     pub size_blocks: u64,
-    /// It is being merged away.
+    /// Whether the snapshot is deleted, and its delta is still being merged away.
     pub is_deleted: bool,
 }
 
-/// An entry that stands before the beginning of the disk's log.
+/// A Raft entry that is retained although it precedes the start of the disk's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeptEntry {
-    /// Its index.
+    /// The entry's Raft index.
     pub index: LogIndex,
-    /// Its term.
+    /// The entry's Raft term.
     pub term: Term,
-    /// The disk's block of its payload; 0 if it has none.
+    /// The disk block at which the entry's payload starts; 0 if it has none.
     pub payload_block: u64,
-    /// Its encoded header.
+    /// The encoded [`crate::entry::EntryHeader`].
     pub header: Bytes,
 }
 
-/// Where a leaf's page is.
+/// The location of one block map leaf on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeafPlace {
-    /// Whose.
+    /// The leaf's volume, snapshot and number.
     pub key: LeafKey,
-    /// The page.
+    /// The location of the leaf's page.
     pub page: PagePlace,
 }
 
-/// A stretch of bytes in an index segment.
+/// The location and checksum of a leaf page in an index segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PagePlace {
-    /// The disk's block that it starts in.
+    /// The disk block in which the page starts.
     pub block: u64,
-    /// Bytes from that block's start: below 4,096.
+    /// The page's byte offset in that block, below 4,096.
     pub at: u16,
-    /// Its length in bytes.
+    /// The page's length in bytes.
     pub bytes: u16,
-    /// Its checksum.
+    /// The page's CRC32C.
     pub crc: u32,
 }
 
 impl Table {
-    /// All frames up to this sequence were durable before an anchor named the table.
+    /// The sequence number up to which all frames were durable before an anchor pointed to this table.
     pub const fn durable_upto(&self) -> u64 {
         let under_way: u64 = if self.vouches { 0 } else { EARLIER_WINDOW_FRAMES };
         self.next_sequence.saturating_sub(1 + under_way)
     }
 
-    /// What it says of a group's replica, if that is catching up.
+    /// The state transfer of a group's replica, if that replica is catching up.
     pub fn catching_up(&self, group: GroupId) -> Option<&CatchingUp> {
         let place: usize = self.catching_up.binary_search_by_key(&group, |own| own.group).ok()?;
         self.catching_up.get(place)
@@ -221,8 +230,8 @@ impl Table {
         buffer.freeze()
     }
 
-    /// Encodes all but the leaves, of which so many are to follow ([`LeafPlace::encode_into`]). With a directory, the segments of its
-    /// counts are to follow instead ([`Counts::encode_segments`]).
+    /// Encodes everything but the leaves. The caller then appends `leaves` of them ([`LeafPlace::encode_into`]) or, if
+    /// there is a directory, the segment records ([`Counts::encode_segments`]).
     pub fn encode_head(&self, leaves: usize, buffer: &mut BytesMut) {
         let version: u16 = match self.directory {
             Some(_) => VERSION_WITH_DIRECTORY,
@@ -296,7 +305,7 @@ impl Table {
         Ok(table)
     }
 
-    /// Decodes all but the leaves, from the first bytes of a table. Also gives the bytes of the table that the leaves take.
+    /// Decodes everything but the leaves from the first bytes of a table, and returns the byte range of the leaves too.
     pub fn decode_head(bytes: &Bytes) -> Result<(Self, std::ops::Range<usize>), FormatError> {
         let mut reader: Reader<'_> = Reader::new(STRUCTURE, bytes);
         let table: Self = Self::take_head(&mut reader, bytes)?;
@@ -367,7 +376,7 @@ impl Table {
     }
 }
 
-/// Removes the suspects and their marker from the start of the free ranges.
+/// Removes the suspect segments and their marker from the start of the free ranges.
 fn take_suspects(ranges: &mut Vec<(u32, u32)>) -> Vec<u32> {
     let mut empty = ranges.iter().take_while(|(_, count)| *count == 0);
     let Some(marker @ 1..) = empty.position(|range| *range == SUSPECTS) else {
@@ -378,7 +387,7 @@ fn take_suspects(ranges: &mut Vec<(u32, u32)>) -> Vec<u32> {
     suspects
 }
 
-/// The lists that the flags announce.
+/// Reads the optional lists of replicas that are catching up and of lost blocks, as the flags announce them.
 fn take_flagged(reader: &mut Reader<'_>, flags: u16) -> Result<(Vec<CatchingUp>, Vec<LostReplica>), FormatError> {
     if flags & !(FLAG_CATCHING_UP | FLAG_LOST | FLAG_WITNESS) != 0 {
         return Err(reader.unknown("flags", flags.into(), "1 replicas catch up, 2 lost blocks, 4 witnesses"));
@@ -395,7 +404,7 @@ fn take_flagged(reader: &mut Reader<'_>, flags: u16) -> Result<(Vec<CatchingUp>,
     Ok((catching_up, lost))
 }
 
-/// A list that a flag announces, and that is therefore not empty.
+/// Reads a list that a flag announces, and that must therefore not be empty.
 fn take_some<T>(
     reader: &mut Reader<'_>,
     field: &'static str,
@@ -413,7 +422,7 @@ pub(crate) fn put_count(buffer: &mut BytesMut, count: usize) {
     buffer.put_u32_le(count as u32);
 }
 
-/// A count, and so many things of at least `bytes_min` each.
+/// Reads a 32-bit count and that many items. Each takes at least `bytes_min` bytes, which bounds the allocation.
 pub(crate) fn take_list<T>(
     reader: &mut Reader<'_>,
     field: &'static str,
@@ -435,7 +444,7 @@ impl LeafPlace {
     /// Appends one leaf of a table.
     ///
     /// # Panics
-    /// If its page cannot be on a disk.
+    /// If the page's block needs more than 48 bits, or its offset is not within a block.
     pub fn encode_into(&self, buffer: &mut BytesMut) {
         let Self { key, page } = self;
         assert!(page.block < U48_END && page.at < 4096, "a place on a disk");
@@ -466,7 +475,7 @@ fn take_leaf(reader: &mut Reader<'_>) -> Result<LeafPlace, FormatError> {
 }
 
 impl PagePlace {
-    /// The fields after the block.
+    /// Reads the rest of a page's location, whose `block` the caller has already read.
     pub(crate) fn take(reader: &mut Reader<'_>, block: u64) -> Result<Self, FormatError> {
         let page: Self = Self {
             block,

@@ -12,60 +12,61 @@ use crate::wire::Reader;
 
 /// The id of the snapshots that a replica keeps for a transfer. No user's snapshot has it.
 pub const PRIVATE_SNAPSHOT: SnapshotId = SnapshotId(u64::MAX);
-/// The address after all others.
+/// An address beyond every block, which marks a transfer that has covered the whole volume.
 pub const END: u64 = u64::MAX;
 /// The term of a `StageBegin` record whose transfer is stored by checkpoints. The `StageBlocks` records after it only carry its data.
 pub const CHECKPOINTED: Term = Term(0);
 /// The shortest encoded [`CatchingUp`].
 pub(crate) const CATCHING_UP_BYTES_MIN: usize = 10;
 
-/// A replica that receives a state, or waits for one.
+/// A replica that is receiving a state transfer, or waiting for one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CatchingUp {
-    /// Its group.
+    /// The replica's Raft group.
     pub group: GroupId,
-    /// If it has discarded its own state: the last entry of the one that it did so for.
+    /// If the replica has discarded its own state: the last entry of the leader's state that is to replace it.
     pub floor: Option<EntryId>,
-    /// If its map has a part of a state.
+    /// The transfer's progress, if the block map already contains part of the incoming state.
     pub transfer: Option<Transfer>,
 }
 
 /// A state that is being merged into a replica's map, in address order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Transfer {
-    /// The replica's last applied entry. The map at this time is its own state.
+    /// The replica's last applied entry. The block map as of this index is the replica's own state.
     pub have: LogIndex,
-    /// The term of the state's last entry.
+    /// The term of the incoming state's last entry.
     pub term: Term,
-    /// The part of the map that has the state.
+    /// The leading part of the block map that already has the incoming state.
     pub staged: Prefix,
-    /// Parts that states before it had reached, the shortest and newest first. Some may be empty.
+    /// The leading parts that earlier, superseded transfers had reached, the shortest and newest first. Some may be
+    /// empty.
     pub earlier: [Prefix; 3],
-    /// Blocks with data in the staged part.
+    /// The number of data blocks in the part that has been received.
     pub staged_blocks: u64,
-    /// No slot of the map was born later.
+    /// An upper bound on the Raft index at which any block in the map was written.
     pub birth_max: LogIndex,
     /// No slot of the map is at or beyond this address.
     pub extent_blocks: u64,
-    /// The capacity that the replica is charged meanwhile, in blocks.
+    /// The capacity that is reserved for the replica during the transfer, in blocks.
     pub held_blocks: u64,
     /// If the transfer is being rolled back: the number of the next leaf.
     pub rollback: Option<u64>,
 }
 
-/// The beginning of a map, which has the state at one index.
+/// A leading address range of a block map that matches the volume's state at one Raft index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Prefix {
-    /// The first address after it, or [`END`].
+    /// The first address after the range, or [`END`].
     pub end: u64,
-    /// The index of the state's last entry.
+    /// The Raft index of the state that the range matches.
     pub mark: LogIndex,
-    /// Up to which block that state was filled from a base.
+    /// The block up to which the clone was flattened in that state.
     pub filled_blocks: u64,
 }
 
 impl Transfer {
-    /// The last entry of the state, unless the transfer is being rolled back.
+    /// The last entry of the incoming state, unless the transfer is being rolled back.
     pub fn target(&self) -> Option<EntryId> {
         self.rollback.is_none().then_some(EntryId {
             index: self.staged.mark,
@@ -73,7 +74,7 @@ impl Transfer {
         })
     }
 
-    /// The same, once all of the state is in the map.
+    /// The last entry of the incoming state, once the block map contains all of that state.
     pub fn completed(&self) -> Option<EntryId> {
         self.target().filter(|_| self.staged.end == END)
     }

@@ -12,66 +12,66 @@ use crate::reservations;
 use crate::standing::Standing;
 use crate::wire::{Reader, put_fields};
 
-/// The most snapshots that a volume's state can name: with one block of each under one address a reply still fits a frame of
-/// the peer wire, and all of them together a record of the log.
+/// The most snapshots in a volume's state. With this many, a reply with one block of each still fits a peer frame, and
+/// their list fits a log record.
 pub const STATE_SNAPSHOTS_MAX: usize = 1023;
 
-/// The fields in front of the members, in bytes.
+/// The length of the fixed fields, which precede the members.
 const FIXED_BYTES: usize = 84 + BASE_BYTES;
 const SNAPSHOT_BYTES: usize = 24;
-/// In the count of snapshots: reservations follow them.
+/// A flag in the snapshot count: the persistent reservations follow the snapshots.
 const HAS_RESERVATIONS: u16 = 1 << 15;
-/// In that count: a standing comes last. Earlier releases refuse it.
+/// A flag in the snapshot count: a [`Standing`] ends the state. Earlier releases refuse it.
 const HAS_STANDING: u16 = 1 << 14;
 
 /// A snapshot that is part of the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StateSnapshot {
-    /// Its id.
+    /// The snapshot's id within its volume.
     pub id: SnapshotId,
-    /// The index of the entry that made it.
+    /// The Raft index of the entry that created the snapshot.
     pub at: LogIndex,
-    /// The volume's size then, in blocks.
+    /// The volume's size when the snapshot was taken, in blocks.
     pub size_blocks: u64,
 }
 
-/// See the module.
+/// A volume's replicated state at one log index, except its blocks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VolumeState {
-    /// The index of the last entry whose effect is in it.
+    /// The index of the last entry that is applied to this state.
     pub index: LogIndex,
-    /// That entry's term.
+    /// The term of the last applied entry.
     pub term: Term,
     /// The attachment's epoch.
     pub epoch: Epoch,
-    /// Who writes, if anybody does.
+    /// The holder of the attachment, if the volume is attached.
     pub holder: Holder,
     /// The table of persistent reservations; empty if there never was one.
     pub reservations: Vec<u8>,
-    /// Which catalogues and connections are out of date, if that was ever recorded.
+    /// The bounds below which catalogue revisions and connections are stale, if any were recorded.
     pub standing: Option<Standing>,
-    /// The size in blocks; 0 for the meta group, of which only the entry and the members count.
+    /// The size in blocks; 0 for the meta group, whose state has only the last entry and the members.
     pub size_blocks: u64,
-    /// What it shows where it has nothing, if it is a clone that is not whole yet.
+    /// For a clone that is not flattened yet, the snapshot or backup that supplies the blocks it lacks.
     pub base: Option<Base>,
-    /// Up to which block it is filled, or was when it became whole; 0 for a volume that is no clone.
+    /// The block up to which the clone has been flattened; 0 for a volume that never was a clone.
     pub filled_blocks: u64,
-    /// The highest id of a snapshot that was ever made or deleted: those up to there are spent.
+    /// The highest snapshot id that was ever created or deleted. Ids up to it cannot be used again.
     pub snapshot_last: SnapshotId,
     /// The index of the last change of the members; 0 where there was none.
     pub revision: LogIndex,
-    /// The highest number that any replica ever had.
+    /// The highest id that any replica of the group has ever had.
     pub replica_last: ReplicaId,
-    /// Those whose disks and votes count; 1 to [`MEMBERS_MAX`].
+    /// The voting members; 1 to [`MEMBERS_MAX`].
     pub voters: Vec<Member>,
-    /// Those who only learn; at most [`MEMBERS_MAX`].
+    /// The non-voting members; at most [`MEMBERS_MAX`].
     pub learners: Vec<Member>,
-    /// The snapshots that are not deleted, oldest first, all made by this index; at most [`STATE_SNAPSHOTS_MAX`].
+    /// The snapshots that are not deleted, oldest first, none newer than `index`; at most [`STATE_SNAPSHOTS_MAX`].
     pub snapshots: Vec<StateSnapshot>,
 }
 
 impl VolumeState {
-    /// The last entry whose effect is in it.
+    /// The index and term of the last entry that is applied to this state.
     pub const fn last(&self) -> EntryId {
         EntryId {
             index: self.index,

@@ -6,7 +6,7 @@ use cairn_api::ids::{ClusterId, DiskId, NodeId};
 
 use crate::error::FormatError;
 
-/// The longest number of variable length.
+/// The longest encoded varint, in bytes.
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
 /// Appends a number in as few bytes as it needs (LEB128).
@@ -97,14 +97,14 @@ impl<'a> Reader<'a> {
         self.array(field).map(u64::from_le_bytes)
     }
 
-    /// A number of 48 bits.
+    /// Reads a 48-bit number.
     pub(crate) fn u48(&mut self, field: &'static str) -> Result<u64, FormatError> {
         let mut bytes = [0; 8];
         bytes[..6].copy_from_slice(self.take(field, 6)?);
         Ok(u64::from_le_bytes(bytes))
     }
 
-    /// A number as [`put_varint`] writes it, and in no longer form.
+    /// Reads a number as [`put_varint`] writes it, and refuses any longer encoding.
     pub(crate) fn varint(&mut self, field: &'static str) -> Result<u64, FormatError> {
         let mut value: u64 = 0;
         for shift in (0..u64::BITS).step_by(7) {
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A 16-bit field of flags, of which none has a meaning yet.
+    /// Reads a 16-bit flags field in which no flag is defined yet, and refuses any that is set.
     pub(crate) fn no_flags(&mut self) -> Result<(), FormatError> {
         match self.u16("flags")? {
             0 => Ok(()),
@@ -182,10 +182,10 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Bytes that are reserved: room for later fields, zero until then.
+    /// Reads bytes that are reserved for later fields, and refuses them unless they are zero.
     pub(crate) fn reserved(&mut self, count: usize) -> Result<(), FormatError> {
         let bytes: &[u8] = self.take("reserved", count)?;
-        // Padding takes kilobytes. A pass without an early exit is vectorised.
+        // Padding can be kilobytes long, and a loop without an early exit is vectorised.
         if bytes.iter().fold(0, |any: u8, byte| any | byte) == 0 {
             return Ok(());
         }
@@ -193,7 +193,7 @@ impl<'a> Reader<'a> {
         Err(self.unknown("reserved byte", found, "0"))
     }
 
-    /// Everything must have been taken.
+    /// Fails if any bytes are left unread.
     pub(crate) fn end(&self) -> Result<(), FormatError> {
         match self.remaining() {
             0 => Ok(()),

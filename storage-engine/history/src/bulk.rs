@@ -12,7 +12,7 @@ pub fn fill(seed: u64, out: &mut [u8]) {
     rest.copy_from_slice(&rng.draw().to_le_bytes()[..rest.len()]);
 }
 
-/// A new buffer of such bytes.
+/// A new buffer of incompressible bytes that depend only on the seed.
 pub fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut bytes: Vec<u8> = vec![0; length];
     fill(seed, &mut bytes);

@@ -6,13 +6,13 @@ use std::sync::LazyLock;
 
 use memchr::memmem::Finder;
 
-/// Bytes of a sector: what a disk tears no further.
+/// The size of a sector, which a disk writes atomically.
 pub const SECTOR: usize = 512;
 
 const MARK: u64 = 0x5EC7_0000_0000_0000;
 const MARK_MASK: u64 = 0xFFFF_0000_0000_0000;
 
-/// A sector's content: the stamp, then words made from it and the sector's own place in the volume.
+/// The test data of one sector: the stamp, then words derived from it and from the sector's address `place`.
 pub fn sector(stamp: u64, place: u64) -> [u8; SECTOR] {
     assert!(stamp > 0 && stamp < 1 << 48);
     let mut bytes = [0; SECTOR];
@@ -30,17 +30,17 @@ fn mixed(stamp: u64, place: u64, i: u64) -> u64 {
         .wrapping_add(i)
 }
 
-/// The stamp of what looks like a sector of [`sector`].
+/// The stamp in a sector's first word; `None` if that word lacks the mark that [`sector`] writes.
 pub fn stamp_of(bytes: &[u8]) -> Option<u64> {
     let word = u64::from_le_bytes(bytes[..8].try_into().unwrap());
     (word & MARK_MASK == MARK).then_some(word & !MARK_MASK)
 }
 
-/// The stamp of a sector that begins anywhere in `bytes`, if it is one of those that are looked for: its first word, and two more
-/// that rise by one.
+/// Searches `bytes`, at any offset, for the start of a sector whose stamp `is_wanted` accepts. A start is a marked
+/// word, followed by two words that differ by one.
 pub fn find(bytes: &[u8], is_wanted: &dyn Fn(u64) -> bool) -> Option<u64> {
     const WORDS: usize = 24;
-    /// The mark is the end of the first word.
+    /// The byte offset of the mark in a sector's first word.
     const MARK_AT: usize = 6;
     static FINDER: LazyLock<Finder<'static>> =
         LazyLock::new(|| Finder::new(&MARK.to_le_bytes()[MARK_AT..]).into_owned());
@@ -48,7 +48,7 @@ pub fn find(bytes: &[u8], is_wanted: &dyn Fn(u64) -> bool) -> Option<u64> {
     let sector = |window: &[u8]| {
         let stamp = stamp_of(window)?;
         let rises = word(window, 1).wrapping_add(1) == word(window, 2);
-        // The later words of a sector all rise, and may have the mark by chance.
+        // All later words of a sector rise by one too, and may contain the mark by chance.
         let is_first: bool = word(window, 0).wrapping_add(1) != word(window, 1);
         (rises && is_first && is_wanted(stamp)).then_some(stamp)
     };
@@ -57,9 +57,9 @@ pub fn find(bytes: &[u8], is_wanted: &dyn Fn(u64) -> bool) -> Option<u64> {
         .find_map(|at| sector(bytes.get(at..at + WORDS)?))
 }
 
-/// The stamp of the sector at `place`, 0 for zeros.
+/// Verifies the sector at address `place`, and returns its stamp, or 0 if it is all zeros.
 ///
-/// Panics if it is neither: a torn mixture, another place's sector, or rubbish.
+/// Panics on anything else: a torn write, a misplaced sector, or garbage.
 pub fn check(bytes: &[u8], place: u64) -> u64 {
     assert_eq!(bytes.len(), SECTOR);
     if bytes == [0; SECTOR] {

@@ -1,6 +1,6 @@
 //! A small seeded generator (splitmix64: Steele, Lea and Flood, 2014), so that a run depends on its seed and on nothing else.
 
-/// The finaliser of splitmix64: every bit of the input moves every bit of the output.
+/// The finaliser of splitmix64: every bit of the input affects every bit of the output.
 pub const fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);

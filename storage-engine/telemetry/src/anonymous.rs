@@ -1,4 +1,5 @@
-//! A page of metrics for a scraper without authority: every series, so that every alert still fires, but no name except those of nodes.
+//! Anonymises a metrics page for unauthenticated scrapers. Every series stays, so that every alert still fires, but all
+//! names except those of nodes are hidden.
 //!
 //! A volume's name becomes its number, which is the same on every engine and at every scrape, as joins and rates need. That makes its
 //! series unique, so their other names become empty. In any other series, each name becomes its rank among the page's names of that label.
@@ -8,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const VOLUME: &str = "volume";
 
-/// Whether a label has one of Cairn's own words or ids, or a node's name. One that is not listed is hidden, so a new one reveals nothing.
+/// Whether a label's value may be shown: one of Cairn's own words or ids, or a node's name. Unlisted labels are hidden,
+/// so a new one reveals nothing.
 fn is_public(label: &str, value: &str) -> bool {
     match label {
         "disk" | "le" | "listener" | "node" | "op" | "peer" | "service" | "stage" | "version" => true,
@@ -21,7 +23,7 @@ fn is_public(label: &str, value: &str) -> bool {
 /// A line of the OpenMetrics text format that has labels.
 struct Series<'a> {
     metric: &'a str,
-    /// The values are still escaped.
+    /// The labels' names and values. The values are still escaped.
     labels: Vec<(&'a str, &'a str)>,
     value: &'a str,
 }
@@ -56,7 +58,8 @@ impl<'a> Series<'a> {
     }
 }
 
-/// See the module. A line is left out if its labels cannot be read, or if `number_of` does not know its volume.
+/// Replaces the names in a metrics page by numbers. A line is left out if its labels cannot be parsed, or if
+/// `number_of` does not know its volume.
 pub fn without_names(page: &str, number_of: impl Fn(&str) -> Option<u64>) -> String {
     let mut names: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for series in page

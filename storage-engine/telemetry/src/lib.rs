@@ -1,4 +1,4 @@
-//! What programs tell about themselves: logs, metrics and traces.
+//! The logs, metrics and traces of Cairn's programs.
 //!
 //! Distributed tracing with OpenTelemetry. A call from one Cairn process to another joins the trace of the call that the first is serving.
 //! The context travels in the `traceparent` header of W3C Trace Context, which other programs send too.

@@ -18,27 +18,24 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::registry::LookupSpan;
 
-/// What names the collector, as OpenTelemetry's specification has it.
+/// The environment variables that name the collector, from OpenTelemetry's specification.
 const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
-/// The target of the spans that are sent.
+/// The `tracing` target of the spans that are exported.
 const TARGET: &str = "cairn_telemetry";
 
-/// Whether somebody wants traces.
+/// Whether a collector is configured.
 static IS_WANTED: AtomicBool = AtomicBool::new(false);
 
-/// The way to the collector. What is left is sent when it is dropped.
+/// The exporter of spans to the collector. It flushes pending spans when it is dropped.
 #[derive(Debug)]
 pub struct Traces {
     provider: SdkTracerProvider,
-    /// Sends; the program's own runtime may not be there yet.
+    /// The exporter's own runtime, because the program's may not exist yet.
     _runtime: Option<Runtime>,
 }
 
 impl Traces {
-    /// Begins to trace the calls of this process, if a collector is named.
-    ///
-    /// # Errors
-    /// Why that cannot be.
+    /// Starts tracing this process's calls; `None` if no collector is configured.
     pub fn begin(service: &'static str) -> Result<Option<Self>, String> {
         let is_named = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         if !ENDPOINTS.into_iter().any(is_named) {
@@ -68,7 +65,7 @@ impl Traces {
         }
     }
 
-    /// What a subscriber has to have for it.
+    /// The layer that a `tracing` subscriber needs to export spans.
     pub fn layer<S>(&self) -> impl Layer<S> + use<S>
     where
         S: Subscriber + for<'span> LookupSpan<'span>,
@@ -81,12 +78,12 @@ impl Traces {
 
 impl Drop for Traces {
     fn drop(&mut self) {
-        // A collector that is gone misses the last ones.
+        // If the collector is unreachable, the last spans are lost.
         let _ = self.provider.shutdown();
     }
 }
 
-/// Headers to read from.
+/// Extracts trace context from HTTP headers.
 struct Read<'a>(&'a HeaderMap);
 
 impl Extractor for Read<'_> {
@@ -99,7 +96,7 @@ impl Extractor for Read<'_> {
     }
 }
 
-/// Metadata to write to.
+/// Injects trace context into gRPC metadata.
 struct Write<'a>(&'a mut MetadataMap);
 
 impl Injector for Write<'_> {
@@ -110,7 +107,8 @@ impl Injector for Write<'_> {
     }
 }
 
-/// The span of a call that somebody makes of this process, a part of his own if he says so. Nothing if nobody wants traces.
+/// The span of an incoming call, as a child of the caller's span if the headers name one. It is disabled if tracing is
+/// off.
 pub fn answering(method: &str, headers: &HeaderMap<HeaderValue>) -> Span {
     if !IS_WANTED.load(Ordering::Relaxed) {
         return Span::none();
@@ -123,12 +121,12 @@ pub fn answering(method: &str, headers: &HeaderMap<HeaderValue>) -> Span {
         "otel.status_code" = tracing::field::Empty,
         "rpc.response.status_code" = tracing::field::Empty,
     );
-    // An error says that no subscriber looks.
+    // This fails only if no subscriber records the span.
     let _ = span.set_parent(TraceContextPropagator::new().extract(&Read(headers)));
     span
 }
 
-/// Notes how a call has ended.
+/// Records a call's gRPC status in its span.
 pub fn answered(span: &Span, code: Code) {
     if code != Code::Ok {
         span.record("otel.status_code", "ERROR");
@@ -136,10 +134,7 @@ pub fn answered(span: &Span, code: Code) {
     span.record("rpc.response.status_code", format!("{code:?}"));
 }
 
-/// Tells whoever is asked which call this is a part of: an interceptor for clients.
-///
-/// # Errors
-/// Never.
+/// A client interceptor that adds the current trace context to an outgoing call. It never fails.
 pub fn asking(mut request: Request<()>) -> Result<Request<()>, Status> {
     if IS_WANTED.load(Ordering::Relaxed) {
         let context = Span::current().context();

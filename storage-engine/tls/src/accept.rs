@@ -22,36 +22,36 @@ use crate::dates;
 use crate::enrol::{self, Issuer};
 use crate::identity::Identity;
 
-/// What every TLS connection begins with: the record of a handshake.
+/// The first byte of every TLS connection: the record type of a handshake.
 const HANDSHAKE: u8 = 22;
 
-/// What a stranger hears who speaks HTTP/2 without TLS: empty settings, and that the connection ends for want of security (RFC 9113, 7:
-/// INADEQUATE_SECURITY). Nothing is kept for him.
+/// The reply to a client that may not use plaintext HTTP/2: empty SETTINGS, then GOAWAY with INADEQUATE_SECURITY (RFC
+/// 9113, section 7). No state is kept for the client.
 const REFUSAL: [u8; 26] = [
     0, 0, 0, 4, 0, 0, 0, 0, 0, // SETTINGS
     0, 0, 8, 7, 0, 0, 0, 0, 0, // GOAWAY
     0, 0, 0, 0, 0, 0, 0, 12,
 ];
-/// What he may have sent meanwhile.
+/// The most bytes that are drained from a refused client.
 const REFUSED_BYTES_MAX: u64 = 64 << 10;
-/// Why somebody does not get in who speaks plainly.
+/// The error for a plaintext client that is not admitted.
 const UNNAMED: &str = "it does not identify itself";
-/// How long he may take to hear it.
+/// The timeout for sending the refusal and draining the connection.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
-/// Who may connect without saying who he is.
+/// Which clients may connect in plaintext, without authentication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PlainFrom {
-    /// Nobody.
+    /// No client: all must use mutual TLS.
     Nobody,
-    /// Processes of this machine.
+    /// Only processes on this machine.
     ThisMachine,
-    /// Everybody: the network is closed to strangers.
+    /// Every client, because the network is trusted.
     Everybody,
 }
 
 impl PlainFrom {
-    /// Whether whoever is at this address may.
+    /// Whether a client at this address may connect in plaintext.
     pub fn takes(self, address: SocketAddr) -> bool {
         match self {
             Self::Nobody => false,
@@ -60,19 +60,19 @@ impl PlainFrom {
         }
     }
 
-    /// Whether whoever is at this address may who has connected to that one. From one of this machine's addresses to the same one: the kernel lets
-    /// nothing in that only says so.
+    /// Like [`Self::takes`], but a client whose IP address equals the listener's `own` also counts as local. The kernel
+    /// drops outside packets with such a source address.
     pub fn takes_at(self, address: SocketAddr, own: SocketAddr) -> bool {
         self.takes(address) || self == Self::ThisMachine && address.ip() == own.ip()
     }
 }
 
-/// Who is at the other end.
+/// The client of an accepted connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peer {
-    /// Where he is.
+    /// The client's network address.
     pub address: SocketAddr,
-    /// Who he is; `None` if he did not say.
+    /// The identity in the client's certificate; `None` for a plaintext connection.
     pub identity: Option<Identity>,
 }
 
@@ -81,15 +81,15 @@ pub struct Peer {
 pub struct Accepted {
     stream: Either<TcpStream, Box<TlsStream<TcpStream>>>,
     peer: Peer,
-    /// Given back when the connection ends.
+    /// A slot of the connection limit, released when the connection ends.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Finds out who connects to the control API. Without credentials nobody can say who he is, and only who is in `plain` gets in. `None` if he had a
-/// token for `issuer`, and is served.
+/// Authenticates a client of the control API. Without `credentials` there is no TLS, and only the clients that `plain`
+/// allows are admitted. Returns `None` if the client came with a join token for `issuer`, and has been answered.
 ///
 /// # Errors
-/// Why he does not get in: he ended the connection, or has no certificate that counts here.
+/// If the client closes the connection, or has no certificate that is trusted here.
 pub async fn accept(
     stream: TcpStream,
     credentials: Option<&Credentials>,
@@ -100,17 +100,14 @@ pub async fn accept(
         Entered::In(accepted) => Ok(Some(accepted)),
         Entered::Served => Ok(None),
         Entered::Unnamed(mut stranger) => {
-            // Whether he hears it is his affair.
+            // The refusal is best-effort: the connection is closed either way.
             let _ = tokio::time::timeout(REFUSAL_TIME, refuse(&mut stranger)).await;
             Err(io::Error::other(UNNAMED))
         }
     }
 }
 
-/// The same for links between engines, where a stranger hears nothing.
-///
-/// # Errors
-/// As for [`accept`].
+/// Like [`accept`], for data links between engines. A refused plaintext client gets no reply.
 pub async fn accept_link(
     stream: TcpStream,
     credentials: Option<&Credentials>,
@@ -122,13 +119,13 @@ pub async fn accept_link(
     }
 }
 
-/// What became of somebody who connected.
+/// The outcome of authenticating a new connection.
 enum Entered {
-    /// He may ask.
+    /// The client is admitted.
     In(Accepted),
-    /// He had a token, and has what he came for.
+    /// The client came with a join token, and has been answered.
     Served,
-    /// He does not say who he is, and had to.
+    /// The client uses plaintext, which is not allowed from its address.
     Unnamed(TcpStream),
 }
 
@@ -168,9 +165,9 @@ async fn enter(
     })
 }
 
-/// Looks at the first byte, which stays where it is.
+/// Peeks at the first byte to tell whether the client starts a TLS handshake.
 pub(crate) async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
-    // The last part of an answer must not wait for the client's acknowledgement of the first, which comes 40 ms later.
+    // Disable Nagle's algorithm, or the end of a reply would wait 40 ms for the client's delayed ACK.
     stream.set_nodelay(true)?;
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
@@ -179,7 +176,7 @@ pub(crate) async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     Ok(first == [HANDSHAKE])
 }
 
-/// Who the client of a session has proved to be.
+/// The identity in the client's certificate. Fails if it belongs to another cluster.
 pub(crate) fn identify(session: &ServerConnection, current: &Current) -> io::Result<Identity> {
     let certificate = session.peer_certificates().and_then(|chain| chain.first());
     let certificate = certificate.ok_or_else(|| io::Error::other("it shows no certificate"))?;
@@ -191,7 +188,8 @@ pub(crate) fn identify(session: &ServerConnection, current: &Current) -> io::Res
     Ok(identity)
 }
 
-/// Says why, and reads what he has sent: what is unread when a connection is closed takes the answer with it.
+/// Sends the refusal and drains the client's data. Closing with unread data would reset the connection and discard the
+/// reply.
 async fn refuse(stream: &mut TcpStream) -> io::Result<()> {
     stream.write_all(&REFUSAL).await?;
     stream.shutdown().await?;
@@ -212,12 +210,12 @@ impl Accepted {
         }
     }
 
-    /// Who is at the other end.
+    /// The client's address and identity.
     pub const fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// The connection itself, and its TLS if it has any, for somebody who goes on with it.
+    /// Splits the connection into its socket and, if it uses TLS, its session, for a caller that drives them itself.
     pub fn into_parts(self) -> (TcpStream, Option<Box<ServerConnection>>) {
         match self.stream {
             Either::Left(stream) => (stream, None),
@@ -228,7 +226,7 @@ impl Accepted {
         }
     }
 
-    /// The same, counted for as long as it lives.
+    /// Attaches a permit of the connection limit, which is released when the connection is dropped.
     #[must_use]
     pub fn holding(self, permit: OwnedSemaphorePermit) -> Self {
         Self {

@@ -24,12 +24,12 @@ use crate::request::PublicKey;
 /// The DNS name that all servers of metrics share, and the `serverName` of the chart's monitors.
 pub const METRICS_NAME: &str = "cairn-metrics";
 
-/// How long an authority holds.
+/// The lifetime of a CA certificate, in days.
 const AUTHORITY_DAYS: i64 = 3650;
-/// Clocks of machines differ, most of all where one counts in local time: what is issued holds from a day ago.
+/// How far certificates are backdated. Clocks differ, most of all where a machine runs on local time.
 const CLOCK_SKEW: Duration = Duration::days(1);
 
-/// Why nothing can be issued.
+/// Why the CA cannot be loaded, or cannot issue a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     /// A file cannot be used.
@@ -38,32 +38,33 @@ pub enum AuthorityError {
     /// Key or certificate cannot be used.
     #[error("the CA cannot issue the certificate: {0}")]
     Unusable(#[from] rcgen::Error),
-    /// Whatever it signed would be refused.
+    /// The key matches none of the CA certificates, so everything that it signed would be rejected.
     #[error("the CA's key belongs to none of the CA certificates: put the key and the certificate of one CA together")]
     Mismatch,
 }
 
-/// See the module.
+/// A certificate authority (CA) with its private key, which can issue certificates.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// The certificate of the key.
+    /// The CA certificate that matches the private key.
     own: CertificateDer<'static>,
-    /// That one and, during a rotation, those of other CAs.
+    /// The PEM bundle of this CA's certificate and, during a rotation, those of other CAs.
     certificate: String,
     cluster: Option<String>,
     may_sign_metrics_name: OnceLock<bool>,
 }
 
-/// What a certificate is worth.
+/// Whether a certificate is usable, and whether it needs renewal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It can be used for a good while. Also said of every certificate where this machine's clock is plainly wrong.
+    /// The certificate is valid, and not due for renewal. This is also reported if this machine's clock is clearly
+    /// wrong.
     Good,
-    /// It can be used, and less than a third of its time is left.
+    /// The certificate is valid, but less than a third of its lifetime is left.
     Due,
-    /// It can be used by those who know the authority that it is from, which is another one.
+    /// The certificate is valid, but another CA has issued it.
     Foreign,
-    /// It names somebody else, its time is over or has not begun, or it is damaged.
+    /// The certificate has another identity, is expired or not yet valid, or is corrupt.
     Useless,
 }
 
@@ -76,10 +77,7 @@ pub struct Issued {
 }
 
 impl Authority {
-    /// A new one for the cluster of this name, and its private key as PEM.
-    ///
-    /// # Errors
-    /// If no key can be made.
+    /// Creates a CA for the named cluster, and returns it with its private key as PEM.
     pub fn create(cluster: &str) -> Result<(Self, String), AuthorityError> {
         let key = KeyPair::generate()?;
         let mut params = named(
@@ -103,18 +101,12 @@ impl Authority {
         Ok((authority, key_pem))
     }
 
-    /// The one whose certificate and key are in these files.
-    ///
-    /// # Errors
-    /// Which file cannot be used, and why.
+    /// Loads a CA from its certificate file and key file.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, AuthorityError> {
         Self::from_pem(&pem::text(certificate)?, &pem::text(key)?)
     }
 
-    /// The one with this certificate and this key, both as PEM. The certificate may be in a bundle with others.
-    ///
-    /// # Errors
-    /// If they cannot be used.
+    /// Parses a CA from its certificate and key, both as PEM. The certificate may be in a bundle with others.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, AuthorityError> {
         let key: KeyPair = KeyPair::from_pem(key)?;
         let has_key = |one: &CertificateDer<'_>| {
@@ -131,7 +123,7 @@ impl Authority {
         })
     }
 
-    /// What a certificate, as PEM, is worth as the one of `identity`.
+    /// Judges whether a PEM certificate is usable for `identity`, and whether it needs renewal.
     pub fn standing(&self, certificate: &[u8], identity: &Identity) -> Standing {
         self.standing_at(certificate, identity, OffsetDateTime::now_utc().unix_timestamp())
     }
@@ -147,7 +139,8 @@ impl Authority {
             return Standing::Useless;
         }
         let own: Option<(i64, i64)> = validity(&self.own);
-        // Then it is this machine's clock that is wrong, and nothing that is issued by it would be believed elsewhere.
+        // If the CA itself seems invalid, this machine's clock is wrong, and a certificate issued here would be
+        // rejected elsewhere.
         if own.is_some_and(|(begin, end)| !(begin..=end).contains(&now)) {
             return Standing::Good;
         }
@@ -164,7 +157,7 @@ impl Authority {
         }
     }
 
-    /// Whether a certificate, as PEM, is from here.
+    /// Whether this CA has issued a PEM certificate, even one that has expired.
     pub fn has_issued(&self, certificate: &[u8]) -> bool {
         let certificate = CertificateDer::from_pem_slice(certificate).ok();
         certificate.is_some_and(|certificate| {
@@ -172,7 +165,7 @@ impl Authority {
         })
     }
 
-    /// Whether the authority's key has signed a certificate that holds at `time`.
+    /// Whether the authority's key has signed a certificate that is valid at `time`.
     fn has_signed(&self, certificate: &CertificateDer<'_>, time: i64) -> bool {
         has_signed(self.own.clone(), certificate, time)
     }
@@ -184,17 +177,18 @@ impl Authority {
             .is_ok_and(|certificate| bundle(&self.certificate).any(|root| has_signed(root, &certificate, now)))
     }
 
-    /// The cluster that it is for, if its certificate says so.
+    /// The cluster that the CA is for, if its certificate names one.
     pub fn cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
     }
 
-    /// Its certificate, as PEM: what others know it by.
+    /// The CA's certificate bundle as PEM, which peers use as their trust roots.
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// Its certificates and those of `bundle` that it lacks, as PEM, and how many those are.
+    /// Merges `bundle` into the CA's own certificates. Returns the merged PEM, and the number of certificates that were
+    /// added.
     pub fn beside(&self, bundle: &str) -> (String, usize) {
         const END: &str = "-----END CERTIFICATE-----";
         let own: Vec<CertificateDer<'static>> = self::bundle(&self.certificate).collect();
@@ -206,7 +200,7 @@ impl Authority {
         )
     }
 
-    /// The certificate of its key, without the rest of the bundle.
+    /// The CA certificate that matches the private key, without the rest of the bundle.
     pub(crate) fn own(&self) -> &CertificateDer<'static> {
         &self.own
     }
@@ -221,7 +215,8 @@ impl Authority {
             })
     }
 
-    /// The hosts for the certificate of `identity`: its `own`, and that of metrics if it serves them and this CA may sign that name.
+    /// The host names for the certificate of `identity`: its `own`, plus [`METRICS_NAME`] if it serves metrics and this
+    /// CA may sign that name.
     pub fn hosts_for(&self, identity: &Identity, own: &[String]) -> Vec<String> {
         let mut hosts: Vec<String> = own.to_vec();
         if own.iter().all(|host| host != METRICS_NAME) && self.gives_metrics_name(identity) {
@@ -230,18 +225,16 @@ impl Authority {
         hosts
     }
 
-    /// A new key and a certificate that names `identity` for so many days. A server of metrics also gets the name that scrapers check.
-    ///
-    /// # Errors
-    /// If the authority's key cannot sign.
+    /// Issues a new key, and a certificate for `identity` that is valid for `days` days. A metrics server also gets the
+    /// DNS name that scrapers check.
     pub fn issue(&self, identity: &Identity, days: u32) -> Result<Issued, AuthorityError> {
         self.issue_at(identity, days, &self.hosts_for(identity, &[]))
     }
 
-    /// A certificate, as PEM, that names the owner of `key` as `identity` for so many days.
+    /// Issues a PEM certificate for an existing public key, as `identity`, valid for `days` days.
     ///
     /// # Errors
-    /// If the key is of an unknown kind, or the authority's key cannot sign.
+    /// If the key's algorithm is unknown, or the CA's key cannot sign.
     pub fn issue_for(&self, identity: &Identity, days: u32, key: &PublicKey) -> Result<String, AuthorityError> {
         self.certify(identity, days, &rcgen::SubjectPublicKeyInfo::from_der(&key.0)?)
     }
@@ -249,18 +242,15 @@ impl Authority {
     /// As [`Self::issue`], with exactly these names and addresses of hosts. Cairn's own programs check none, but scrapers and NBD clients do.
     ///
     /// # Errors
-    /// If one is neither, or the authority's key cannot sign.
+    /// If a host is neither a DNS name nor an IP address, or the CA's key cannot sign.
     pub fn issue_at(&self, identity: &Identity, days: u32, hosts: &[String]) -> Result<Issued, AuthorityError> {
         self.issue_from(identity, days, hosts, OffsetDateTime::now_utc())
     }
 
     /// As [`Self::issue`], with the hosts of the certificate that it replaces.
-    ///
-    /// # Errors
-    /// If the authority's key cannot sign.
     pub fn renew(&self, identity: &Identity, days: u32, old: &CertificateDer<'_>) -> Result<Issued, AuthorityError> {
         let mut own: Vec<String> = hosts_of(old);
-        // This CA may be another one, which must not sign it.
+        // The CA may have changed to one that must not sign the metrics name, so `hosts_for` decides again.
         own.retain(|host| host != METRICS_NAME);
         self.issue_at(identity, days, &self.hosts_for(identity, &own))
     }
@@ -279,7 +269,7 @@ impl Authority {
         })
     }
 
-    /// A certificate, as PEM, that names who has the private key to this public one.
+    /// Issues a PEM certificate that binds `identity` to a public key.
     pub(crate) fn certify(
         &self,
         identity: &Identity,
@@ -313,7 +303,7 @@ impl Authority {
     }
 }
 
-/// Whether the key of `root` has signed a certificate that holds at `time`.
+/// Whether the key of `root` has signed a certificate that is valid at `time`.
 pub(crate) fn has_signed(root: CertificateDer<'_>, certificate: &CertificateDer<'_>, time: i64) -> bool {
     let mut roots: RootCertStore = RootCertStore::empty();
     if roots.add(root).is_err() {
@@ -350,7 +340,7 @@ fn hosts_of(certificate: &CertificateDer<'_>) -> Vec<String> {
     })
 }
 
-/// From when to when a certificate holds, in seconds since 1970.
+/// The start and end of a certificate's validity, in seconds since 1970.
 pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<(i64, i64)> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let validity = parsed.validity();

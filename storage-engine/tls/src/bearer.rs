@@ -16,9 +16,6 @@ use crate::pem;
 const DIGEST_PREFIX: &str = "sha256:";
 
 /// A random token.
-///
-/// # Errors
-/// If the system gives no random numbers.
 pub fn new_token() -> io::Result<String> {
     let mut bytes: [u8; 32] = [0; 32];
     let filled = SystemRandom::new().fill(&mut bytes);
@@ -26,7 +23,7 @@ pub fn new_token() -> io::Result<String> {
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// What stands for a token where it must not be readable.
+/// A token's SHA-256 digest, to be stored where the token itself must not be readable.
 pub fn digest(token: &str) -> String {
     format!(
         "{DIGEST_PREFIX}{}",
@@ -34,7 +31,8 @@ pub fn digest(token: &str) -> String {
     )
 }
 
-/// Whether the header `Authorization` has the token of `file`. That is read each time, so a new token needs no restart.
+/// Whether an `Authorization` header has the token of `file`. The file is read on each call, so a new token needs no
+/// restart.
 pub fn admits(file: &Path, authorization: &[u8]) -> bool {
     let header: Option<(&str, &str)> = std::str::from_utf8(authorization)
         .ok()
@@ -44,7 +42,7 @@ pub fn admits(file: &Path, authorization: &[u8]) -> bool {
     else {
         return false;
     };
-    // The time that a comparison of digests takes says nothing about the token.
+    // Digests are compared instead of tokens, so that timing reveals nothing about the token.
     pem::read(file).is_ok_and(|bytes| match UTF_8.decode(&bytes).0.trim() {
         known if known.starts_with(DIGEST_PREFIX) => digest(token) == known,
         known => digest(token) == digest(known),

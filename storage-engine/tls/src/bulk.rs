@@ -1,4 +1,4 @@
-//! Links that carry much data through tokio. By itself, rustls reads 4 KiB and writes 64 KiB with each system call.
+//! TLS links for bulk data on tokio. By default, rustls reads only 4 KiB and writes 64 KiB per system call.
 
 use std::io;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub type BulkLink = TlsStream<BufReader<TcpStream>>;
 
 impl Current {
-    /// Like [`Self::link`].
+    /// Like [`Self::link`], with large buffers.
     ///
     /// # Errors
-    /// If another node answers, or this one refuses.
+    /// If the peer is not that node's engine, or refuses the handshake.
     pub async fn bulk_link(&self, node: &str, socket: TcpStream) -> io::Result<BulkLink> {
         let socket: BufReader<TcpStream> = BufReader::with_capacity(BUFFER_BYTES, socket);
         let connecting = TlsConnector::from(self.link_config(node)).connect(any_engine(), socket);
@@ -30,7 +30,7 @@ impl Current {
         Ok(link.into())
     }
 
-    /// The other end, and who has connected.
+    /// Accepts a link with large buffers, and returns it with the peer's identity.
     ///
     /// # Errors
     /// If the peer has no certificate of this cluster.

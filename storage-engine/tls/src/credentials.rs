@@ -28,18 +28,18 @@ use crate::pem::{self, PemError};
 use crate::validity::Validity;
 use crate::watched::Watched;
 
-/// What is spoken within on control connections, HTTP/2, and on links between engines.
+/// The ALPN protocol ids of control connections (HTTP/2) and of data links between engines.
 const PROTOCOL: &[u8] = b"h2";
 const LINK_PROTOCOL: &[u8] = b"cairn-link";
 
-/// Where the files are.
+/// The paths of a process's TLS files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Paths {
-    /// PEM with the own certificate first, then the authorities between it and the root.
+    /// The PEM file with this process's certificate, followed by any intermediate CAs.
     pub certificate: PathBuf,
-    /// PEM with its private key.
+    /// The PEM file with the certificate's private key.
     pub key: PathBuf,
-    /// PEM with the authorities that others' certificates must come from.
+    /// The PEM file with the CAs that are trusted for peers' certificates.
     pub authority: PathBuf,
 }
 
@@ -49,25 +49,25 @@ pub enum CredentialsError {
     /// A file cannot be used.
     #[error(transparent)]
     File(#[from] PemError),
-    /// The certificate names nobody.
+    /// The certificate has no valid identity.
     #[error("{}: {source}", file.display())]
     Identity {
         /// The certificate's file.
         file: PathBuf,
-        /// Why not.
+        /// Why the identity cannot be read.
         source: IdentityError,
     },
-    /// The files do not work together.
+    /// The certificate and the key cannot be used together.
     #[error("{} and {} cannot be used together: {source}", certificate.display(), key.display())]
     Mismatch {
         /// The certificate's file.
         certificate: PathBuf,
         /// The key's file.
         key: PathBuf,
-        /// Why not.
+        /// The error from rustls.
         source: rustls::Error,
     },
-    /// The certificate does not hold now, as others will find, too.
+    /// The certificate is expired or not yet valid, so peers would reject it.
     #[error(
         "{} is valid from {begins} to {ends}, and this machine's clock says {now}: set the clock, or renew the certificate",
         file.display()
@@ -75,31 +75,31 @@ pub enum CredentialsError {
     Untimely {
         /// The certificate's file.
         file: PathBuf,
-        /// From when it holds.
+        /// The start of the certificate's validity.
         begins: OffsetDateTime,
-        /// Until when.
+        /// The end of the certificate's validity.
         ends: OffsetDateTime,
-        /// The time now.
+        /// The current time on this machine's clock.
         now: OffsetDateTime,
     },
-    /// The authorities cannot be used.
+    /// The trusted CA certificates cannot be used.
     #[error("{} cannot be used to check others: {reason}", file.display())]
     Authority {
-        /// The file.
+        /// The file of CA certificates.
         file: PathBuf,
-        /// Why not.
+        /// Why the CA certificates were rejected.
         reason: String,
     },
 }
 
-/// What is in the files now, ready for use.
+/// The identity and the TLS configurations that were built from one version of the credential files.
 #[derive(Debug)]
 pub struct Current {
-    /// Whom the own certificate names.
+    /// The identity in this process's certificate.
     pub identity: Identity,
-    /// When the own certificate begins to hold, in seconds since 1970.
+    /// When this process's certificate becomes valid, in seconds since 1970.
     pub begins_unix_s: i64,
-    /// When it ends.
+    /// When this process's certificate expires, in seconds since 1970.
     pub ends_unix_s: i64,
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
@@ -109,7 +109,7 @@ pub struct Current {
     engines: Engines,
 }
 
-/// See the module.
+/// A process's certificate, key and trusted CAs, which are reloaded when their files change.
 #[derive(Debug)]
 pub struct Credentials {
     paths: Paths,
@@ -126,11 +126,8 @@ impl Paths {
         }
     }
 
-    /// Writes the three files, and makes their folder. The key comes first: an engine that looks in between finds a pair that does not fit, and
-    /// stays with the one it has.
-    ///
-    /// # Errors
-    /// What cannot be written, and why.
+    /// Writes the three files, and creates their folder. The key comes first: an engine that reloads in between finds a
+    /// mismatched pair, and keeps its current one.
     pub fn write(&self, certificate: &str, key: &str, authority: &str) -> io::Result<()> {
         if let Some(folder) = self.key.parent() {
             let made = fs::create_dir_all(folder);
@@ -146,9 +143,6 @@ impl Paths {
 
 impl Credentials {
     /// Reads and checks the files.
-    ///
-    /// # Errors
-    /// Which cannot be used, and why.
     pub fn load(paths: Paths) -> Result<Self, CredentialsError> {
         let files = [&paths.certificate, &paths.key, &paths.authority].map(Clone::clone);
         let current = Watched::load(files.into(), || Current::load(&paths).map(Arc::new))?;
@@ -158,8 +152,9 @@ impl Credentials {
         })
     }
 
-    /// What is to be used for the next connection. Files that cannot be used leave those before them in force, and so does a certificate that
-    /// does not hold now, while the one before it does: whoever issued it may have a wrong clock.
+    /// The credentials for the next connection. The previous ones stay in use if the new files are unusable, or if the
+    /// new certificate is outside its validity period while the previous one is not, since its issuer's clock may be
+    /// wrong.
     pub fn current(&self) -> Arc<Current> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let before = Arc::clone(current.last());
@@ -220,12 +215,12 @@ impl Current {
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(mismatch)?;
         server.alpn_protocols = vec![PROTOCOL.to_vec()];
-        // Who comes again shows his certificate again: it may have expired since.
+        // Disable session resumption, so that a returning client's certificate is checked again: it may have expired.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let mut link_server = server.clone();
         link_server.alpn_protocols = vec![LINK_PROTOCOL.to_vec()];
-        // A disk's thread goes on with the keys, and without the library's copies.
+        // A disk's thread takes over the session keys and encrypts records itself, which avoids rustls's copies.
         link_server.enable_secret_extraction = true;
         let scrape_server = scrape_server(chain.clone(), key.clone_key()).map_err(mismatch)?;
         let mut client = ClientConfig::builder_with_provider(provider)
@@ -253,7 +248,7 @@ impl Current {
         })
     }
 
-    /// The own certificate's dates.
+    /// The validity period of this process's certificate.
     pub const fn validity(&self) -> Validity {
         Validity {
             begins_unix_s: self.begins_unix_s,
@@ -261,19 +256,16 @@ impl Current {
         }
     }
 
-    /// Makes a connection to the data listener of the node's engine a link.
+    /// Performs the client handshake of a data link to the engine on `node`.
     ///
     /// # Errors
-    /// If another answers, or this one refuses.
+    /// If the peer is not that node's engine, or refuses the handshake.
     pub async fn link(&self, node: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let connector = TlsConnector::from(self.link_config(node));
         connector.connect(any_engine(), stream).await.map_err(dates::dated)
     }
 
-    /// Begins a link to the engine of the node of this name, and of no other.
-    ///
-    /// # Errors
-    /// If the connection cannot be made.
+    /// Creates the client session of a data link, without any I/O. It accepts only the engine on `node`.
     pub fn link_to(&self, node: &str) -> Result<ClientConnection, rustls::Error> {
         ClientConnection::new(self.link_config(node), any_engine())
     }
@@ -289,7 +281,8 @@ impl Current {
     }
 }
 
-/// For scrapers, which show no certificate. It agrees on no protocol, so clients use HTTP/1.1, and [`Current::link`] can test it.
+/// The server configuration for metrics scrapers, which present no certificate. It offers no ALPN protocol, so clients
+/// use HTTP/1.1, and [`Current::link`] can test it.
 fn scrape_server(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -300,7 +293,7 @@ fn scrape_server(
         .with_single_cert(chain, key)
 }
 
-/// Whom the first certificate names, and from when to when it holds. One that ends soon is warned of.
+/// The identity and validity period of the chain's first certificate. Logs a warning if it expires soon.
 fn own(chain: &[CertificateDer<'_>]) -> Result<(Identity, i64, i64), IdentityError> {
     let certificate = chain.first().ok_or(IdentityError::Nobody(0))?;
     let identity = Identity::of(certificate)?;
@@ -316,7 +309,7 @@ fn own(chain: &[CertificateDer<'_>]) -> Result<(Identity, i64, i64), IdentityErr
     Ok((identity, begins_unix_s, ends_unix_s))
 }
 
-/// What encrypts: the shorter key first, which costs a third less and is as safe.
+/// The crypto provider, with AES-128-GCM preferred: it costs a third less than AES-256, and is secure enough.
 pub(crate) fn provider() -> CryptoProvider {
     let mut provider = crate::algorithms();
     let is_slower = |suite: &SupportedCipherSuite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256;
@@ -324,28 +317,29 @@ pub(crate) fn provider() -> CryptoProvider {
     provider
 }
 
-/// Whom a connection asks for: nobody by name, because which engine answers is told by its certificate alone.
+/// A placeholder server name for the handshake. Engines are verified by the identity in their certificate, not by host
+/// name.
 pub(crate) fn any_engine() -> ServerName<'static> {
     ServerName::from(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
 }
 
-/// SHA-256. That of a certificate is its fingerprint.
+/// The SHA-256 hash of the bytes. For a certificate, this is its fingerprint.
 pub(crate) fn hash(bytes: &[u8]) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
     hash
 }
 
-/// What certificates must come from.
+/// The trust roots for a server's certificate.
 #[derive(Clone, Debug)]
 enum Trust {
-    /// One of these authorities.
+    /// Any of these CAs.
     Authorities(Arc<RootCertStore>),
-    /// The authority with this fingerprint, whose certificate comes along.
+    /// The CA with this fingerprint, whose certificate the server sends in its chain.
     Fingerprint([u8; 32]),
 }
 
-/// For who has a token, and with it the fingerprint of the authority.
+/// The client configuration for redeeming a join token, which trusts only the CA with the token's fingerprint.
 pub(crate) fn token_client(authority: [u8; 32], protocol: &[u8]) -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(provider());
     let engines = Engines {
@@ -363,11 +357,12 @@ pub(crate) fn token_client(authority: [u8; 32], protocol: &[u8]) -> Result<Clien
     Ok(config)
 }
 
-/// Whoever answers must be an engine of the own cluster, wherever it is: addresses are in no certificate.
+/// A verifier that accepts only engines of the expected cluster. It ignores the server's address, which is not part of
+/// an identity.
 #[derive(Clone, Debug)]
 struct Engines {
     trust: Trust,
-    /// The only cluster whose engine may answer; any of the authority's if absent.
+    /// The only cluster whose engine may answer; `None` accepts any cluster of the CA.
     cluster: Option<String>,
     /// The only node whose engine may answer; any if absent.
     node: Option<String>,

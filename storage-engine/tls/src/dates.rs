@@ -6,7 +6,7 @@ use std::io;
 use rustls::CertificateError;
 use time::OffsetDateTime;
 
-/// What to do about it.
+/// The advice that ends each message about an expired or not yet valid certificate.
 const REMEDY: &str = "set the clock that is wrong, or renew the certificate";
 
 /// The other side's certificate is expired or not yet valid by this machine's clock. The text has the dates.
@@ -14,7 +14,7 @@ const REMEDY: &str = "set the clock that is wrong, or renew the certificate";
 #[error("{0}")]
 pub(crate) struct Untimely(String);
 
-/// An error of a handshake, with dates if the other side's certificate does not hold by the clock here.
+/// Adds dates to a handshake error if the peer's certificate is expired or not yet valid by this machine's clock.
 pub(crate) fn dated(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(problem)) = cause else {
@@ -30,14 +30,14 @@ pub(crate) fn dated(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), Untimely(text))
 }
 
-/// When the own certificate holds, for who hears that it does not.
+/// Describes the validity period of this process's certificate, for when a peer rejects it as expired.
 pub(crate) fn own(begins_unix_s: i64, ends_unix_s: i64) -> String {
     let [begins, ends] = [begins_unix_s, ends_unix_s].map(time_of);
     let now = time_of(OffsetDateTime::now_utc().unix_timestamp());
     format!("it is valid from {begins} to {ends}, and this machine's clock says {now}: {REMEDY}")
 }
 
-/// Seconds since 1970 as a time.
+/// Converts seconds since 1970 to a date and time.
 pub(crate) fn time_of(unix_s: i64) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(unix_s).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }

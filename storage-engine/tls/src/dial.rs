@@ -25,10 +25,10 @@ use tonic::codegen::http::Uri;
 use crate::credentials::{Credentials, Current, any_engine};
 use crate::dates;
 
-/// How long an address has to itself before the name's next one is tried too (RFC 8305, section 5).
+/// How long a connection attempt runs before the host name's next address is tried in parallel (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to the host and port of an address, and proves who asks if that is known.
+/// A connector to an engine's control API, which uses mutual TLS if it has credentials.
 #[derive(Clone, Debug, Default)]
 pub struct Connector {
     credentials: Option<Arc<Credentials>>,
@@ -38,7 +38,8 @@ pub struct Connector {
 type Stream = TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 
 impl Connector {
-    /// Proves who asks with `credentials`. Engines that do not speak TLS are asked all the same in a closed network.
+    /// A connector that authenticates with `credentials`. If `is_closed_network`, it falls back to plaintext for
+    /// engines without TLS.
     pub const fn new(credentials: Option<Arc<Credentials>>, is_closed_network: bool) -> Self {
         Self {
             credentials,
@@ -46,14 +47,16 @@ impl Connector {
         }
     }
 
-    /// From when to when the own certificate holds, and what the clock here says: for who hears from an engine that it does not. `None` without one.
+    /// Describes the client certificate's validity period and the local time, for when an engine rejects it as expired;
+    /// `None` without a certificate.
     pub fn own_dates(&self) -> Option<String> {
         let credentials = self.credentials.as_ref()?;
         let current: Arc<Current> = credentials.current();
         Some(dates::own(current.begins_unix_s, current.ends_unix_s))
     }
 
-    /// [How soon](crate::Validity::ends_soon_in_s) the own certificate ends, if there is one.
+    /// The seconds until the client certificate expires, if there is one and it [expires
+    /// soon](crate::Validity::ends_soon_in_s).
     pub fn ends_soon_in_s(&self) -> Option<i64> {
         self.credentials.as_ref()?.current().validity().ends_soon_in_s()
     }
@@ -100,7 +103,8 @@ pub async fn dial(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// One name may stand for all engines. A node without power refuses nothing, so waiting for its address would use up the caller's timeout.
+/// Connects to the addresses with staggered starts, and returns the first connection. One name may resolve to all
+/// engines, and a powered-off node never refuses, so waiting for it would use up the caller's timeout.
 async fn first_to_answer(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut attempts: JoinSet<io::Result<TcpStream>> = JoinSet::new();
     let mut failure: io::Error = io::Error::other("the name has no address");
@@ -120,7 +124,7 @@ async fn first_to_answer(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     }
 }
 
-/// Whether what came back is no TLS at all: HTTP/2's first frame, or the end of a connection that began with nonsense.
+/// Whether a handshake error means that the server does not use TLS: it sent an HTTP/2 frame, or closed the connection.
 fn speaks_plainly(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match cause {
@@ -144,7 +148,7 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, address: Uri) -> Self::Future {
         let host = address.host().unwrap_or_default();
-        // An IPv6 address stands in brackets there, and nowhere else.
+        // A URI puts an IPv6 address in brackets, which the resolver does not accept.
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let port = address.port_u16();
         let connector = self.clone();

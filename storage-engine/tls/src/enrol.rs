@@ -32,44 +32,44 @@ use crate::dial::dial;
 use crate::identity::{Identity, Role};
 use crate::pem;
 
-/// What is spoken within TLS by who has a token.
+/// The ALPN protocol id of enrolment with a join token.
 pub(crate) const PROTOCOL: &[u8] = b"cairn-enrol";
-/// What a token begins with.
+/// The prefix of a join token's text.
 const PREFIX: &str = "cairn1.";
 const SECRET_BYTES: usize = 16;
-/// The longest question and the longest answer: certificates with a bundle of authorities.
+/// The longest enrolment request or reply, which must fit a certificate and a bundle of CAs.
 const MESSAGE_BYTES_MAX: u64 = 256 << 10;
-/// Tokens that may wait for their use at a time.
+/// The most unused tokens that an engine keeps.
 const TOKENS_MAX: usize = 10_000;
-/// For how long what is issued holds.
+/// The lifetime of a certificate that is issued for a token, in days.
 pub const DAYS: u32 = 365;
 
-/// What somebody gets a certificate with, once.
+/// A single-use token that can be exchanged for a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JoinToken {
-    /// The control address of the engine that made it.
+    /// The control address of the engine that issued the token.
     pub address: String,
-    /// Which authority's certificate it proves itself with.
+    /// The SHA-256 fingerprint of the CA certificate, by which the client authenticates the engine.
     authority: [u8; 32],
     secret: [u8; SECRET_BYTES],
 }
 
-/// Why a text is no token.
+/// The error for a text that is not a join token.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("this is not a token from `cairn authority token`: one begins with {PREFIX} and ends with an engine's address")]
 pub struct NoToken;
 
-/// What somebody has who was enrolled: all as PEM.
+/// The credentials that enrolment yields, all as PEM.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default)]
 pub struct Enrolled {
-    /// His certificate.
+    /// The client's new certificate.
     pub certificate: String,
-    /// Its private key, which has not left his machine.
+    /// The certificate's private key, which never leaves the client's machine.
     #[serde(skip)]
     pub key: String,
-    /// The authorities that others' certificates come from.
+    /// The CA certificates to trust.
     pub authority: String,
-    /// The authority's own key, for engines.
+    /// The CA's private key, which only engines receive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority_key: Option<String>,
 }
@@ -77,7 +77,7 @@ pub struct Enrolled {
 #[derive(Serialize, Deserialize)]
 struct Question {
     secret: String,
-    /// Who he says he is, as ROLE/NAME: a token of somebody else is not used up by him.
+    /// The identity that the client expects, as ROLE/NAME. A token for another identity is refused, and stays usable.
     who: Option<String>,
     public_key: String,
 }
@@ -90,7 +90,7 @@ enum Answer {
     Refused(String),
 }
 
-/// Makes tokens, and certificates for who has one.
+/// Issues join tokens, and certificates in exchange for them.
 #[derive(Debug)]
 pub struct Issuer {
     authority: PathBuf,
@@ -134,15 +134,16 @@ impl FromStr for JoinToken {
 }
 
 impl JoinToken {
-    /// Whether it is for a certificate from this CA.
+    /// Whether the token is for a certificate from this CA.
     pub fn is_of(&self, authority: &CertificateDer<'_>) -> bool {
         hash(authority) == self.authority
     }
 
-    /// Gets the certificate within so long. `who` is refused if the token is for somebody else, as ROLE/NAME.
+    /// Exchanges the token for a certificate, with the timeout `within`. If `who` (ROLE/NAME) is given, the token must
+    /// be for that identity.
     ///
     /// # Errors
-    /// Why not: the engine cannot be reached, is another one's, or refuses the token.
+    /// If the engine is unreachable, has another CA, or refuses the token.
     pub async fn redeem(&self, who: Option<&str>, within: Duration) -> io::Result<Enrolled> {
         let enrolled = tokio::time::timeout(within, self.enrol(who)).await;
         let enrolled = enrolled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -174,7 +175,8 @@ impl JoinToken {
 }
 
 impl Issuer {
-    /// With the authority whose certificate and key are in these files. They are read each time: another authority is used at once.
+    /// An issuer for the CA whose certificate and key are in these files. They are read on each use, so a new CA takes
+    /// effect at once.
     pub fn new(authority: PathBuf, key: PathBuf) -> Self {
         Self {
             authority,
@@ -187,10 +189,11 @@ impl Issuer {
         Authority::load(&self.authority, &self.key)
     }
 
-    /// A token for `identity` that counts once, for so long, at the engine with this control address.
+    /// Issues a single-use token for `identity`, which the engine at the control `address` accepts until `valid` has
+    /// elapsed.
     ///
     /// # Errors
-    /// If the authority cannot be used, or too many tokens wait.
+    /// If the CA cannot be loaded, or there are too many unused tokens.
     pub fn token(&self, identity: Identity, address: &str, valid: Duration) -> io::Result<JoinToken> {
         let authority = self.load().map_err(io::Error::other)?;
         let mut secret = [0; SECRET_BYTES];
@@ -210,7 +213,8 @@ impl Issuer {
         })
     }
 
-    /// How an engine proves itself to who knows the authority's hash only: with the authority's certificate behind its own.
+    /// The server configuration for enrolment. Its chain includes the CA certificate, because the client knows only the
+    /// fingerprint.
     pub(crate) fn server(&self, engine: &Identity) -> io::Result<Arc<ServerConfig>> {
         let authority = self.load().map_err(io::Error::other)?;
         let issued = authority.issue(engine, 1).map_err(io::Error::other)?;
@@ -229,7 +233,7 @@ impl Issuer {
         Ok(Arc::new(config))
     }
 
-    /// Serves somebody who has a token, or says that he has.
+    /// Answers one enrolment request with a certificate or a refusal.
     pub(crate) async fn enrol(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         let question: Question = read(&mut stream).await?;
         let answer = match self.certify(&question) {
@@ -244,7 +248,7 @@ impl Issuer {
     }
 
     fn certify(&self, question: &Question) -> Result<Enrolled, String> {
-        // A token is not used up by what cannot be certified.
+        // Everything that can fail is loaded first, so that a failure does not use up the token.
         let public_key = SubjectPublicKeyInfo::from_pem(&question.public_key).map_err(|error| error.to_string())?;
         let authority = self.load().map_err(|error| error.to_string())?;
         let key = pem::text(&self.key).map_err(|error| error.to_string())?;
@@ -260,7 +264,7 @@ impl Issuer {
         })
     }
 
-    /// Uses the token up, and says for whom it was.
+    /// Consumes the request's token, and returns the identity that it was issued for.
     fn take(&self, question: &Question) -> Result<Identity, String> {
         let secret = URL_SAFE_NO_PAD.decode(&question.secret).unwrap_or_default();
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);

@@ -11,30 +11,30 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 pub(crate) const SCHEME: &str = "spiffe://";
-/// The longest name of a cluster or of somebody in it: a node's in Kubernetes has at most so many bytes.
+/// The longest cluster or member name, which is Kubernetes's limit for a node name.
 const NAME_BYTES_MAX: usize = 253;
 
-/// What somebody is, and so what he may do.
+/// The role in a certificate, which determines what its holder may do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Role {
-    /// An engine of the cluster. It passes on what others have asked it for, so it may do whatever they may.
+    /// An engine of the cluster. It forwards other clients' requests, so it has all their permissions.
     Engine,
-    /// A person or program that runs the cluster.
+    /// A person or program that administers the cluster.
     Administrator,
-    /// Looks, and changes nothing.
+    /// A client with read-only access.
     Viewer,
-    /// The operator of Kubernetes: it makes clusters and pools, and takes volumes away from dead nodes.
+    /// The Kubernetes operator, which creates clusters and pools, and detaches volumes from dead nodes.
     Operator,
-    /// The CSI driver's controller: it makes, changes and hands over volumes.
+    /// The CSI controller, which creates, modifies and publishes volumes.
     CsiController,
-    /// The CSI driver on one node, which has that node's name: it attaches volumes to that node.
+    /// The CSI node plugin. Its name is its node's, and it attaches volumes to that node.
     CsiNode,
-    /// Whoever uses the volume of that name over NBD, and nothing else.
+    /// An NBD client that may use only the volume with the identity's name.
     Volume,
 }
 
 impl Role {
-    /// Every one.
+    /// All roles.
     pub const ALL: [Self; 7] = [
         Self::Engine,
         Self::Administrator,
@@ -45,7 +45,7 @@ impl Role {
         Self::Volume,
     ];
 
-    /// Its word in certificates and commands.
+    /// The role's name in certificates and commands.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Engine => "engine",
@@ -59,21 +59,21 @@ impl Role {
     }
 }
 
-/// Who somebody is.
+/// The identity in a certificate: cluster, role and name.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Identity {
-    /// The cluster, as its authority calls it.
+    /// The cluster's name, which is the SPIFFE trust domain.
     pub cluster: String,
-    /// What he is.
+    /// The role, which determines the permissions.
     pub role: Role,
-    /// Who he is: a node's name, or a person's.
+    /// The holder's name, such as a node's or a person's.
     pub name: String,
 }
 
-/// Why nobody is named.
+/// Why a text or a certificate has no valid identity.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The text is no identity.
+    /// The text is not of the form CLUSTER/ROLE/NAME.
     #[error(
         "'{0}' is not a valid identity: write CLUSTER/ROLE/NAME, with a role of engine, administrator, viewer, \
          operator, csi-controller, csi-node or volume, and names of a-z, A-Z, 0-9, '.', '-' and '_'"
@@ -82,7 +82,7 @@ pub enum IdentityError {
     /// The certificate cannot be read.
     #[error("the certificate cannot be read: {0}")]
     Damaged(String),
-    /// It has no URI of a cluster.
+    /// The certificate has this many SPIFFE URIs instead of exactly one.
     #[error(
         "the certificate has no identity: it needs one URI like spiffe://CLUSTER/administrator/NAME among its alternative names, and has {0}"
     )]
@@ -123,19 +123,19 @@ impl fmt::Display for Identity {
 }
 
 impl Identity {
-    /// As it stands in a certificate.
+    /// The identity as the SPIFFE URI that a certificate contains.
     pub fn uri(&self) -> String {
         format!("{SCHEME}{self}")
     }
 
-    /// Whom a certificate names. Whether it is to be trusted is another question.
+    /// Reads the identity from a certificate, without checking that the certificate is trusted.
     ///
     /// # Errors
-    /// If it names nobody, or more than one.
+    /// If the certificate is corrupt, or does not have exactly one valid SPIFFE URI.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let damaged = |error: x509_parser::asn1_rs::Err<_>| IdentityError::Damaged(error.to_string());
         let (_, certificate) = X509Certificate::from_der(certificate).map_err(damaged)?;
-        // Names that cannot be read must not pass for none.
+        // Report unparsable alternative names as corruption, not as a missing identity.
         if let Err(error) = certificate.subject_alternative_name() {
             return Err(IdentityError::Damaged(error.to_string()));
         }
@@ -147,7 +147,7 @@ impl Identity {
     }
 }
 
-/// The cluster that an authority's certificate is for, if it says so.
+/// The cluster that a CA certificate is for, if it names one.
 pub(crate) fn cluster_of(certificate: &CertificateDer<'static>) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let &[uri] = uris(&certificate).as_slice() else {
@@ -157,7 +157,7 @@ pub(crate) fn cluster_of(certificate: &CertificateDer<'static>) -> Option<String
     cluster.map(str::to_owned)
 }
 
-/// What a certificate says in SPIFFE's terms, even with capitals in the scheme or a slash missing.
+/// A certificate's SPIFFE URIs, including malformed ones with capitals in the scheme or a missing slash.
 fn uris<'a>(certificate: &'a X509Certificate<'_>) -> Vec<&'a str> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names

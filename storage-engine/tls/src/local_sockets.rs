@@ -13,18 +13,18 @@ use nix::libc::{AF_INET, AF_INET6, ENOENT, IPPROTO_TCP};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
 use nix::unistd::Uid;
 
-/// Of `linux/netlink.h` and `linux/sock_diag.h`.
+/// Constants from `linux/netlink.h` and `linux/sock_diag.h`.
 const NLMSG_ERROR: u16 = 2;
 const NLM_F_REQUEST: u16 = 1;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const HEADER_BYTES: usize = 16;
-/// A header and an `inet_diag_req_v2`.
+/// The length of a netlink header and an `inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
-/// Where an `inet_diag_msg` has its user, which the inode follows.
+/// The offset of the user id in an `inet_diag_msg`. The inode follows it.
 const UID_OFFSET: usize = 64;
 const TCP_LISTEN: u8 = 10;
 
-/// Whether a user can read this process's keys anyway.
+/// Whether a user is root or this process's own user, and so could read its keys anyway.
 pub fn is_trusted(user: Uid) -> bool {
     user.is_root() || user == Uid::effective()
 }
@@ -81,7 +81,7 @@ fn request(from: SocketAddr, to: SocketAddr) -> io::Result<Vec<u8>> {
     request.put_u16_ne(NLM_F_REQUEST);
     request.put_bytes(0, 8);
     request.put_slice(&[byte(if is_v4 { AF_INET } else { AF_INET6 })?, byte(IPPROTO_TCP)?, 0, 0]);
-    // In any state.
+    // Match sockets in any TCP state.
     request.put_u32_ne(u32::MAX);
     request.put_u16(from.port());
     request.put_u16(to.port());
@@ -95,7 +95,7 @@ fn request(from: SocketAddr, to: SocketAddr) -> io::Result<Vec<u8>> {
         SocketAddr::V4(_) => 0,
         SocketAddr::V6(address) => address.scope_id(),
     });
-    // With any cookie.
+    // Match any socket cookie (`INET_DIAG_NOCOOKIE`).
     request.put_u64_ne(u64::MAX);
     Ok(request)
 }

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The longest PEM file that is read: a chain and a bundle of authorities fit many times over.
+/// The longest PEM file that is read: a chain and a bundle of CAs fit many times over.
 const PEM_BYTES_MAX: u64 = 4 << 20;
 
 /// Why a PEM file cannot be used.
@@ -18,47 +18,47 @@ pub enum PemError {
     /// A file could not be read.
     #[error("cannot read {}: {source}", file.display())]
     Read {
-        /// The file.
+        /// The file's path.
         file: PathBuf,
-        /// Why not.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A file is longer than any sensible PEM file.
     #[error("{} has {length} bytes; a PEM file of more than {limit} bytes is not read", file.display())]
     TooLong {
-        /// The file.
+        /// The file's path.
         file: PathBuf,
-        /// Its length in bytes.
+        /// The file's length in bytes.
         length: u64,
-        /// The limit.
+        /// The largest allowed length in bytes.
         limit: u64,
     },
     /// A file is not PEM.
     #[error("{} is not valid PEM: {reason}", file.display())]
     Damaged {
-        /// The file.
+        /// The file's path.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The parser's error message.
         reason: String,
     },
     /// A file has no certificate.
     #[error("{} holds no certificate: it needs a section that begins with -----BEGIN CERTIFICATE-----", file.display())]
     NoCertificate {
-        /// The file.
+        /// The file's path.
         file: PathBuf,
     },
     /// A file has no private key.
     #[error("{} holds no private key: it needs a section that begins with -----BEGIN PRIVATE KEY-----", file.display())]
     NoKey {
-        /// The file.
+        /// The file's path.
         file: PathBuf,
     },
 }
 
-/// What is different once a file was changed or replaced; `None` for one that is not there.
+/// A file's inode, length and modification time, which reveal a change or replacement; `None` if the file is missing.
 pub type Stamp = Option<(u64, u64, SystemTime)>;
 
-/// The file's.
+/// Reads the metadata by which a change of the file is detected.
 pub fn stamp(file: &Path) -> Stamp {
     let file = std::fs::metadata(file).ok()?;
     #[cfg(unix)]
@@ -91,27 +91,18 @@ fn damaged(file: &Path, error: &dyn std::fmt::Display) -> PemError {
     }
 }
 
-/// The whole file.
-///
-/// # Errors
-/// If it cannot be read, or is no text.
+/// Reads a whole file as UTF-8 text.
 pub fn text(file: &Path) -> Result<String, PemError> {
     String::from_utf8(read(file)?).map_err(|error| damaged(file, &error))
 }
 
-/// Writes a file that only its owner can read, which takes the place of what was there.
-///
-/// # Errors
-/// If that cannot be done; the error names the file.
+/// Atomically creates or replaces a file that only its owner can read.
 pub fn write_private(file: &Path, text: &str) -> std::io::Result<()> {
     write_all_private(&[(file, text)])
 }
 
-/// Writes files that belong together, in this order. Nothing takes the place of anything before all are on the media: where there is no room, what was
-/// there stays, and fits together.
-///
-/// # Errors
-/// If that cannot be done; the error names the file.
+/// Replaces several owner-only files, in this order. None is replaced until all new contents are durable, so a full
+/// disk leaves the old, matching set in place.
 pub fn write_all_private(files: &[(&Path, &str)]) -> std::io::Result<()> {
     let at = |file: &Path| {
         let name = file.display().to_string();
@@ -119,7 +110,7 @@ pub fn write_all_private(files: &[(&Path, &str)]) -> std::io::Result<()> {
     };
     for (file, text) in files {
         let new = new_beside(file);
-        // What an attempt that broke off has left may have other permissions.
+        // A temporary file left by an interrupted attempt may have other permissions.
         let _ = std::fs::remove_file(&new);
         let opened = open_private(OpenOptions::new().write(true).create_new(true), &new);
         let written = opened.and_then(|mut opened| {
@@ -137,9 +128,6 @@ pub fn write_all_private(files: &[(&Path, &str)]) -> std::io::Result<()> {
 }
 
 /// Opens a file that is to be created, so that only its owner can read it.
-///
-/// # Errors
-/// The system's.
 pub fn open_private(options: &mut OpenOptions, path: &Path) -> std::io::Result<std::fs::File> {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
@@ -160,10 +148,7 @@ pub fn open_private(options: &mut OpenOptions, path: &Path) -> std::io::Result<s
     Ok(file)
 }
 
-/// Makes the names in a folder durable. Windows cannot open one for that.
-///
-/// # Errors
-/// The system's.
+/// Syncs a folder, so that its entries are durable. It does nothing on Windows, which cannot open a folder for that.
 pub fn flush_folder(folder: &Path) -> std::io::Result<()> {
     if cfg!(unix) {
         std::fs::File::open(folder)?.sync_all()
@@ -183,10 +168,7 @@ fn folder_of(file: &Path) -> &Path {
     parent.unwrap_or(Path::new("."))
 }
 
-/// The certificates in a file, in their order; there is at least one.
-///
-/// # Errors
-/// Why there is none.
+/// Reads the certificates in a file, in order. Fails if there is none.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&read(file)?)
         .collect::<Result<_, _>>()
@@ -197,10 +179,7 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PemErro
     Ok(chain)
 }
 
-/// The first private key in a file.
-///
-/// # Errors
-/// Why there is none.
+/// Reads the first private key in a file. Fails if there is none.
 pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, PemError> {
     PrivateKeyDer::from_pem_slice(&read(file)?).map_err(|error| match error {
         pem::Error::NoItemsFound => PemError::NoKey { file: file.to_owned() },

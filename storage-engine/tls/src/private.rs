@@ -6,10 +6,10 @@ use std::path::Path;
 
 /// The permissions of everybody but a file's owner.
 pub const GROUP_AND_OTHERS: u32 = 0o077;
-/// The permissions of those who are not in its group either.
+/// The permission bits of users who are neither a file's owner nor in its group.
 pub const OTHERS: u32 = 0o007;
 
-/// Takes these permissions from a file or directory, if it has any of them. Windows has no modes.
+/// Removes these permission bits from a file or directory. It does nothing on Windows, which has no modes.
 ///
 /// # Errors
 /// If the process does not own it, or it is a directory like `/tmp`, which all users need.
@@ -48,7 +48,8 @@ pub fn forbid_core_dumps() {
     #[cfg(target_os = "linux")]
     if std::env::var_os("CAIRN_CORE_DUMPS").is_none_or(|value| value != "1") {
         use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-        // First, since the file then belongs to root. A kernel that writes no dumps does not have it.
+        // Write the filter first, because a non-dumpable process's `/proc` files belong to root. A kernel without core
+        // dumps lacks the file.
         let _ = fs::write("/proc/self/coredump_filter", "0");
         if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
             eprintln!("warning: cannot turn core dumps off: {error}");

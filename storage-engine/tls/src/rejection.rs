@@ -5,12 +5,12 @@ use std::io;
 
 use crate::dates::Untimely;
 
-/// What is wrong with the certificate.
+/// Why a server's certificate was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejection {
-    /// It is expired or not yet valid by this machine's clock.
+    /// The certificate is expired or not yet valid by this machine's clock.
     Untimely,
-    /// It is from another CA, or is not that of the engine that was wanted.
+    /// The certificate is from another CA, or belongs to another engine than the expected one.
     Stranger,
 }
 
@@ -20,7 +20,7 @@ impl Rejection {
         std::iter::successors(Some(error), |error| (*error).source())
             .filter_map(|error| error.downcast_ref::<io::Error>()?.get_ref())
             .find_map(|cause| match cause.downcast_ref::<rustls::Error>() {
-                // The check of an engine's identity fails with the second.
+                // The check of an engine's identity fails with `Error::General`.
                 Some(rustls::Error::InvalidCertificate(_) | rustls::Error::General(_)) => Some(Self::Stranger),
                 _ => cause.is::<Untimely>().then_some(Self::Untimely),
             })

@@ -29,9 +29,6 @@ impl PublicKey {
 }
 
 /// A new private key, as PEM.
-///
-/// # Errors
-/// If the system gives no random numbers.
 pub fn new_key() -> Result<String, AuthorityError> {
     Ok(KeyPair::generate()?.serialize_pem())
 }

@@ -25,7 +25,7 @@ pub use crate::authority::METRICS_NAME as NAME;
 use crate::credentials::Credentials;
 use crate::identity::Identity;
 
-/// How long a client may take to its first byte and through the handshake.
+/// The timeout for a client's first byte and its TLS handshake.
 const GREETING_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Whether a certificate, as PEM, is valid now, and a new one would add [`NAME`] to it. With a wrong clock none is valid.
@@ -49,11 +49,11 @@ enum State {
     Failed,
 }
 
-/// A scraper's connection. The handshake is part of its first use, so a silent client holds up no listener.
+/// A scraper's connection. The handshake is part of its first use, so a silent client does not block the listener.
 pub struct Connection(State);
 
 impl Connection {
-    /// Without credentials, only plain HTTP is served.
+    /// Wraps an accepted socket. Without credentials, only plain HTTP is served.
     pub fn new(stream: TcpStream, credentials: Option<Arc<Credentials>>) -> Self {
         Self::within(GREETING_TIME_MAX, stream, credentials)
     }

@@ -8,17 +8,17 @@ use time::OffsetDateTime;
 use crate::authority;
 
 const DAY_S: i64 = 86_400;
-/// With fewer days left, a certificate is warned of when it is read.
+/// Loading a certificate logs a warning if it has fewer days left than this.
 const WARNING_DAYS: i64 = 14;
-/// How long before its end a login is reported.
+/// How long before a login certificate expires its user is warned, in seconds.
 const NOTICE_S: i64 = 30 * DAY_S;
 
 /// A certificate's dates, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Validity {
-    /// The first second in which it is valid.
+    /// The first second in which the certificate is valid.
     pub begins_unix_s: i64,
-    /// The first in which it is not.
+    /// The first second in which the certificate is expired.
     pub ends_unix_s: i64,
 }
 
@@ -27,7 +27,7 @@ fn now_unix_s() -> i64 {
 }
 
 impl Validity {
-    /// `None` if the certificate cannot be read.
+    /// Reads a certificate's validity period; `None` if it cannot be parsed.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (begins_unix_s, ends_unix_s): (i64, i64) = authority::validity(certificate)?;
         Some(Self {
@@ -36,12 +36,12 @@ impl Validity {
         })
     }
 
-    /// By this machine's clock.
+    /// Whether the certificate is valid now, by this machine's clock.
     pub fn holds_now(self) -> bool {
         (self.begins_unix_s..self.ends_unix_s).contains(&now_unix_s())
     }
 
-    /// Logs a warning if little time is left.
+    /// Logs a warning if the certificate expires soon.
     pub fn warn_of_end(self, identity: &impl Display) {
         let days: i64 = (self.ends_unix_s - now_unix_s()) / DAY_S;
         if days < WARNING_DAYS {
@@ -49,8 +49,8 @@ impl Validity {
         }
     }
 
-    /// The seconds that are left, once a person should act: negative after the end. That is in the last 30 days, but not before the
-    /// last quarter, since programs renew certificates when a third is left.
+    /// The seconds until expiry (negative afterwards), if a person should act: in the last 30 days, but not before the
+    /// last quarter of the lifetime, because programs renew certificates when a third is left.
     pub fn ends_soon_in_s(self) -> Option<i64> {
         let notice_s: i64 = NOTICE_S.min((self.ends_unix_s - self.begins_unix_s) / 4);
         Some(self.ends_unix_s - now_unix_s()).filter(|left_s| *left_s < notice_s)

@@ -6,27 +6,24 @@ use std::time::{Duration, Instant};
 
 use crate::pem::{self, Stamp};
 
-/// How often the files are looked at, while somebody asks.
+/// The shortest interval between two checks of the files. They are checked only when the value is used.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// A value that is read from files, and reloaded when they change.
 #[derive(Debug)]
 pub struct Watched<T> {
     files: Vec<PathBuf>,
     value: T,
     stamps: Vec<Stamp>,
-    /// Files that were found to be of no use: they are told of once.
+    /// The stamps of files that failed to load, so that the error is logged only once.
     refused: Option<Vec<Stamp>>,
     looked: Instant,
 }
 
 impl<T> Watched<T> {
     /// Reads the files for the first time.
-    ///
-    /// # Errors
-    /// What `read` says.
     pub fn load<E>(files: Vec<PathBuf>, read: impl FnOnce() -> Result<T, E>) -> Result<Self, E> {
-        // What changes while they are read is read again.
+        // Take the stamps first, so that a change during the read causes a reload.
         let stamps = stamps(&files);
         Ok(Self {
             value: read()?,
@@ -37,12 +34,12 @@ impl<T> Watched<T> {
         })
     }
 
-    /// What is in force, without a look at the files.
+    /// The current value, without checking the files.
     pub fn last(&self) -> &T {
         &self.value
     }
 
-    /// What the files say now. Such as cannot be used leave in force what was read before them.
+    /// The current value, reloaded if the files have changed. If they cannot be loaded, the previous value stays.
     pub fn get<E: Display>(&mut self, read: impl FnOnce() -> Result<T, E>) -> &T {
         if self.looked.elapsed() >= LOOK_EVERY {
             self.looked = Instant::now();

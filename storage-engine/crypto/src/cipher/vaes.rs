@@ -23,39 +23,39 @@ const KEYS: usize = 15;
 /// Two AES blocks.
 const PAIR_BYTES: usize = 32;
 
-/// Pairs that are worked on at once: a pair's next round waits some cycles for its last one, and others fill the time.
+/// The number of AES block pairs in flight. Each AES round has a latency of several cycles, which the other pairs fill.
 const PAIRS: usize = 8;
 
-/// The round keys of both directions, each twice. Zeroed when dropped.
+/// The round keys for encryption and decryption, each duplicated in both 128-bit lanes. Zeroed when dropped.
 pub(super) struct Vaes {
     encrypt: Zeroizing<[__m256i; KEYS]>,
     decrypt: Zeroizing<[__m256i; KEYS]>,
 }
 
 impl Vaes {
-    /// Expands a key if this processor has the instructions.
+    /// Expands a key; `None` if this CPU lacks the required instructions.
     pub(super) fn new(key: &[u8; 32]) -> Option<Box<Self>> {
         let has_all = is_x86_feature_detected!("aes")
             && is_x86_feature_detected!("avx2")
             && is_x86_feature_detected!("vaes")
             && is_x86_feature_detected!("vpclmulqdq");
-        // SAFETY: the processor has what the function is compiled for.
+        // SAFETY: the check above has found every CPU feature that `expand` is compiled for.
         has_all.then(|| unsafe { Self::expand(key) })
     }
 
     /// Encrypts AES blocks, of which the first has this tweak.
     pub(super) fn encrypt(&self, tweak: u128, from: &[u8], to: &mut [u8]) {
-        // SAFETY: the processor has what the function is compiled for, or `new` had not made this.
+        // SAFETY: `new` creates a `Vaes` only if the CPU has every feature that `apply` is compiled for.
         unsafe { self.apply::<false>(tweak, from, to) }
     }
 
     /// Decrypts AES blocks, of which the first has this tweak.
     pub(super) fn decrypt(&self, tweak: u128, from: &[u8], to: &mut [u8]) {
-        // SAFETY: the processor has what the function is compiled for, or `new` had not made this.
+        // SAFETY: `new` creates a `Vaes` only if the CPU has every feature that `apply` is compiled for.
         unsafe { self.apply::<true>(tweak, from, to) }
     }
 
-    /// FIPS 197, 5.2, and 5.3.5 for the other direction.
+    /// The AES key expansion (FIPS 197, section 5.2), and that of the equivalent inverse cipher (section 5.3.5).
     #[target_feature(enable = "aes,avx2")]
     fn expand(key: &[u8; 32]) -> Box<Self> {
         let mut keys = Box::new(Self {
@@ -118,10 +118,11 @@ impl Vaes {
     }
 }
 
-/// The round key behind the two before it, of which the first has this number.
+/// Derives the next round key from the previous two. `at` is the index of the older one.
 #[target_feature(enable = "aes,avx2")]
 fn next_key(at: usize, [before, last]: [__m128i; 2]) -> __m128i {
-    // What is taken from the last key: its last word, for every second key rotated and with that round's constant.
+    // The last word of the previous key goes through the S-box. For every second key it is also rotated and XORed with
+    // the round constant.
     let rotated = |assisted| _mm_shuffle_epi32::<0xFF>(assisted);
     let taken = match at {
         0 => rotated(_mm_aeskeygenassist_si128::<0x01>(last)),
@@ -144,7 +145,7 @@ fn inverse_mix_columns(key: __m256i) -> __m256i {
     _mm256_broadcastsi128_si256(_mm_aesimc_si128(_mm256_castsi256_si128(key)))
 }
 
-/// The tweaks of the first pairs.
+/// The tweaks of the first 16 AES blocks of a data unit, two per register.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn first_tweaks(first: u128) -> [__m256i; PAIRS] {
@@ -157,14 +158,14 @@ fn first_tweaks(first: u128) -> [__m256i; PAIRS] {
     })
 }
 
-/// Both tweaks multiplied by alpha 16 times, which is as many as there are blocks in all pairs.
+/// Advances both tweaks in a register by 16 AES blocks (one batch), by multiplying them by alpha^16.
 #[inline]
 #[target_feature(enable = "avx2,vpclmulqdq")]
 fn times_alpha_16(tweaks: __m256i) -> __m256i {
     let [reduction, _] = words(REDUCTION);
     let reduction = _mm256_set_epi64x(0, reduction, 0, reduction);
     let leaving = _mm256_srli_epi64::<48>(tweaks);
-    // The upper half of what leaves, times the lower half of the reduction.
+    // Carry-less multiply the 16 bits that are shifted out of each tweak by the reduction polynomial.
     let reduced = _mm256_clmulepi64_epi128::<0x01>(leaving, reduction);
     _mm256_xor_si256(_mm256_slli_si256::<2>(tweaks), reduced)
 }
@@ -174,7 +175,7 @@ const _: () = assert!(
     "`times_alpha_16` goes on by as many blocks as are worked on at once"
 );
 
-/// The lower half and the upper one.
+/// Splits a number into its low and high 64 bits.
 #[inline]
 fn words(number: u128) -> [i64; 2] {
     let bytes = number.to_le_bytes();
@@ -186,7 +187,7 @@ fn words(number: u128) -> [i64; 2] {
 #[target_feature(enable = "avx2")]
 fn load(from: &[u8; PAIR_BYTES * PAIRS]) -> [__m256i; PAIRS] {
     let (from, _) = from.as_chunks::<PAIR_BYTES>();
-    // SAFETY: 32 bytes are read from 32 bytes, which may lie anywhere.
+    // SAFETY: the load reads exactly the 32 bytes of the array, and needs no alignment.
     std::array::from_fn(|at| unsafe { _mm256_loadu_si256(from[at].as_ptr().cast()) })
 }
 
@@ -195,7 +196,7 @@ fn load(from: &[u8; PAIR_BYTES * PAIRS]) -> [__m256i; PAIRS] {
 fn store(pairs: [__m256i; PAIRS], to: &mut [u8; PAIR_BYTES * PAIRS]) {
     let (to, _) = to.as_chunks_mut::<PAIR_BYTES>();
     for (pair, to) in pairs.into_iter().zip(to) {
-        // SAFETY: 32 bytes are written to 32 bytes, which may lie anywhere.
+        // SAFETY: the store writes exactly the 32 bytes of the array, and needs no alignment.
         unsafe { _mm256_storeu_si256(to.as_mut_ptr().cast(), pair) };
     }
 }

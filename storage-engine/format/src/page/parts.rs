@@ -12,7 +12,7 @@ use crate::checksum::crc32c;
 use crate::table::PagePlace;
 
 const BLOCK: usize = BLOCK_SIZE as usize;
-/// A page may begin at the last byte of a block.
+/// The most disk blocks that a page can span, given that it may begin at the last byte of a block.
 const PARTS_MAX: usize = (BLOCK - 1 + PAGE_BYTES_MAX).div_ceil(BLOCK);
 const SLOT_BITS: u32 = 10;
 const SLOT_MASK: usize = (1 << SLOT_BITS) - 1;
@@ -25,22 +25,22 @@ pub type PageParts = [u32; 1 + 2 * PARTS_MAX];
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PagePart {
     crc: u32,
-    /// Of its first run, from the start of the page's first block.
+    /// The byte offset of the part's first run, from the start of the page's first block.
     offset: u16,
 }
 
-/// A page that is moved keeps its checksum, but its parts depend on where it begins.
+/// Identifies a page by checksum and offset. A moved page keeps its checksum, but its parts depend on where it begins.
 fn tag(place: PagePlace) -> u32 {
     place.crc ^ u32::from(place.at)
 }
 
-/// From a run to the end of its block or of the page, as offsets in the page's blocks.
+/// The bytes from the run at `offset` to the end of its block or of the page, counted from the page's first block.
 fn bytes_from(place: PagePlace, offset: usize) -> Range<usize> {
     offset..((offset / BLOCK + 1) * BLOCK).min(usize::from(place.at) + usize::from(place.bytes))
 }
 
 impl EncodedPage<'_> {
-    /// The parts of this page, which is at `place`.
+    /// Splits the page, stored at `place`, into one part per disk block, each with its own checksum.
     #[expect(clippy::cast_possible_truncation, reason = "two slots and an offset have 32 bits")]
     pub fn parts(&self, place: PagePlace) -> PageParts {
         let start: usize = usize::from(place.at) + PAGE_HEAD_BYTES;
@@ -87,12 +87,12 @@ impl PagePart {
         })
     }
 
-    /// The disk's block that it is in.
+    /// The disk block that contains this part of the page.
     pub fn block(self, place: PagePlace) -> u64 {
         place.block + u64::from(self.offset) / u64::from(BLOCK_SIZE)
     }
 
-    /// Its runs in that block, if they are what the page had.
+    /// The part's runs within `block`; `None` if they fail the part's checksum.
     pub fn open(self, place: PagePlace, block: &[u8]) -> Option<EncodedRuns<'_>> {
         let bytes: Range<usize> = bytes_from(place, self.offset.into());
         let runs: &[u8] = block.get(bytes.start % BLOCK..)?.get(..bytes.len())?;

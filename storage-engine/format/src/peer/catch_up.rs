@@ -17,15 +17,15 @@ use crate::portion::Portion;
 use crate::volume_state::{STATE_SNAPSHOTS_MAX, VolumeState};
 use crate::wire::put_fields;
 
-/// The most portions in one reply: a block of each snapshot, should all of them have one at the same address.
+/// The most portions in one reply: enough for a block of every snapshot, if all have one at the same address.
 pub const REPLY_PORTIONS_MAX: usize = STATE_SNAPSHOTS_MAX + 1;
-/// The most bytes that the portions of one reply may take, their data aside.
+/// The most bytes that the portions of one reply may take, without their data.
 pub const REPLY_PORTIONS_BYTES_MAX: usize = 512 << 10;
 
-/// A leader tells a replica that it has to be brought up without the log, and to which state: Raft's `MsgSnapshot`.
+/// A leader offers a state transfer to a replica that cannot catch up from the log: Raft's `MsgSnapshot`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CatchUpOffer {
-    /// The group.
+    /// The Raft group of the lagging replica.
     pub group: GroupId,
     /// The leader.
     pub from: ReplicaId,
@@ -33,41 +33,41 @@ pub struct CatchUpOffer {
     pub to: ReplicaId,
     /// The leader's term.
     pub term: Term,
-    /// Blocks with data in that state, snapshots included: an estimate of what is to come.
+    /// The number of data blocks in the offered state, including snapshots: an estimate of the transfer's size.
     pub blocks: u64,
-    /// The state.
+    /// The offered state, except its blocks.
     pub state: VolumeState,
     /// If the leader is a witness: it sends only the changes since this entry, and `blocks` counts only those.
     pub mirrored: Option<EntryId>,
 }
 
-/// A replica asks for the next portions.
+/// A lagging replica asks for the next portions of a state transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CatchUpRequest {
-    /// The group.
+    /// The Raft group of the lagging replica.
     pub group: GroupId,
-    /// The mark whose state it wants.
+    /// The Raft index of the state that is being transferred.
     pub mark: LogIndex,
-    /// The mark's term.
+    /// The term of the entry at `mark`.
     pub mark_term: Term,
-    /// It has every slot that was born up to here; 0 to be sent all data.
+    /// The requester has every block that was written up to this Raft index; 0 to be sent all data.
     pub have: LogIndex,
-    /// It has every slot that was filled from a base up to this block; 0 to be sent all data.
+    /// The requester has every block below this address that was copied from a clone's base; 0 to be sent all data.
     pub filled_blocks: u64,
-    /// From this block of the volume on.
+    /// The volume address at which the reply is to start.
     pub at: Lba,
-    /// Without it, the request is for one reply.
+    /// Flow-control credit for a stream of replies; `None` asks for a single reply.
     pub stream: Option<StreamGrant>,
 }
 
-/// What comes of a request.
+/// The result of a request for part of a state transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatchUpOutcome {
-    /// There is no such mark here (any more).
+    /// The sender does not have the requested state, or has dropped it.
     Gone,
-    /// What the state has from the block that was asked for up to `next`. What is not mentioned is not there.
+    /// The state's blocks from the requested address up to `next`. Addresses that no portion mentions are holes.
     Portions {
-        /// Where to go on; `None` if this was the last.
+        /// The address to request next; `None` if the transfer is complete.
         next: Option<Lba>,
         /// The portions, each with its data.
         portions: Vec<(Portion, Bytes)>,
@@ -77,17 +77,17 @@ pub enum CatchUpOutcome {
 /// The answer to a [`CatchUpRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CatchUpReply {
-    /// The group.
+    /// The Raft group of the lagging replica.
     pub group: GroupId,
-    /// As in the request.
+    /// The Raft index of the transferred state, echoed from the request.
     pub mark: LogIndex,
-    /// As in the request.
+    /// The Raft index up to which the requester has all blocks, echoed from the request.
     pub have: LogIndex,
-    /// As in the request, or where the previous reply of the stream ended.
+    /// The volume address at which this reply starts: the requested one, or where the stream's previous reply ended.
     pub at: Lba,
-    /// Present if the request had a grant.
+    /// The stream's fields, if the request asked for a stream of replies.
     pub stream: Option<StreamPart>,
-    /// What comes of it.
+    /// The blocks, or the news that the state is gone.
     pub outcome: CatchUpOutcome,
 }
 

@@ -9,9 +9,9 @@ use crate::error::FormatError;
 use crate::member::MEMBERS_MAX;
 use crate::wire::put_fields;
 
-/// The most leaves in one answer.
+/// The most block map leaves whose digests one answer carries.
 pub const COMPARED_LEAVES_MAX: usize = 128;
-/// Voters and learners.
+/// The most replicas in a list: all voters and all learners.
 const REPLICAS_MAX: usize = 2 * MEMBERS_MAX;
 
 const QUESTION: u8 = 1;
@@ -21,20 +21,20 @@ const MISSED: u8 = 3;
 /// A digest of the entries that a replica has applied. Two can be compared only if they began at the same index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RunningDigest {
-    /// It covers the entries after this one.
+    /// The digest covers the entries after this index.
     pub since: LogIndex,
-    /// The wrapping sum of their hashes.
+    /// The wrapping sum of the entries' hashes.
     pub sum: u64,
 }
 
-/// What a leader wants to know.
+/// A leader's request for a follower's digests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Question {
-    /// The leaf of the block map from which on digests are wanted, if any are.
+    /// The first block map leaf whose digest is wanted; `None` if no leaf digests are.
     pub first_leaf: Option<u64>,
     /// The index of the leader's last question, and its running digest there.
     pub previous: Option<(LogIndex, RunningDigest)>,
-    /// The replicas that are known to differ.
+    /// The replicas that are known to have diverged.
     pub set_aside: Vec<ReplicaId>,
 }
 
@@ -47,39 +47,39 @@ pub struct LeafDigests {
     pub next: Option<u64>,
 }
 
-/// A replica at one index of its log.
+/// The digests of a replica at one index of its log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Digests {
-    /// Of the entries.
+    /// The digest of the applied entries.
     pub running: RunningDigest,
-    /// Of the replicated state outside the block map.
+    /// The digest of the replicated state outside the block map.
     pub state: u64,
-    /// Of the leaves that were asked for.
+    /// The digests of the requested block map leaves.
     pub map: LeafDigests,
     /// The last term in which the replica served clients as the leader; 0 if it knows of none.
     pub served: Term,
 }
 
 impl Digests {
-    /// Whether entries and state are equal, as far as these tell.
+    /// Whether two replicas' digests match. The digests of entries are compared only if they begin at the same index.
     pub fn agrees_with(&self, other: &Self) -> bool {
         self.state == other.state
             && (self.running.since != other.running.since || self.running.sum == other.running.sum)
     }
 }
 
-/// What a [`ComparisonMessage`] says.
+/// The content of a [`ComparisonMessage`]: a request for digests, or a reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ComparisonStep {
-    /// From the leader.
+    /// The leader asks for a follower's digests.
     Question(Question),
-    /// From a follower that has reached the index.
+    /// A follower's digests at the requested log index.
     Answer(Digests),
-    /// From a follower that is beyond the index, or has no state to compare.
+    /// The follower has already applied entries beyond the requested index, or has no state to compare.
     Missed,
 }
 
-/// A question about one index of a group's log, or its answer.
+/// A request for a replica's digests at one log index, or the reply to it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ComparisonMessage {
     /// The volume.
@@ -90,11 +90,11 @@ pub struct ComparisonMessage {
     pub to: ReplicaId,
     /// The leader's term.
     pub term: Term,
-    /// Numbers the questions of that term.
+    /// The number of the comparison within the leader's term.
     pub round: u64,
-    /// The index.
+    /// The log index at which the replicas are compared.
     pub at: LogIndex,
-    /// What is said.
+    /// The request or the reply.
     pub step: ComparisonStep,
 }
 

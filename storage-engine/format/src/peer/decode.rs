@@ -27,7 +27,7 @@ use crate::standing::{Account, Opened, Standing};
 use crate::wire::Reader;
 
 const STRUCTURE: &str = "peer frame";
-/// The words of a [`BlockError::Invalid`] that came over the wire.
+/// The message of a [`BlockError::Invalid`] that came over the wire, where the original text is not sent.
 const INVALID_REMOTE: &str = "the volume's leader found the request malformed";
 
 /// Decodes a frame's messages.
@@ -37,7 +37,7 @@ pub fn decode_body(header: &FrameHeader, body: &Bytes, payload: &Bytes) -> Resul
     decode_body_as(header, body, payload, PayloadCheck::Always)
 }
 
-/// As [`decode_body`], but what an entry carries is believed: a seeded fault, for testing the tests.
+/// Like [`decode_body`], but does not verify the payload of entries: a deliberate bug for mutation testing.
 #[cfg(feature = "mutations")]
 pub fn decode_body_trusting(
     header: &FrameHeader,
@@ -312,7 +312,7 @@ impl Decoder<'_> {
         })
     }
 
-    /// The number of a snapshot; 0 for the volume as it is.
+    /// Reads a snapshot id, where 0 means the live volume.
     fn snapshot(&mut self) -> Result<Option<SnapshotId>, FormatError> {
         let number = self.reader.u64("number of the snapshot")?;
         Ok((number != 0).then_some(SnapshotId(number)))

@@ -29,14 +29,15 @@ pub(super) const MESSAGE_STREAM_REPLY: u8 = 19;
 pub(super) const MESSAGE_WITNESS_OFFER: u8 = 20;
 /// An ordinary offer whose members include a witness.
 pub(super) const MESSAGE_OFFER_BESIDE_WITNESS: u8 = 21;
-/// A gateway's request that begins with when its connection was opened.
+/// A gateway request that is prefixed with the catalogue revision and the epoch at which its connection was opened.
 pub(super) const MESSAGE_CONNECTION_REQUEST: u8 = 22;
 pub(super) const MESSAGE_COMPARISON: u8 = 30;
-/// A Raft message's fields in front of its context and entries, the message's kind byte included.
+/// The length of a Raft message's fixed fields, including the kind byte but not its context and entries.
 pub(super) const RAFT_FIXED_BYTES: usize = 102;
-/// An entry's fields in front of its header.
+/// The length of the fields that precede an entry's header.
 pub(super) const ENTRY_FIXED_BYTES: usize = 18;
-/// Kind, connection, group, request number, revision and operation of a gateway's request; a reply has less.
+/// The length of a gateway request's fixed fields: kind, connection, group, request id, revision and operation. A
+/// reply's are shorter.
 pub(super) const GATEWAY_FIXED_BYTES: usize = 26 + Opened::BYTES;
 
 /// A frame ready to be sent: the head, then the payload, in order.
@@ -44,23 +45,23 @@ pub(super) const GATEWAY_FIXED_BYTES: usize = 26 + Opened::BYTES;
 pub struct EncodedFrame {
     /// Header and body.
     pub head: Bytes,
-    /// The payload's pieces; the very buffers of the messages.
+    /// The payload's pieces, which share the messages' buffers.
     pub payload: Vec<Bytes>,
 }
 
 impl EncodedFrame {
-    /// Bytes in all.
+    /// The frame's total length in bytes.
     pub fn len(&self) -> usize {
         self.head.len() + self.payload.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Whether there are none.
+    /// Whether the frame has no bytes.
     pub fn is_empty(&self) -> bool {
         self.head.is_empty()
     }
 }
 
-/// At most so many bytes of body does the message take: what to add up to keep a frame below [`BODY_BYTES_MAX`].
+/// An upper bound on the message's encoded length. Senders add these up to keep a frame below [`BODY_BYTES_MAX`].
 pub fn body_bytes_estimate(message: &PeerMessage) -> usize {
     match message {
         PeerMessage::Raft(raft) => {
@@ -94,7 +95,7 @@ pub fn body_bytes_estimate(message: &PeerMessage) -> usize {
         PeerMessage::Reply(GatewayReply { result, .. }) => {
             GATEWAY_FIXED_BYTES
                 + match result {
-                    // Five bytes a piece, four a block of data.
+                    // Five bytes per piece, and a checksum of four bytes per data block.
                     GatewayResult::Read(pieces) => 2 + 5 * pieces.len() + 4 * ENTRY_BLOCKS_MAX as usize,
                     GatewayResult::Status(extents) => 4 + 9 * extents.len(),
                     GatewayResult::Reservations(table) => reservations::encoded_len(table),
@@ -430,7 +431,7 @@ impl Encoder {
                     self.body.put_u64_le(field);
                 }
             }
-            // The words stay here: the gateway that hears of it sent the request and knows what it was.
+            // The error's text is not sent: the gateway made the request, and knows what it was.
             BlockError::Invalid(_) => self.body.put_u8(2),
             BlockError::NoSpace => self.body.put_u8(3),
             BlockError::Fenced { current } => self.tagged(4, *current),

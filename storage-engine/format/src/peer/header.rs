@@ -10,7 +10,7 @@ use crate::wire::Reader;
 
 const STRUCTURE: &str = "peer frame header";
 const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNPFR");
-/// Bytes between the last field and the checksum: room for later fields.
+/// The bytes between the last field and the checksum, which are reserved for later fields.
 const RESERVED_BYTES: usize = 32;
 
 /// A decoded frame header.

@@ -1,5 +1,5 @@
-//! The greeting that opens a link: who dials, and which disk's core it wants. Fixed sizes, so that the acceptor reads
-//! exactly these bytes and leaves the rest of the stream to the core that takes over.
+//! The handshake that opens a peer link: it names the connecting disk and the target disk. Its size is fixed, so the
+//! acceptor reads exactly these bytes, and leaves the rest of the stream to the core that takes over.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cairn_api::ids::{ClusterId, DiskId, NodeId};
@@ -19,21 +19,21 @@ pub const HELLO_BYTES: usize = 96;
 pub const HELLO_REPLY_BYTES: usize = 16;
 const RESERVED_BYTES: usize = 13;
 
-/// What the dialling core says first.
+/// The first message on a peer link, sent by the connecting side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The version of the wire it speaks. Decoding does not judge it, so that the refusal can be sent.
+    /// The sender's wire protocol version. Decoding accepts any value, so that a refusal can be sent back.
     pub wire_version: u16,
-    /// Its cluster.
+    /// The sender's cluster.
     pub cluster: ClusterId,
-    /// Its node.
+    /// The sender's node.
     pub from_node: NodeId,
-    /// Its disk: the sender of all messages of this link.
+    /// The sender's disk, from which all messages on this link come.
     pub from_disk: DiskId,
-    /// The disk whose core it wants.
+    /// The disk that the sender wants to talk to.
     pub to_disk: DiskId,
-    /// It has tried TLS before, and got no answer. Who speaks TLS then knows that something stood between them, and refuses: the next
-    /// attempt begins with TLS again.
+    /// Whether the sender fell back to plaintext after TLS got no answer. An acceptor that supports TLS then knows that
+    /// something interfered, and refuses, so the next attempt uses TLS again.
     pub is_fallback: bool,
 }
 
@@ -50,7 +50,7 @@ impl Hello {
         }
     }
 
-    /// The bytes to send.
+    /// Encodes the message for the wire.
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(HELLO_BYTES);
         buffer.put_u64_le(HELLO_MAGIC);
@@ -84,7 +84,8 @@ impl Hello {
             to_disk: reader.disk("dialled disk")?,
             is_fallback: reader.u8("whether TLS was tried")? != 0,
         };
-        // Reserved bytes are a later version's to use, and such a version must still be answered by name.
+        // A later version may use the reserved bytes, and must still get a refusal that names the reason, so they are
+        // not checked.
         reader.take("reserved", RESERVED_BYTES)?;
         check_crc(HELLO, HELLO_BYTES, &mut reader, bytes)?;
         Ok(hello)
@@ -94,7 +95,7 @@ impl Hello {
 /// Whether the acceptor takes the link, or why not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HelloCode {
-    /// The link stands: frames may follow.
+    /// The link is established, and frames may follow.
     Accepted,
     /// The acceptor speaks another version of the wire.
     WrongVersion,
@@ -110,7 +111,8 @@ pub enum HelloCode {
     TooManyLinks,
     /// The acceptor is stopping.
     ShuttingDown,
-    /// The acceptor speaks TLS. Told only to who can, too: others would not know the code.
+    /// The acceptor supports TLS, so the sender must retry with it. Only senders that have tried TLS get this code,
+    /// because others would not know it.
     WantsTls,
     /// The dialling disk belongs to another node than the one that the dialler's certificate names.
     NotItsDisk,
@@ -147,12 +149,12 @@ impl HelloCode {
     }
 }
 
-/// The acceptor's answer.
+/// The acceptor's reply to a [`Hello`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HelloReply {
     /// The version of the wire the acceptor speaks.
     pub wire_version: u16,
-    /// Its verdict.
+    /// Whether the link is accepted, or why not.
     pub code: HelloCode,
 }
 
@@ -165,7 +167,7 @@ impl HelloReply {
         }
     }
 
-    /// The bytes to send.
+    /// Encodes the message for the wire.
     pub fn encode(&self) -> Bytes {
         let code = CODES
             .iter()

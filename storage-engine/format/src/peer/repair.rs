@@ -16,17 +16,17 @@ use crate::error::FormatError;
 /// Bytes of an address and a checksum.
 const BLOCK_BYTES: usize = 12;
 
-/// Where the blocks of a request belong.
+/// What the addresses in a repair request refer to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairSource {
-    /// The volume as it is: addresses are those of its blocks.
+    /// The live volume: addresses are its block addresses.
     Volume,
-    /// The payload of an entry of the Raft log, whether or not the volume still shows it: addresses count from the
+    /// The payload of a Raft log entry, even if it has since been overwritten in the volume: addresses count from the
     /// payload's first block.
     Entry {
         /// The entry's index.
         index: LogIndex,
-        /// Its term.
+        /// The entry's term.
         term: Term,
     },
 }
@@ -43,55 +43,55 @@ impl RepairSource {
 /// A block that is asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WantedBlock {
-    /// Its address, see [`RepairSource`].
+    /// The block's address, as [`RepairSource`] defines it.
     pub at: u64,
-    /// CRC32C of what it should hold.
+    /// The CRC32C that the intact block has.
     pub crc: u32,
 }
 
-/// A replica asks another one for blocks.
+/// A replica asks a peer for intact copies of corrupt blocks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RepairRequest {
-    /// The group.
+    /// The Raft group of both replicas.
     pub group: GroupId,
-    /// Names the request to its sender; echoed.
+    /// The sender's id for the request, which the reply echoes.
     pub request: u64,
-    /// Where they belong.
+    /// Whether the addresses refer to the volume or to one log entry.
     pub source: RepairSource,
-    /// 1 to `ENTRY_BLOCKS_MAX` blocks, their addresses rising.
+    /// The 1 to `ENTRY_BLOCKS_MAX` wanted blocks, in ascending address order.
     pub blocks: Vec<WantedBlock>,
 }
 
-/// A block that was found.
+/// An intact block that a peer returns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FoundBlock {
-    /// As in the request.
+    /// The block's address, as in the request.
     pub at: u64,
-    /// Its 4 KiB.
+    /// The block's 4 KiB of data.
     pub data: Bytes,
 }
 
 /// Why blocks are missing in an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairRefusal {
-    /// The peer knows no block with that checksum there, now: it may be behind, or the asker may be.
+    /// The peer has no block with that checksum at that address. Either replica may be lagging.
     Absent,
-    /// The peer should have all of them, and its copies are bad too.
+    /// The peer should have all the blocks, but its copies are corrupt too.
     Damaged,
-    /// Too much to do.
+    /// The peer is too busy to serve the request.
     Busy,
 }
 
 /// The answer to a [`RepairRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RepairReply {
-    /// The group.
+    /// The Raft group of both replicas.
     pub group: GroupId,
-    /// As in the request.
+    /// The id of the request that this answers.
     pub request: u64,
-    /// What was found, addresses rising.
+    /// The blocks that were found, in ascending address order.
     pub blocks: Vec<FoundBlock>,
-    /// Why the others are not there; `None` if there are no others.
+    /// Why the remaining blocks are missing; `None` if all were found.
     pub missing: Option<RepairRefusal>,
 }
 

@@ -38,34 +38,36 @@ const GROUP_RECEIPTS: u64 = u64::MAX - 1;
 const KIND_HIBERNATE: u8 = kind_code(RaftKind::Heartbeat);
 const KIND_BEAT: u8 = kind_code(RaftKind::HeartbeatResponse);
 const KIND_SIGNAL: u8 = 13;
-/// Where the group begins, counted from the kind.
+/// The byte offset of the group id, counted from the kind byte.
 const GROUP_AT: usize = 5;
 
 const HAS_SPACE: u64 = 1;
 const ABOUT_TO_FILL: u64 = 2;
-/// In every grant. Release 0.1.0 sends a placeholder of a lost block only to a peer that has announced this.
+/// A flag that is set in every window grant. Release 0.1.0 sends a placeholder of a lost block only to a peer that has
+/// announced it.
 const TAKES_PLACEHOLDERS: u64 = 1;
 
-/// How fit a disk is to lead. It travels in a [`DiskBeat`], and in the fields of a heartbeat response that Raft ignores.
+/// A disk's health and latency, which decide whether its replicas should be leaders. It travels in a [`DiskBeat`], and
+/// in the fields of a heartbeat response that Raft ignores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fitness {
-    /// Whether the sender would rather not lead.
+    /// Whether the sender prefers not to become the leader.
     pub avoids: bool,
     /// Whether the disk is stalled.
     pub is_stalled: bool,
-    /// How long the disk has recently kept its users waiting, in whole microseconds.
+    /// The disk's recent I/O wait time, in whole microseconds.
     pub recent_wait: Duration,
     /// The disk's worst service time in whole microseconds, or zero if it is not measured.
     pub service_time: Duration,
 }
 
 impl Fitness {
-    /// What a heartbeat response says.
+    /// Reads the sender's fitness from the spare fields of a heartbeat response.
     pub fn read(answer: &RaftMessage) -> Self {
         Self::from_fields(answer.reject, [answer.log_term.0, answer.index.0, answer.reject_hint.0])
     }
 
-    /// Adds it to a heartbeat response.
+    /// Writes the fitness into the spare fields of a heartbeat response.
     pub fn write(&self, answer: &mut RaftMessage) {
         (answer.reject, [answer.log_term.0, answer.index.0, answer.reject_hint.0]) = self.fields();
     }
@@ -90,7 +92,7 @@ impl Fitness {
     }
 }
 
-/// A heartbeat between two disks, which stands for all groups that hibernate on both.
+/// A heartbeat between two disks. It replaces the Raft heartbeats of all hibernating groups that have replicas on both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskBeat {
     /// The sender's session, which is new with each link.
@@ -99,24 +101,24 @@ pub struct DiskBeat {
     pub stamp_ns: u64,
     /// The receiver's session, as the sender knows it.
     pub echoed_session: u64,
-    /// The stamp of the receiver's last beat in that session, or 0.
+    /// The timestamp of the receiver's last heartbeat in that session, or 0.
     pub echoed_stamp_ns: u64,
     /// Whether the sender's disk is about to fill.
     pub is_about_to_fill: bool,
-    /// Whether the sender asks for beats in return.
+    /// Whether the sender asks for heartbeats in return.
     pub wants_beats: bool,
     /// How fit the sender's disk is to lead.
     pub fitness: Fitness,
-    /// Blocks that the disk can still take.
+    /// The free space of the sender's disk, in blocks.
     pub free_blocks: u64,
-    /// Blocks that it could take once all garbage is collected.
+    /// The free space that the disk would have after all garbage is collected, in blocks.
     pub room_blocks: u64,
 }
 
-/// What one replica tells another about hibernation.
+/// A replica's notice to another that it has suspended its Raft heartbeats (hibernates), or has resumed them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Notice {
-    /// The group of both.
+    /// The Raft group of both replicas.
     pub group: GroupId,
     /// The sender.
     pub from: ReplicaId,
@@ -124,14 +126,14 @@ pub struct Notice {
     pub to: ReplicaId,
     /// The sender's term.
     pub term: Term,
-    /// The leader hibernates with this as the last entry. `None` if the sender does not hibernate.
+    /// The index of the last log entry, if the sender is a leader that hibernates; `None` if the sender is awake.
     pub last: Option<LogIndex>,
 }
 
 /// A disk tells a peer how much payload it may have in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WindowGrant {
-    /// The window.
+    /// The most payload bytes that the peer may have in flight.
     pub window_bytes: u64,
     /// Asks for a grant in return. Release 0.1.0 does so before it sends a placeholder of a lost block.
     pub wants_answer: bool,
@@ -142,27 +144,27 @@ pub struct WindowGrant {
 pub struct Receipt {
     /// The sender's monotonic clock, in nanoseconds.
     pub stamp_ns: u64,
-    /// The stamp of the last receipt that the sender has received.
+    /// The timestamp of the last receipt that the sender has received.
     pub echoed_stamp_ns: u64,
     /// Whether frames have arrived slowly since the sender's last receipt.
     pub is_receiving: bool,
 }
 
-/// What a [`ReachMessage`] is.
+/// The purpose of a [`ReachMessage`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReachStep {
     /// A probe of a voter, the order to send one, or its answer.
     Probe,
     /// A request for leadership.
     Request,
-    /// A request has started a transfer.
+    /// A request for leadership was granted, and the transfer has started.
     Grant,
 }
 
 /// Moves leadership away from a leader that reaches only some of its peers or gateways.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReachMessage {
-    /// The group.
+    /// The Raft group of both replicas.
     pub group: GroupId,
     /// The sender.
     pub from: ReplicaId,
@@ -170,15 +172,16 @@ pub struct ReachMessage {
     pub to: ReplicaId,
     /// The sender's term.
     pub term: Term,
-    /// What it is.
+    /// Whether this is a probe, a request for leadership, or a grant.
     pub step: ReachStep,
-    /// The voter that is probed, for whose sake leadership is requested (0 for a gateway), or that is granted it.
+    /// In a probe, the voter to probe. In a request, the voter on whose behalf leadership is requested (0 for a
+    /// gateway). In a grant, the new leader.
     pub about: ReplicaId,
     /// The sender's monotonic clock, in nanoseconds.
     pub stamp_ns: u64,
 }
 
-/// Whether no group can have this number.
+/// Whether this group id is reserved for messages that are not Raft's.
 pub(super) const fn is_reserved(group: u64) -> bool {
     matches!(group, GROUP_DISKS | GROUP_GRANTS | GROUP_RECEIPTS)
 }

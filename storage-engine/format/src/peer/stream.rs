@@ -16,32 +16,34 @@ use crate::portion::ROW_SLOTS_MAX;
 pub const KEPT_MAX: usize = 4096;
 const MASK_WORDS: usize = ROW_SLOTS_MAX as usize / 64;
 
-/// A receiver's grant of consecutive replies. Both counts are cumulative, so a lost or repeated grant does no harm.
+/// Flow-control credit for a streamed state transfer. Both byte counts are cumulative, so a lost or repeated grant is
+/// harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StreamGrant {
-    /// Names the stream. A new one starts at the address of its request.
+    /// The stream's id. A new stream starts at the address in its request.
     pub id: u64,
-    /// What the receiver has accepted of this stream.
+    /// The bytes of this stream that the receiver has accepted.
     pub received_bytes: u64,
     /// The sender may start a reply while it has sent less than this.
     pub limit_bytes: u64,
     /// The stream ends before this block of the volume.
     pub end: u64,
-    /// In that range the receiver's map is exactly its state at `have`, so slots born by then need no rows.
+    /// Whether the receiver's block map in the stream's range is exactly its state at index `have`, so that older
+    /// blocks need not be listed.
     pub is_incremental: bool,
-    /// The receiver would grant more without an administrator's limit.
+    /// Whether an administrator's rate limit keeps the receiver from granting more.
     pub is_rate_limited: bool,
 }
 
-/// Which of its own limits the receiver of a state is to ignore.
+/// Which rate limits the receiver of a state transfer is to ignore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Urgency {
-    /// None.
+    /// All limits apply.
     #[default]
     Normal = 0,
-    /// Its throttle: the volume is written too fast for the transfer to converge.
+    /// The receiver ignores its throttle, because the volume is written too fast for the transfer to converge.
     FallingBehind = 1,
-    /// The administrator's limit too: the volume has no quorum without this replica.
+    /// The receiver also ignores the administrator's limit, because the volume has no quorum without this replica.
     Needed = 2,
 }
 
@@ -50,20 +52,20 @@ pub enum Urgency {
 pub struct SlotMask(pub [u64; MASK_WORDS]);
 
 impl SlotMask {
-    /// Every slot.
+    /// The mask with every slot set.
     pub const ALL: Self = Self([u64::MAX; MASK_WORDS]);
 
-    /// Adds these slots.
+    /// Sets the bits of these slots.
     pub fn insert(&mut self, slots: Range<usize>) {
         slots.for_each(|slot| self.0[slot / 64] |= 1 << (slot % 64));
     }
 
-    /// Whether it has this slot.
+    /// Whether this slot's bit is set.
     pub const fn contains(&self, slot: usize) -> bool {
         self.0[slot / 64] & (1 << (slot % 64)) != 0
     }
 
-    /// How many slots it has.
+    /// The number of slots that are set.
     pub fn count(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
@@ -74,18 +76,18 @@ impl SlotMask {
 pub struct KeptSlots {
     /// The numbers of consecutive leaves; not empty.
     pub leaves: Range<u64>,
-    /// The slots in each of them.
+    /// The unchanged slots, which are the same in each of these leaves.
     pub slots: SlotMask,
 }
 
-/// What a reply says as part of a stream.
+/// The extra fields of a reply that is part of a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamPart {
-    /// As in the grant.
+    /// The stream's id, from the grant.
     pub id: u64,
     /// How much the group needs this transfer.
     pub urgency: Urgency,
-    /// In address order; at most [`KEPT_MAX`].
+    /// The slots that the receiver keeps unchanged, in address order; at most [`KEPT_MAX`] masks.
     pub kept: Vec<KeptSlots>,
 }
 

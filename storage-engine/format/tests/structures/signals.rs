@@ -13,7 +13,7 @@ use cairn_format::peer::{
 use proptest::prelude::*;
 
 /// A body in Raft's layout, without context and entries. The numbers are: group, from, to, term, log term, index,
-/// commit, commit term, rejection hint, stamp, free blocks and room.
+/// commit, commit term, rejection hint, stamp, and free blocks before and after garbage collection.
 fn body(kind: u8, reject: u8, numbers: [u64; 12]) -> Vec<u8> {
     let numbers = numbers.into_iter().flat_map(u64::to_le_bytes);
     [1, kind, reject, 0, 0, 0].into_iter().chain(numbers).collect()

@@ -10,23 +10,23 @@ use std::ops::Range;
 
 use super::{History, OpId, What, value_at};
 
-/// See the module.
+/// A snapshot under test: the interval in which it was taken, and the values that its sectors may have.
 #[derive(Clone)]
 pub struct Cut {
     asked: u64,
     answered: u64,
-    /// What each sector held for sure when it was asked for.
+    /// The value that each sector was known to have when the snapshot was requested.
     base: Vec<u64>,
-    /// What a sector may have held beside.
+    /// The other values that a sector may have had meanwhile, as pairs of sector and value.
     more: BTreeSet<(u64, u64)>,
-    /// What was found in each sector so far.
+    /// The value that has been read from each sector of the snapshot, if any.
     seen: Vec<Option<u64>>,
 }
 
-/// A write as the log tells it.
+/// A write, as reconstructed from the history's log.
 struct LoggedWrite {
     began: u64,
-    /// When it could land no more, by what its client was told.
+    /// When the client learnt that the write had succeeded or failed, after which it cannot take effect.
     ended: Option<u64>,
     acknowledged: Option<u64>,
     sectors: Range<u64>,
@@ -34,24 +34,24 @@ struct LoggedWrite {
 }
 
 impl Cut {
-    /// Sectors.
+    /// The snapshot's size in sectors.
     pub fn len(&self) -> u64 {
         self.base.len() as u64
     }
 
-    /// Whether there are none.
+    /// Whether the snapshot has no sectors.
     pub fn is_empty(&self) -> bool {
         self.base.is_empty()
     }
 }
 
 impl History {
-    /// Somebody asks for the state of so many sectors at one moment from now on.
+    /// Records that a snapshot of the first `sectors` sectors was requested.
     pub fn begin_cut(&mut self, now: u64, sectors: u64) -> OpId {
         self.begin_read(now, 0..sectors)
     }
 
-    /// It was taken.
+    /// Records that the snapshot has been taken.
     pub fn end_cut(&mut self, now: u64, op: OpId) -> Cut {
         let read = self.reads.remove(&op).expect("a cut under way");
         Cut {
@@ -63,7 +63,7 @@ impl History {
         }
     }
 
-    /// These values, from sector `first` on, were found in it.
+    /// Checks the `values` that were read from the snapshot, from sector `first` on.
     pub fn check_cut(&mut self, cut: &mut Cut, first: u64, values: &[u64]) {
         for (place, value) in (first..).zip(values) {
             self.checked += 1;
@@ -85,7 +85,7 @@ impl History {
         }
     }
 
-    /// What was found so far is of one moment.
+    /// Checks that all values read from the snapshot so far belong to a single instant.
     pub fn check_one_moment(&self, cut: &Cut) {
         let told = self.told();
         let mut writes_of: BTreeMap<u64, Vec<&LoggedWrite>> = BTreeMap::new();
@@ -151,7 +151,8 @@ impl History {
     }
 }
 
-/// When the write that left this value began, and when it could land no more; `None` if zeros may be of several.
+/// When the write of this value began, and when it ended; `None` if that write is ambiguous, as for zeros that were
+/// also written explicitly.
 fn life_of(place: u64, value: u64, writes: &[&LoggedWrite]) -> Option<(u64, Option<u64>)> {
     if value == 0 {
         let is_zeroed = writes.iter().any(|write| write.stamp == 0);

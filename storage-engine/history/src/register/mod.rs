@@ -28,14 +28,14 @@ pub use self::cut::Cut;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct OpId(pub u64);
 
-/// Who writes.
+/// The client that issues a write, and the process that serves it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Writer {
     pub client: u64,
-    /// The process that carries out what the client asked for.
+    /// The gateway process that executes the client's requests.
     pub process: u64,
-    /// The client is one open device from beginning to end: it never writes under two attachments that another one came
-    /// between.
+    /// Whether the client is a single open device, which never writes again once another attachment has replaced its
+    /// own.
     pub is_device: bool,
 }
 
@@ -50,21 +50,21 @@ impl From<u64> for Writer {
     }
 }
 
-/// The operation of a value that was acknowledged already.
+/// The operation id of a possible value whose write was already acknowledged.
 const NOBODY: OpId = OpId(0);
 
 #[derive(Clone, Copy, Debug)]
 struct Possible {
     op: OpId,
     value: u64,
-    /// From when on it can no longer land.
+    /// The time after which the write cannot take effect any more.
     closed_at: Option<u64>,
 }
 
 #[derive(Clone, Default)]
 struct Sector {
     base: u64,
-    /// When the base became what it is.
+    /// When `base` got its current value.
     base_at: u64,
     possible: Vec<Possible>,
 }
@@ -73,23 +73,23 @@ struct Write {
     writer: Writer,
     began: u64,
     sectors: Range<u64>,
-    /// The stamp of its first sector, rising by one a sector; 0 for zeros.
+    /// The stamp of the first sector, which rises by one per sector; 0 for a write of zeros.
     stamp: u64,
     is_shut_out: bool,
-    /// Its client has closed its connection.
+    /// Whether the write's client has closed its connection.
     has_left: bool,
 }
 
 struct Read {
     began: u64,
     sectors: Range<u64>,
-    /// What each sector held for sure when it began.
+    /// The value that each sector was known to have when the read began.
     base: Vec<u64>,
-    /// What a sector may have held beside.
+    /// The other values that a sector may have had during the read, as pairs of sector and value.
     more: Vec<(u64, u64)>,
 }
 
-/// What happened when, for the report of a failure.
+/// One event of the history, kept for failure reports.
 struct Line {
     at: u64,
     sectors: Range<u64>,
@@ -115,9 +115,9 @@ pub struct History {
     /// Writes of clients that are gone, and since when.
     orphans: BTreeMap<OpId, (Write, u64)>,
     reads: BTreeMap<OpId, Read>,
-    /// When each device was first told that a write was done.
+    /// For each device client, the time of its first acknowledged write.
     served: BTreeMap<u64, u64>,
-    /// Writes of which it is known, without a word from whoever carries them out, that they never landed, and where.
+    /// Pending writes that a read has proved never took effect, each with the sector that proves it.
     refuted: BTreeMap<OpId, u64>,
     op_last: u64,
     stamp_last: u64,
@@ -148,7 +148,7 @@ impl History {
         OpId(self.op_last)
     }
 
-    /// Stamps for so many sectors: the first of them.
+    /// Allocates one stamp for each of `sectors` sectors, and returns the first.
     pub fn stamps(&mut self, sectors: u64) -> u64 {
         let first = self.stamp_last + 1;
         self.stamp_last += sectors;
@@ -217,7 +217,7 @@ impl History {
         op
     }
 
-    /// The write was acknowledged.
+    /// Records that the write was acknowledged.
     pub fn acknowledge(&mut self, now: u64, op: OpId) {
         let write = self.writes.remove(&op).expect("a write under way");
         self.note(now, What::IsAcknowledged, op, &write);
@@ -237,7 +237,8 @@ impl History {
         }
     }
 
-    /// The write `by` was acknowledged: what can land no more closes, and where `by` wrote it is gone.
+    /// Fences the writes that cannot take effect after the acknowledgement of `by`, and rules out their values in the
+    /// sectors that `by` wrote.
     fn shut_out(&mut self, now: u64, by: &Write) {
         let served = &self.served;
         let is_older = |write: &Write, gone: Option<u64>| {
@@ -278,7 +279,7 @@ impl History {
         }
     }
 
-    /// The write failed: it may have landed before now, and will not later.
+    /// Records that the write failed: it may have taken effect already, but cannot later.
     pub fn fail(&mut self, now: u64, op: OpId) {
         let write = self.writes.remove(&op).expect("a write under way");
         self.note(now, What::Fails, op, &write);
@@ -287,12 +288,12 @@ impl History {
         }
     }
 
-    /// The client is gone, the process that it spoke to is not: what it had asked for may still land.
+    /// Records that a client has disconnected while its process lives on. Its pending writes may still take effect.
     pub fn left(&mut self, now: u64, client: u64) {
         self.orphan(now, What::IsLeft, |writer| writer.client == client);
     }
 
-    /// The process is gone, and all its clients with it; what it had asked for may still land.
+    /// Records that a process has died with all its clients. Its pending writes may still take effect.
     pub fn died(&mut self, now: u64, process: u64) {
         self.orphan(now, What::Dies, |writer| writer.process == process);
     }
@@ -306,10 +307,10 @@ impl History {
         }
     }
 
-    /// The connection of a write is gone without an answer, though the client's other connections go on: the write may
-    /// still land. `is_held` says that the server is known to have held the attachment for this very connection. Then
-    /// the write is shut out like that of a client that died. If not, the server may take the attachment later, for this
-    /// write: no other client's attachment shuts it out, and it stays possible for good.
+    /// Records that a write's connection broke without a reply, while the client's other connections continue. The
+    /// write may still take effect. If `is_held`, the server is known to have had the attachment for this very
+    /// connection, and the write is fenced like that of a dead client. Otherwise the server may attach later for this
+    /// write, so nothing fences it, and it stays possible forever.
     pub fn lost(&mut self, now: u64, op: OpId, is_held: bool) {
         let write = self.writes.remove(&op).expect("a write under way");
         self.note(now, What::Dies, op, &write);
@@ -335,12 +336,12 @@ impl History {
         op
     }
 
-    /// The read's client is gone, or was told an error.
+    /// Drops a read that has failed, or whose client is gone.
     pub fn forget_read(&mut self, op: OpId) {
         self.reads.remove(&op);
     }
 
-    /// The read returned these values, one a sector.
+    /// Checks the values that a read returned, one per sector.
     pub fn end_read(&mut self, now: u64, op: OpId, reader: u64, values: &[u64]) {
         let read = self.reads.remove(&op).expect("a read under way");
         assert_eq!(values.len(), read.base.len(), "a read of another length");
@@ -356,7 +357,7 @@ impl History {
     fn observe(&mut self, number: u64, value: u64, began: u64) {
         let sector = &mut self.sectors[place(number)];
         if began < sector.base_at {
-            // What was read may be older than what the sector is known to hold by now.
+            // The read began before the sector's last known change, so its value may be outdated.
             return;
         }
         let mut matching = sector.possible.iter().filter(|possible| possible.value == value);
@@ -367,7 +368,7 @@ impl History {
                 sector.base = value;
                 sector.possible.retain(|possible| possible.op != landed.op);
             }
-            // Zeros carry no stamp: they may be older than the zeroing that is possible. Nothing is decided.
+            // Zeros carry no stamp, so they may predate the pending write of zeros. The read decides nothing.
             Some(_) => return,
             None if sector.base != value => return,
             None => {}
@@ -376,11 +377,11 @@ impl History {
         let is_over = |possible: &mut Possible| possible.closed_at.is_some_and(|closed| closed < began);
         let over: Vec<OpId> = sector.possible.extract_if(.., is_over).map(|over| over.op).collect();
         if decided.is_some() {
-            // The others may have landed before what was read.
+            // The other writes may have taken effect before the one that was read.
             return;
         }
         for op in over {
-            // It began when the sector held what it still holds, and can land no more.
+            // The sector is unchanged since before this write began, and the write is fenced, so it never took effect.
             if self.writes.get(&op).is_some_and(|write| write.began > base_at) {
                 self.refuted.insert(op, number);
             }
@@ -395,7 +396,7 @@ impl History {
         sector.base == value || sector.possible.iter().any(|possible| possible.value == value)
     }
 
-    /// Everything that is known of a sector, in lines.
+    /// The history of a sector as text, one event per line.
     pub fn story_of(&self, sector: u64) -> String {
         let mut text = String::new();
         for line in self.log.iter().filter(|line| line.sectors.contains(&sector)) {
@@ -434,15 +435,15 @@ impl Sector {
     /// A write that began at `began` was acknowledged.
     fn landed(&mut self, now: u64, op: OpId, value: u64, began: u64) {
         let Some(own) = self.possible.iter().position(|possible| possible.op == op) else {
-            // It was seen already, or overwritten by what shut it out.
+            // A read has already observed the write, or the write that fenced it has overwritten it.
             return;
         };
         self.possible.swap_remove(own);
-        // What could no longer land when this write began has landed before it, if ever.
+        // Writes that were fenced before this one began took effect before it, if at all.
         self.possible
             .retain(|possible| possible.closed_at.is_none_or(|closed| closed >= began));
         if self.base_at > began {
-            // What is known to be here was learnt while this write was under way: it may be the later one.
+            // The base value changed while this write was in flight, so either may be the later one.
             self.possible.push(Possible {
                 op: NOBODY,
                 value: self.base,
