@@ -66,7 +66,7 @@ impl Checkpoint {
         // The chunks that another chunk points back to, which therefore cannot end a table.
         let mut inner: BTreeSet<(u64, u64)> = BTreeSet::new();
         for segment in segments {
-            let mut window: Window<'_> = Window::new(source, *segment);
+            let mut window = Window::new(source, *segment);
             for block in source.blocks_of(*segment) {
                 let blocks: Option<u32> = window.block(block).and_then(|first| chunk::table_blocks_of(&first));
                 if let Some(blocks) = blocks

@@ -52,7 +52,7 @@ pub(crate) fn walk(
     (first, durable_upto): (u64, u64),
     take: &mut dyn FnMut(Found),
 ) -> Result<(), NewerFormat> {
-    let mut walk: Walk<'_> = Walk {
+    let mut walk = Walk {
         source,
         take,
         delivered: first,
@@ -73,7 +73,7 @@ pub(crate) fn walk(
 
 impl Walk<'_> {
     fn segment(&mut self, own: &LogSegment, later: &[LogSegment]) -> Result<(), NewerFormat> {
-        let mut window: Window<'_> = Window::new(self.source, own.segment);
+        let mut window = Window::new(self.source, own.segment);
         let std::ops::Range { start, end } = self.source.blocks_of(own.segment);
         let (mut block, mut is_searching): (u64, bool) = (start + 1, false);
         while block < end {

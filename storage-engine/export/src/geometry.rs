@@ -75,7 +75,7 @@ mod tests {
     fn with_used_segments(layout: &Superblock, used: u32) -> Sparse {
         let places = (0..layout.regions).flat_map(|region| (0..used).map(move |segment| (region, segment)));
         let header = |(region, segment): (u8, u32)| {
-            let header: SegmentHeader = SegmentHeader {
+            let header = SegmentHeader {
                 disk: DISK.region(region),
                 segment,
                 head: HeadKind::Hot,

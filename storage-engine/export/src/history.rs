@@ -26,7 +26,7 @@ pub struct History {
 impl Replica {
     /// Replays the replica's whole log, including uncommitted entries.
     pub fn history(&self) -> History {
-        let mut history: History = History {
+        let mut history = History {
             end: self.state.clone(),
             changes: Vec::new(),
             lost: Vec::new(),
@@ -146,7 +146,7 @@ impl State {
         let index_of = |id: SnapshotId| Some(LogIndex(self.snapshots.iter().find(|own| own.id == id)?.at));
         let (is_new, revert): (bool, Option<Revert>) =
             (id > self.snapshot_last && index_of(id).is_none(), self.holder.revert());
-        let new: Snapshot = Snapshot {
+        let new = Snapshot {
             id,
             at,
             size_blocks: self.size_blocks,

@@ -119,7 +119,7 @@ impl Image<'_> {
         while let Some(leaf) = self.next_leaf(next) {
             let slots: Vec<(usize, Slot)> = self.slots(leaf);
             let mut lba: u64 = leaf * LEAF_SLOTS;
-            for run in slots.chunk_by(|(_, one), (_, next)| lie_together(*one, *next)) {
+            for run in slots.chunk_by(|(_, one), (_, next)| are_contiguous(*one, *next)) {
                 let mut blocks: Vec<Option<Bytes>> = match run[0].1 {
                     Slot::Data { block, .. } => self.region.source.read_each(block, run.len()),
                     _ => Vec::new(),
@@ -179,7 +179,7 @@ impl Image<'_> {
     }
 }
 
-const fn lie_together(one: Slot, next: Slot) -> bool {
+const fn are_contiguous(one: Slot, next: Slot) -> bool {
     matches!((one, next), (Slot::Data { block, .. }, Slot::Data { block: next, .. }) if block + 1 == next)
 }
 

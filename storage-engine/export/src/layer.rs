@@ -188,7 +188,7 @@ impl<'a> Layer<'a> {
             let Ok(header) = EntryHeader::decode(&entry.header) else {
                 continue;
             };
-            let is_fill: bool = matches!(header, EntryHeader::Fill { .. });
+            let is_fill = matches!(header, EntryHeader::Fill { .. });
             if matches!(header, EntryHeader::Zero { .. }) && *index <= self.at {
                 let (start, end): (u64, u64) = (own.start.max(blocks.start), own.end.min(blocks.end));
                 slots[(start - blocks.start) as usize..(end - blocks.start) as usize].fill(Slot::Zeros);

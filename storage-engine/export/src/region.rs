@@ -49,7 +49,7 @@ pub enum Logged {
 impl<'a> Region<'a> {
     /// Reads the region `disk`, which starts at byte `start` of the device.
     pub fn read(device: &'a dyn Device, disk: DiskId, start: u64, geometry: Geometry) -> Result<Self, NewerFormat> {
-        let source: Source<'a> = Source {
+        let source = Source {
             device,
             disk,
             start,
@@ -97,7 +97,7 @@ impl<'a> Region<'a> {
                 Replica::of_table(table, checkpoint.table.catching_up(table.group)),
             )
         });
-        let mut region: Self = Self {
+        let mut region = Self {
             source,
             replicas: replicas.collect(),
             witnesses: BTreeSet::new(),
@@ -140,7 +140,7 @@ impl<'a> Region<'a> {
             ..
         } = record
         {
-            let mut made: Replica = Replica::new(*group, *replica, *size_blocks, *base, members);
+            let mut made = Replica::new(*group, *replica, *size_blocks, *base, members);
             made.floor = Some(index.get()).filter(|floor| *floor != LOG_BASE);
             return self.create(made, sequence);
         }
@@ -161,7 +161,7 @@ impl<'a> Region<'a> {
                 header,
                 ..
             } => {
-                let entry: Entry = Entry {
+                let entry = Entry {
                     term: term.get(),
                     // A copy, so that it does not keep its frame's header in memory.
                     header: Bytes::copy_from_slice(header),

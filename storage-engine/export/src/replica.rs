@@ -230,7 +230,7 @@ impl Replica {
     }
 
     pub(crate) fn portion(&mut self, portion: &Portion, frame_block: u64, record: usize) {
-        let place: PortionPlace = PortionPlace {
+        let place = PortionPlace {
             transfer: self.transfers,
             record,
             frame_block,

@@ -46,8 +46,8 @@ impl LogSegment {
 
 impl Segments {
     pub(crate) fn read(source: Source<'_>) -> Result<Self, NewerFormat> {
-        let mut found: Self = Self::default();
-        let mut follows_unused: bool = false;
+        let mut found = Self::default();
+        let mut follows_unused = false;
         for segment in 0..source.geometry.segment_count {
             if found.identify(source, segment)? {
                 follows_unused = false;
@@ -101,7 +101,7 @@ impl Segments {
     /// Scans the rest of a segment for a frame, and returns whether it found one. Frames of the segment's latest use
     /// come first.
     fn search(&mut self, source: Source<'_>, segment: u32) -> Result<bool, NewerFormat> {
-        let mut window: Window<'_> = Window::new(source, segment);
+        let mut window = Window::new(source, segment);
         for block in source.blocks_of(segment).skip(2) {
             if let Some(frame) = window.frame(block)? {
                 self.log.push(LogSegment::of_frame(segment, &frame.info));

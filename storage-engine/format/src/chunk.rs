@@ -147,7 +147,7 @@ pub fn decode(bytes: &Bytes) -> Result<(ChunkInfo, Bytes), FormatError> {
 
 /// The length in blocks that a chunk of a table announces in its first block. Nothing is verified: it says how much to [`decode`].
 pub fn table_blocks_of(first_block: &[u8]) -> Option<u32> {
-    let mut reader: Reader<'_> = Reader::new(STRUCTURE, first_block);
+    let mut reader = Reader::new(STRUCTURE, first_block);
     reader.magic(MAGIC).ok()?;
     reader.take("checksum and version", 6).ok()?;
     let is_table: bool = reader.u16("kind").ok()? == 2;

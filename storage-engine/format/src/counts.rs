@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn an_earlier_release_sees_only_empty_ranges() {
-        let slots: SlotCount = SlotCount {
+        let slots = SlotCount {
             group: GroupId(u64::MAX),
             owner: u64::MAX,
             interval: u64::MAX,

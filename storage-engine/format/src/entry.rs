@@ -472,7 +472,7 @@ impl<'a> View<'a> {
     }
 
     fn take_fill(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
-        let lba: Lba = Lba(reader.u64("first block")?);
+        let lba = Lba(reader.u64("first block")?);
         let skip: u64 = reader.u64("blocks skipped")?;
         let crcs: BlockCrcs<'a> = match reader.remaining() {
             0 => BlockCrcs { encoded: &[] },

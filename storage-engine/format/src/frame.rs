@@ -244,7 +244,7 @@ impl FrameRecord {
                 buffer.put_u64_le(term.0);
                 buffer.put_u64_le(index.0);
                 buffer.put_u32_le(*payload_offset);
-                buffer.put_u32_le(0); // room for the birth epoch's place
+                buffer.put_u32_le(0); // reserved
                 buffer.put_slice(header);
             }
             Self::HardState {

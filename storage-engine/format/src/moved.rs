@@ -58,7 +58,7 @@ pub fn decode_stamped(body: &[u8]) -> Result<(Vec<MovedBlocks>, Vec<Stamp>), For
         return Ok((decode(body)?, Vec::new()));
     };
     let runs: Vec<MovedBlocks> = decode(&body[..count * RUN_BYTES])?;
-    let mut reader: Reader<'_> = Reader::new(STRUCTURE, &body[(count + 1) * RUN_BYTES..]);
+    let mut reader = Reader::new(STRUCTURE, &body[(count + 1) * RUN_BYTES..]);
     let take = |_| {
         Ok(Stamp {
             birth: reader.u48("birth")?,

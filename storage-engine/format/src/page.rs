@@ -226,7 +226,7 @@ impl LeafPage {
     /// Decodes exactly one page.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let encoded: EncodedPage<'_> = EncodedPage::open(bytes)?;
-        let mut page: Self = Self::new(encoded.key);
+        let mut page = Self::new(encoded.key);
         page.heads.reserve(encoded.run_count);
         page.crcs
             .reserve((encoded.runs.0.len() - encoded.run_count * RUN_HEAD_BYTES) / 4);
@@ -370,7 +370,7 @@ impl<'a> EncodedPage<'a> {
                 (rest, next) = (behind, next + 1);
                 continue;
             }
-            let mut reader: Reader<'_> = Reader::new(STRUCTURE, rest);
+            let mut reader = Reader::new(STRUCTURE, rest);
             let Head {
                 first,
                 count,

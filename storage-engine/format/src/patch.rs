@@ -216,7 +216,7 @@ impl Patch {
         }
         let mut slots: Vec<PatchSlot> = Vec::with_capacity(count);
         for _ in 0..count {
-            let own: PatchSlot = PatchSlot {
+            let own = PatchSlot {
                 head: reader.u16("patched slot")?,
                 block: narrow(reader.u48("block")?),
                 birth: narrow(reader.u48("birth")?),

@@ -296,7 +296,7 @@ impl Table {
 
     /// Decodes a table. Headers of kept entries are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, FormatError> {
-        let mut reader: Reader<'_> = Reader::new(STRUCTURE, bytes);
+        let mut reader = Reader::new(STRUCTURE, bytes);
         let mut table: Self = Self::take_head(&mut reader, bytes)?;
         if table.directory.is_none() {
             table.leaves = take_list(&mut reader, "leaf count", LEAF_BYTES, take_leaf)?;
@@ -307,7 +307,7 @@ impl Table {
 
     /// Decodes everything but the leaves from the first bytes of a table, and returns the byte range of the leaves too.
     pub fn decode_head(bytes: &Bytes) -> Result<(Self, std::ops::Range<usize>), FormatError> {
-        let mut reader: Reader<'_> = Reader::new(STRUCTURE, bytes);
+        let mut reader = Reader::new(STRUCTURE, bytes);
         let table: Self = Self::take_head(&mut reader, bytes)?;
         let count: usize = match table.directory {
             Some(_) => 0,
@@ -477,7 +477,7 @@ fn take_leaf(reader: &mut Reader<'_>) -> Result<LeafPlace, FormatError> {
 impl PagePlace {
     /// Reads the rest of a page's location, whose `block` the caller has already read.
     pub(crate) fn take(reader: &mut Reader<'_>, block: u64) -> Result<Self, FormatError> {
-        let page: Self = Self {
+        let page = Self {
             block,
             at: reader.u16("place of the page")?,
             bytes: reader.u16("length of the page")?,

@@ -6,7 +6,7 @@ use crate::rng::Rng;
 
 /// Fills `out` with incompressible bytes that depend only on the seed.
 pub fn fill(seed: u64, out: &mut [u8]) {
-    let mut rng: Rng = Rng::new(seed);
+    let mut rng = Rng::new(seed);
     let (words, rest): (&mut [[u8; 8]], &mut [u8]) = out.as_chunks_mut();
     words.fill_with(|| rng.draw().to_le_bytes());
     rest.copy_from_slice(&rng.draw().to_le_bytes()[..rest.len()]);

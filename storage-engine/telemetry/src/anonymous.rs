@@ -34,7 +34,7 @@ impl<'a> Series<'a> {
         let mut labels: Vec<(&str, &str)> = Vec::new();
         while !rest.starts_with('}') {
             let (label, after): (&str, &str) = rest.split_once("=\"")?;
-            let mut is_escaped: bool = false;
+            let mut is_escaped = false;
             let end: usize = after.find(|next: char| {
                 let is_end: bool = next == '"' && !is_escaped;
                 is_escaped = next == '\\' && !is_escaped;

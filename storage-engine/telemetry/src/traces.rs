@@ -24,7 +24,7 @@ const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORT
 const TARGET: &str = "cairn_telemetry";
 
 /// Whether a collector is configured.
-static IS_WANTED: AtomicBool = AtomicBool::new(false);
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// The exporter of spans to the collector. It flushes pending spans when it is dropped.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Traces {
     }
 
     fn with(provider: SdkTracerProvider, runtime: Option<Runtime>) -> Self {
-        IS_WANTED.store(true, Ordering::Relaxed);
+        IS_ENABLED.store(true, Ordering::Relaxed);
         Self {
             provider,
             _runtime: runtime,
@@ -110,7 +110,7 @@ impl Injector for Write<'_> {
 /// The span of an incoming call, as a child of the caller's span if the headers name one. It is disabled if tracing is
 /// off.
 pub fn answering(method: &str, headers: &HeaderMap<HeaderValue>) -> Span {
-    if !IS_WANTED.load(Ordering::Relaxed) {
+    if !IS_ENABLED.load(Ordering::Relaxed) {
         return Span::none();
     }
     let span = tracing::info_span!(
@@ -136,7 +136,7 @@ pub fn answered(span: &Span, code: Code) {
 
 /// A client interceptor that adds the current trace context to an outgoing call. It never fails.
 pub fn asking(mut request: Request<()>) -> Result<Request<()>, Status> {
-    if IS_WANTED.load(Ordering::Relaxed) {
+    if IS_ENABLED.load(Ordering::Relaxed) {
         let context = Span::current().context();
         TraceContextPropagator::new().inject_context(&context, &mut Write(request.metadata_mut()));
     }

@@ -35,7 +35,7 @@ const REFUSAL: [u8; 26] = [
 /// The most bytes that are drained from a refused client.
 const REFUSED_BYTES_MAX: u64 = 64 << 10;
 /// The error for a plaintext client that is not admitted.
-const UNNAMED: &str = "it does not identify itself";
+const UNAUTHENTICATED: &str = "it does not identify itself";
 /// The timeout for sending the refusal and draining the connection.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
@@ -96,13 +96,13 @@ pub async fn accept(
     plain: PlainFrom,
     issuer: Option<&Issuer>,
 ) -> io::Result<Option<Accepted>> {
-    match enter(stream, credentials, plain, |current| &current.server, issuer).await? {
-        Entered::In(accepted) => Ok(Some(accepted)),
-        Entered::Served => Ok(None),
-        Entered::Unnamed(mut stranger) => {
+    match admit(stream, credentials, plain, |current| &current.server, issuer).await? {
+        Admission::Admitted(accepted) => Ok(Some(accepted)),
+        Admission::Enrolled => Ok(None),
+        Admission::Unauthenticated(mut client) => {
             // The refusal is best-effort: the connection is closed either way.
-            let _ = tokio::time::timeout(REFUSAL_TIME, refuse(&mut stranger)).await;
-            Err(io::Error::other(UNNAMED))
+            let _ = tokio::time::timeout(REFUSAL_TIME, refuse(&mut client)).await;
+            Err(io::Error::other(UNAUTHENTICATED))
         }
     }
 }
@@ -113,29 +113,29 @@ pub async fn accept_link(
     credentials: Option<&Credentials>,
     plain: PlainFrom,
 ) -> io::Result<Accepted> {
-    match enter(stream, credentials, plain, |current| &current.link_server, None).await? {
-        Entered::In(accepted) => Ok(accepted),
-        Entered::Served | Entered::Unnamed(_) => Err(io::Error::other(UNNAMED)),
+    match admit(stream, credentials, plain, |current| &current.link_server, None).await? {
+        Admission::Admitted(accepted) => Ok(accepted),
+        Admission::Enrolled | Admission::Unauthenticated(_) => Err(io::Error::other(UNAUTHENTICATED)),
     }
 }
 
 /// The outcome of authenticating a new connection.
-enum Entered {
+enum Admission {
     /// The client is admitted.
-    In(Accepted),
+    Admitted(Accepted),
     /// The client came with a join token, and has been answered.
-    Served,
+    Enrolled,
     /// The client uses plaintext, which is not allowed from its address.
-    Unnamed(TcpStream),
+    Unauthenticated(TcpStream),
 }
 
-async fn enter(
+async fn admit(
     stream: TcpStream,
     credentials: Option<&Credentials>,
     plain: PlainFrom,
     server: fn(&Current) -> &Arc<ServerConfig>,
     issuer: Option<&Issuer>,
-) -> io::Result<Entered> {
+) -> io::Result<Admission> {
     if begins_with_tls(&stream).await? {
         let credentials =
             credentials.ok_or_else(|| io::Error::other("it wants TLS, and [tls] is not configured here"))?;
@@ -149,19 +149,19 @@ async fn enter(
         if let Some(issuer) = issuer.filter(|_| has_token) {
             let server = issuer.server(&current.identity)?;
             issuer.enrol(hello.into_stream(server).await?).await?;
-            return Ok(Entered::Served);
+            return Ok(Admission::Enrolled);
         }
         let greeted = hello.into_stream(Arc::clone(server(&current))).await;
         let stream = greeted.map_err(dates::dated)?;
         let identity = identify(stream.get_ref().1, &current)?;
         let accepted = Accepted::new(Either::Right(Box::new(stream)), address, Some(identity));
-        return Ok(Entered::In(accepted));
+        return Ok(Admission::Admitted(accepted));
     }
     let address = stream.peer_addr()?;
     Ok(if plain.takes_at(address, stream.local_addr()?) {
-        Entered::In(Accepted::new(Either::Left(stream), address, None))
+        Admission::Admitted(Accepted::new(Either::Left(stream), address, None))
     } else {
-        Entered::Unnamed(stream)
+        Admission::Unauthenticated(stream)
     })
 }
 

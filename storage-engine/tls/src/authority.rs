@@ -19,7 +19,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::identity::{self, Identity, Role, SCHEME};
 use crate::pem::{self, PemError};
-use crate::request::PublicKey;
+use crate::public_key::PublicKey;
 
 /// The DNS name that all servers of metrics share, and the `serverName` of the chart's monitors.
 pub const METRICS_NAME: &str = "cairn-metrics";
@@ -305,7 +305,7 @@ impl Authority {
 
 /// Whether the key of `root` has signed a certificate that is valid at `time`.
 pub(crate) fn has_signed(root: CertificateDer<'_>, certificate: &CertificateDer<'_>, time: i64) -> bool {
-    let mut roots: RootCertStore = RootCertStore::empty();
+    let mut roots = RootCertStore::empty();
     if roots.add(root).is_err() {
         return false;
     }

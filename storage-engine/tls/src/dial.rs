@@ -70,7 +70,7 @@ impl Connector {
         let connector = TlsConnector::from(credentials.current().client.clone());
         match connector.connect(any_engine(), stream).await {
             Ok(stream) => Ok(TokioIo::new(Either::Right(Box::new(stream)))),
-            Err(error) if speaks_plainly(&error) => {
+            Err(error) if is_plaintext_server(&error) => {
                 if self.is_closed_network || is_trusted_neighbour(peer) {
                     return Ok(TokioIo::new(Either::Left(dial(peer).await?)));
                 }
@@ -125,7 +125,7 @@ async fn first_to_answer(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 }
 
 /// Whether a handshake error means that the server does not use TLS: it sent an HTTP/2 frame, or closed the connection.
-fn speaks_plainly(error: &io::Error) -> bool {
+fn is_plaintext_server(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match cause {
         Some(rustls::Error::InvalidMessage(_)) => true,

@@ -25,9 +25,9 @@ pub mod local_sockets;
 pub mod pem;
 pub mod private;
 #[cfg(feature = "connections")]
-mod rejection;
+mod public_key;
 #[cfg(feature = "connections")]
-mod request;
+mod rejection;
 #[cfg(feature = "connections")]
 pub mod scrape;
 #[cfg(feature = "connections")]
@@ -51,9 +51,9 @@ pub use enrol::{DAYS, Enrolled, Issuer, JoinToken, NoToken};
 #[cfg(feature = "connections")]
 pub use identity::{Identity, IdentityError, Role};
 #[cfg(feature = "connections")]
-pub use rejection::Rejection;
+pub use public_key::{PublicKey, is_issued_by, is_valid_now, new_key, public_half};
 #[cfg(feature = "connections")]
-pub use request::{PublicKey, is_issued_by, is_valid_now, new_key, public_half};
+pub use rejection::Rejection;
 #[cfg(feature = "connections")]
 pub use validity::Validity;
 #[cfg(feature = "connections")]

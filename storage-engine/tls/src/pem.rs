@@ -141,7 +141,7 @@ pub fn open_private(options: &mut OpenOptions, path: &Path) -> std::io::Result<s
         let ended: Output = Command::new("icacls").arg(path).args(rights).output()?;
         if !ended.status.success() {
             let said = String::from_utf8_lossy(&ended.stderr);
-            let what: String = format!("it cannot be closed to other users: {}", said.trim());
+            let what = format!("it cannot be closed to other users: {}", said.trim());
             return Err(std::io::Error::other(what));
         }
     }

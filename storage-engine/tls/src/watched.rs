@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::pem::{self, Stamp};
 
 /// The shortest interval between two checks of the files. They are checked only when the value is used.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A value that is read from files, and reloaded when they change.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct Watched<T> {
     stamps: Vec<Stamp>,
     /// The stamps of files that failed to load, so that the error is logged only once.
     refused: Option<Vec<Stamp>>,
-    looked: Instant,
+    polled_at: Instant,
 }
 
 impl<T> Watched<T> {
@@ -30,7 +30,7 @@ impl<T> Watched<T> {
             files,
             stamps,
             refused: None,
-            looked: Instant::now(),
+            polled_at: Instant::now(),
         })
     }
 
@@ -41,8 +41,8 @@ impl<T> Watched<T> {
 
     /// The current value, reloaded if the files have changed. If they cannot be loaded, the previous value stays.
     pub fn get<E: Display>(&mut self, read: impl FnOnce() -> Result<T, E>) -> &T {
-        if self.looked.elapsed() >= LOOK_EVERY {
-            self.looked = Instant::now();
+        if self.polled_at.elapsed() >= POLL_INTERVAL {
+            self.polled_at = Instant::now();
             let stamps = stamps(&self.files);
             if stamps != self.stamps {
                 self.renew(stamps, read());

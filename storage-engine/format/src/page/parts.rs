@@ -54,7 +54,7 @@ impl EncodedPage<'_> {
             }
             offset += run.bytes;
         }
-        let mut parts: PageParts = PageParts::default();
+        let mut parts = PageParts::default();
         parts[0] = tag(place);
         for (words, extent) in parts[1..].as_chunks_mut().0.iter_mut().zip(extents) {
             let Some((slots, offset)) = extent else { continue };

@@ -156,7 +156,7 @@ impl Decoder<'_> {
                     .reader
                     .out_of_range("first leaf", leaves.start, "rising ranges within 2^51 blocks"));
             }
-            let mut slots: SlotMask = SlotMask::default();
+            let mut slots = SlotMask::default();
             for word in &mut slots.0 {
                 *word = self.reader.u64("mask")?;
             }

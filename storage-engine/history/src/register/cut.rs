@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::{History, OpId, What, value_at};
+use super::{EventKind, History, OpId, value_at};
 
 /// A snapshot under test: the interval in which it was taken, and the values that its sectors may have.
 #[derive(Clone)]
@@ -87,9 +87,9 @@ impl History {
 
     /// Checks that all values read from the snapshot so far belong to a single instant.
     pub fn check_one_moment(&self, cut: &Cut) {
-        let told = self.told();
+        let logged_writes = self.logged_writes();
         let mut writes_of: BTreeMap<u64, Vec<&LoggedWrite>> = BTreeMap::new();
-        for write in &told {
+        for write in &logged_writes {
             for place in write.sectors.clone() {
                 writes_of.entry(place).or_default().push(write);
             }
@@ -131,10 +131,10 @@ impl History {
         );
     }
 
-    fn told(&self) -> Vec<LoggedWrite> {
-        let mut told: BTreeMap<OpId, LoggedWrite> = BTreeMap::new();
+    fn logged_writes(&self) -> Vec<LoggedWrite> {
+        let mut logged_writes: BTreeMap<OpId, LoggedWrite> = BTreeMap::new();
         for line in &self.log {
-            let write = told.entry(line.op).or_insert_with(|| LoggedWrite {
+            let write = logged_writes.entry(line.op).or_insert_with(|| LoggedWrite {
                 began: line.at,
                 ended: None,
                 acknowledged: None,
@@ -142,12 +142,12 @@ impl History {
                 stamp: line.stamp,
             });
             match line.what {
-                What::IsAcknowledged => (write.ended, write.acknowledged) = (Some(line.at), Some(line.at)),
-                What::Fails => write.ended = Some(line.at),
-                What::Begins | What::IsLeft | What::Dies => {}
+                EventKind::IsAcknowledged => (write.ended, write.acknowledged) = (Some(line.at), Some(line.at)),
+                EventKind::Fails => write.ended = Some(line.at),
+                EventKind::Begins | EventKind::IsLeft | EventKind::Dies => {}
             }
         }
-        told.into_values().collect()
+        logged_writes.into_values().collect()
     }
 }
 

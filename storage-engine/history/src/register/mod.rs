@@ -75,7 +75,7 @@ struct Write {
     sectors: Range<u64>,
     /// The stamp of the first sector, which rises by one per sector; 0 for a write of zeros.
     stamp: u64,
-    is_shut_out: bool,
+    is_fenced: bool,
     /// Whether the write's client has closed its connection.
     has_left: bool,
 }
@@ -90,17 +90,17 @@ struct Read {
 }
 
 /// One event of the history, kept for failure reports.
-struct Line {
+struct Event {
     at: u64,
     sectors: Range<u64>,
-    what: What,
+    what: EventKind,
     client: u64,
     stamp: u64,
     op: OpId,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum What {
+enum EventKind {
     Begins,
     IsAcknowledged,
     Fails,
@@ -121,7 +121,7 @@ pub struct History {
     refuted: BTreeMap<OpId, u64>,
     op_last: u64,
     stamp_last: u64,
-    log: Vec<Line>,
+    log: Vec<Event>,
     pub acknowledged: u64,
     pub checked: u64,
 }
@@ -155,8 +155,8 @@ impl History {
         first
     }
 
-    fn note(&mut self, at: u64, what: What, op: OpId, write: &Write) {
-        self.log.push(Line {
+    fn note(&mut self, at: u64, what: EventKind, op: OpId, write: &Write) {
+        self.log.push(Event {
             at,
             sectors: write.sectors.clone(),
             what,
@@ -209,10 +209,10 @@ impl History {
             began: now,
             sectors,
             stamp,
-            is_shut_out: false,
+            is_fenced: false,
             has_left: false,
         };
-        self.note(now, What::Begins, op, &write);
+        self.note(now, EventKind::Begins, op, &write);
         self.writes.insert(op, write);
         op
     }
@@ -220,7 +220,7 @@ impl History {
     /// Records that the write was acknowledged.
     pub fn acknowledge(&mut self, now: u64, op: OpId) {
         let write = self.writes.remove(&op).expect("a write under way");
-        self.note(now, What::IsAcknowledged, op, &write);
+        self.note(now, EventKind::IsAcknowledged, op, &write);
         self.acknowledged += 1;
         if let Some(sector) = self.refuted.remove(&op) {
             panic!(
@@ -231,7 +231,7 @@ impl History {
         for (offset, sector) in (0..).zip(self.sectors_of(&write.sectors)) {
             sector.landed(now, op, value_at(write.stamp, offset), write.began);
         }
-        self.shut_out(now, &write);
+        self.fence(now, &write);
         if write.writer.is_device {
             self.served.entry(write.writer.client).or_insert(now);
         }
@@ -239,19 +239,19 @@ impl History {
 
     /// Fences the writes that cannot take effect after the acknowledgement of `by`, and rules out their values in the
     /// sectors that `by` wrote.
-    fn shut_out(&mut self, now: u64, by: &Write) {
+    fn fence(&mut self, now: u64, by: &Write) {
         let served = &self.served;
         let is_older = |write: &Write, gone: Option<u64>| {
             let served = served.get(&write.writer.client).filter(|_| write.writer.is_device);
             let is_device_older = served.is_some_and(|served| *served < by.began);
             let is_gone_longer = gone.is_some_and(|gone| gone < by.began);
-            write.writer.process != by.writer.process && !write.is_shut_out && (is_device_older || is_gone_longer)
+            write.writer.process != by.writer.process && !write.is_fenced && (is_device_older || is_gone_longer)
         };
-        let mut shut: Vec<(OpId, Range<u64>)> = Vec::new();
+        let mut fenced: Vec<(OpId, Range<u64>)> = Vec::new();
         for (op, write) in &mut self.writes {
             if is_older(write, None) {
-                write.is_shut_out = true;
-                shut.push((*op, write.sectors.clone()));
+                write.is_fenced = true;
+                fenced.push((*op, write.sectors.clone()));
             }
         }
         let mut replaced: Vec<OpId> = Vec::new();
@@ -261,14 +261,14 @@ impl History {
             }
             let is_kept = !is_older(write, Some(*gone));
             if !is_kept {
-                shut.push((*op, write.sectors.clone()));
+                fenced.push((*op, write.sectors.clone()));
             }
             is_kept
         });
         for sector in self.sectors_of(&by.sectors) {
             sector.possible.retain(|possible| !replaced.contains(&possible.op));
         }
-        for (op, sectors) in shut {
+        for (op, sectors) in fenced {
             for (place, sector) in sectors.clone().zip(self.sectors_of(&sectors)) {
                 if by.sectors.contains(&place) {
                     sector.possible.retain(|possible| possible.op != op);
@@ -282,7 +282,7 @@ impl History {
     /// Records that the write failed: it may have taken effect already, but cannot later.
     pub fn fail(&mut self, now: u64, op: OpId) {
         let write = self.writes.remove(&op).expect("a write under way");
-        self.note(now, What::Fails, op, &write);
+        self.note(now, EventKind::Fails, op, &write);
         for sector in self.sectors_of(&write.sectors) {
             sector.close(op, now);
         }
@@ -290,18 +290,18 @@ impl History {
 
     /// Records that a client has disconnected while its process lives on. Its pending writes may still take effect.
     pub fn left(&mut self, now: u64, client: u64) {
-        self.orphan(now, What::IsLeft, |writer| writer.client == client);
+        self.orphan(now, EventKind::IsLeft, |writer| writer.client == client);
     }
 
     /// Records that a process has died with all its clients. Its pending writes may still take effect.
     pub fn died(&mut self, now: u64, process: u64) {
-        self.orphan(now, What::Dies, |writer| writer.process == process);
+        self.orphan(now, EventKind::Dies, |writer| writer.process == process);
     }
 
-    fn orphan(&mut self, now: u64, what: What, is_gone: impl Fn(Writer) -> bool) {
+    fn orphan(&mut self, now: u64, what: EventKind, is_gone: impl Fn(Writer) -> bool) {
         let gone: Vec<(OpId, Write)> = self.writes.extract_if(.., |_, write| is_gone(write.writer)).collect();
         for (op, mut write) in gone {
-            write.has_left = matches!(what, What::IsLeft);
+            write.has_left = matches!(what, EventKind::IsLeft);
             self.note(now, what, op, &write);
             self.orphans.insert(op, (write, now));
         }
@@ -313,7 +313,7 @@ impl History {
     /// write, so nothing fences it, and it stays possible forever.
     pub fn lost(&mut self, now: u64, op: OpId, is_held: bool) {
         let write = self.writes.remove(&op).expect("a write under way");
-        self.note(now, What::Dies, op, &write);
+        self.note(now, EventKind::Dies, op, &write);
         if is_held {
             self.orphans.insert(op, (write, now));
         }
@@ -400,7 +400,7 @@ impl History {
     pub fn story_of(&self, sector: u64) -> String {
         let mut text = String::new();
         for line in self.log.iter().filter(|line| line.sectors.contains(&sector)) {
-            let Line {
+            let Event {
                 at,
                 sectors,
                 what,
