@@ -39,7 +39,7 @@ pub fn verify(payload: &[u8], crcs: &[u32]) -> Result<(), BlockMismatch> {
     verify_with(payload, crcs.iter().copied())
 }
 
-/// As [`verify`], for checksums that are still in encoded form.
+/// Checks each block of `payload` against its checksum, like [`verify`], but takes the checksums from an iterator.
 pub fn verify_with(payload: &[u8], crcs: impl ExactSizeIterator<Item = u32>) -> Result<(), BlockMismatch> {
     let blocks = crcs.len();
     if payload.len() != blocks * BLOCK_SIZE as usize {

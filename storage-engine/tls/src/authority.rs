@@ -72,7 +72,7 @@ pub enum Standing {
 pub struct Issued {
     /// The certificate.
     pub certificate: String,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: String,
 }
 
@@ -165,7 +165,7 @@ impl Authority {
         })
     }
 
-    /// Whether the authority's key has signed a certificate that is valid at `time`.
+    /// Whether this CA's key has signed a certificate that is valid at `time`.
     fn has_signed(&self, certificate: &CertificateDer<'_>, time: i64) -> bool {
         has_signed(self.own.clone(), certificate, time)
     }
@@ -239,7 +239,8 @@ impl Authority {
         self.certify(identity, days, &rcgen::SubjectPublicKeyInfo::from_der(&key.0)?)
     }
 
-    /// As [`Self::issue`], with exactly these names and addresses of hosts. Cairn's own programs check none, but scrapers and NBD clients do.
+    /// Issues a key and a certificate with exactly these host names and IP addresses. Cairn's own programs ignore them,
+    /// but scrapers and NBD clients check them.
     ///
     /// # Errors
     /// If a host is neither a DNS name nor an IP address, or the CA's key cannot sign.
@@ -247,7 +248,7 @@ impl Authority {
         self.issue_from(identity, days, hosts, OffsetDateTime::now_utc())
     }
 
-    /// As [`Self::issue`], with the hosts of the certificate that it replaces.
+    /// Issues a new key and a certificate that keeps the host names of the `old` one.
     pub fn renew(&self, identity: &Identity, days: u32, old: &CertificateDer<'_>) -> Result<Issued, AuthorityError> {
         let mut own: Vec<String> = hosts_of(old);
         // The CA may have changed to one that must not sign the metrics name, so `hosts_for` decides again.

@@ -55,8 +55,7 @@ impl Connector {
         Some(dates::own(current.begins_unix_s, current.ends_unix_s))
     }
 
-    /// The seconds until the client certificate expires, if there is one and it [expires
-    /// soon](crate::Validity::ends_soon_in_s).
+    /// The seconds until the client certificate expires, if there is one and it expires soon.
     pub fn ends_soon_in_s(&self) -> Option<i64> {
         self.credentials.as_ref()?.current().validity().ends_soon_in_s()
     }

@@ -14,7 +14,7 @@ fn hex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(byte).collect()
 }
 
-/// The cipher as this processor has it, and as those have it that lack the instructions for which there is code of its own.
+/// The cipher with this CPU's fastest code, and with the portable code for CPUs without VAES.
 fn both_ciphers(key: &DataKey) -> [VolumeCipher; 2] {
     let plain = VolumeCipher {
         #[cfg(target_arch = "x86_64")]
