@@ -9,7 +9,7 @@ use cairn_core::event::{Command, CommandError, CommandReply, DiskFault, Effect, 
 use cairn_reactor::{Failure, ReactorHandle};
 
 use crate::common;
-use crate::common::{Bench, DISK_SIZE, Fake};
+use crate::common::{Bench, DISK_SIZE, Fake, stop};
 
 /// Writes the buffers given at the start, and then reads the given range back.
 fn write_then_read(
@@ -44,8 +44,7 @@ fn write_then_read(
     let (reactor, _) = bench.start("disk", machine);
     reactor.command(Command::Inspect, Box::new(|_| ()));
     let (written, read) = results.recv_timeout(common::TIMEOUT).unwrap();
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
     (written, read, reactor)
 }
 

@@ -18,7 +18,7 @@ use cairn_reactor::{Dialling, ReactorHandle};
 
 use crate::common;
 use crate::common::certified::{Certified, Short};
-use crate::common::{Bench, Fake, accept_links, until};
+use crate::common::{Bench, Fake, accept_links, stop, until};
 
 fn write_request(request: u64, payload: Bytes) -> PeerMessage {
     let block_crcs = payload.chunks(4096).map(cairn_format::checksum::crc32c).collect();
@@ -69,6 +69,10 @@ fn next(events: &mpsc::Receiver<Event>, mut wanted: impl FnMut(&Event) -> bool) 
             return event;
         }
     }
+}
+
+fn wait_until_up(events: &mpsc::Receiver<Event>, peer: DiskId) {
+    next(events, |event| matches!(event, Event::PeerUp(up) if *up == peer));
 }
 
 fn propose(reactor: &ReactorHandle, data: Bytes) {
@@ -152,10 +156,7 @@ fn cross(certified: Option<&Certified>) {
     sender
         .set_peer(receiver_id, receiver_address, tls("a", "b"), Dialling::Always)
         .unwrap();
-    next(
-        &sender_events,
-        |event| matches!(event, Event::PeerUp(peer) if *peer == receiver_id),
-    );
+    wait_until_up(&sender_events, receiver_id);
     until("the link back stands", || {
         receiver
             .counters()
@@ -177,14 +178,8 @@ fn cross(certified: Option<&Certified>) {
         });
     }
     for reactor in [&sender, &receiver] {
-        reactor.stop();
-        reactor.join().unwrap();
-        assert_eq!(
-            reactor.counters().arena_bytes_used.load(Ordering::Relaxed),
-            0,
-            "every buffer came back"
-        );
-        assert_eq!(reactor.counters().heap_bytes_used.load(Ordering::Relaxed), 0);
+        stop(reactor);
+        common::assert_buffers_returned(reactor);
     }
 }
 
@@ -212,10 +207,8 @@ fn a_link_whose_keys_have_encrypted_enough_is_made_anew() {
         propose(&sender, Bytes::from(vec![5; 4096]));
         next(&sent, |event| matches!(event, Event::PeerDown(_)));
     }
-    for reactor in [&sender, &receiver] {
-        reactor.stop();
-        reactor.join().unwrap();
-    }
+    stop(&sender);
+    stop(&receiver);
 }
 
 #[test]
@@ -228,22 +221,15 @@ fn a_peer_that_goes_comes_back_when_it_can_be_dialled_again() {
     let address = accept_links(move |socket, _| sockets.send(socket).unwrap());
     sender.set_peer(peer, address, None, Dialling::Always).unwrap();
     for _ in 0..3 {
-        next(
-            &sender_events,
-            |event| matches!(event, Event::PeerUp(up) if *up == peer),
-        );
+        wait_until_up(&sender_events, peer);
         drop(accepted.recv().unwrap());
         next(
             &sender_events,
             |event| matches!(event, Event::PeerDown(down) if *down == peer),
         );
     }
-    next(
-        &sender_events,
-        |event| matches!(event, Event::PeerUp(up) if *up == peer),
-    );
-    sender.stop();
-    sender.join().unwrap();
+    wait_until_up(&sender_events, peer);
+    stop(&sender);
 }
 
 #[test]
@@ -263,8 +249,7 @@ fn only_the_engine_that_has_the_disk_is_linked_with() {
     until("the impostor is named", || {
         String::from_utf8_lossy(&log().lock().unwrap()).contains("it is prod/engine/b, not engine c of cluster prod")
     });
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -301,13 +286,12 @@ fn an_engine_that_does_not_speak_tls_is_linked_with_plainly_only_where_that_is_a
     reactor
         .set_peer(peer, address, Some(certified.link("a", "b", true)), Dialling::Always)
         .unwrap();
-    next(&sent, |event| matches!(event, Event::PeerUp(up) if *up == peer));
+    wait_until_up(&sent, peer);
     // The acceptor tells of a greeting only after it has answered it.
     let first = greeted.iter().flatten().take(1);
     let said: Vec<bool> = first.chain(greeted.try_iter().flatten()).collect();
     assert_eq!(said, [true], "it says that it has tried");
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -328,8 +312,7 @@ fn a_refused_greeting_is_logged_with_its_reason() {
     until("the refusal is logged", || {
         String::from_utf8_lossy(&log().lock().unwrap()).contains("it belongs to another cluster")
     });
-    sender.stop();
-    sender.join().unwrap();
+    stop(&sender);
 }
 
 /// A pair of connected TCP sockets.
@@ -381,8 +364,7 @@ fn garbage_from_a_peer_closes_its_link_only_and_names_peer_and_field() {
         &received,
         |event| matches!(event, Event::Peer { from, .. } if *from == good),
     );
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -412,8 +394,7 @@ fn a_newer_connection_of_a_peer_replaces_the_older() {
         &received,
         |event| matches!(event, Event::Peer { from, .. } if *from == peer),
     );
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -430,7 +411,7 @@ fn a_peer_that_stops_reading_fills_its_own_bound_only() {
     let (stalled_peer, healthy_peer) = (DiskId::random(), DiskId::random());
     for (peer, address) in [(stalled_peer, stalled_address), (healthy_peer, healthy_address)] {
         reactor.set_peer(peer, address, None, Dialling::Always).unwrap();
-        next(&sent, |event| matches!(event, Event::PeerUp(up) if *up == peer));
+        wait_until_up(&sent, peer);
         peers.lock().unwrap().push(peer);
     }
     let _held = stalled.recv().unwrap();
@@ -458,8 +439,7 @@ fn a_peer_that_stops_reading_fills_its_own_bound_only() {
     );
     assert_eq!(link(healthy_peer).breaks.load(Ordering::Relaxed), 0);
     assert!(link(healthy_peer).bytes_sent.load(Ordering::Relaxed) >= 200 << 20);
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 /// Whether the next news of a link is that it is up.
@@ -499,10 +479,8 @@ fn a_dormant_link_delivers_its_first_messages_in_order_and_is_closed_when_idle()
         assert_eq!([is_up_next(&seen), is_up_next(&seen)], [false, true]);
         close_after(3600);
     }
-    for reactor in [sender, receiver] {
-        reactor.stop();
-        reactor.join().unwrap();
-    }
+    stop(&sender);
+    stop(&receiver);
 }
 
 #[test]
@@ -528,8 +506,7 @@ fn a_dormant_link_that_fails_is_down_and_a_peer_that_has_left_is_forgotten() {
     // Nobody answers there, so only a peer that is new again can count as up.
     set(Dialling::OnDemand(Duration::MAX));
     assert!(is_up_next(&seen));
-    sender.stop();
-    sender.join().unwrap();
+    stop(&sender);
 }
 
 #[test]
@@ -555,8 +532,7 @@ fn a_dormant_link_keeps_its_first_message_across_the_fallback_from_tls() {
     let mut frame: [u8; 4096] = [0; 4096];
     plain.read_exact(&mut frame).unwrap();
     assert!(frame.ends_with(&[7; 1024]));
-    sender.stop();
-    sender.join().unwrap();
+    stop(&sender);
 }
 
 #[test]
@@ -564,12 +540,9 @@ fn a_frame_that_arrives_slowly_is_reported_before_it_is_complete() {
     let bench: Bench = Bench::new();
     let (events, told): (mpsc::Sender<Event>, mpsc::Receiver<Event>) = mpsc::channel();
     let (receiver, _): (ReactorHandle, DiskId) = bench.start("receiver", teller(events, Arc::default()));
-    let listener: TcpListener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let mut stream: TcpStream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (mut stream, far) = pair();
     let peer: DiskId = DiskId::random();
-    receiver
-        .adopt_peer(listener.accept().unwrap().0.into(), peer, None)
-        .unwrap();
+    receiver.adopt_peer(far.into(), peer, None).unwrap();
     stream
         .write_all(&encode(&[write_request(1, vec![0; 1 << 20].into())]).head)
         .unwrap();
@@ -578,6 +551,5 @@ fn a_frame_that_arrives_slowly_is_reported_before_it_is_complete() {
         told.try_iter()
             .any(|event| matches!(event, Event::PeerSlow(from) if from == peer))
     });
-    receiver.stop();
-    receiver.join().unwrap();
+    stop(&receiver);
 }

@@ -1,11 +1,9 @@
 //! A process that may not use io_uring is told why, by a filter such as container runtimes install.
 
-use cairn_api::ids::{ClusterId, NodeId};
-use cairn_api::units::ByteSize;
 use cairn_core::event::{Effect, Event};
-use cairn_reactor::{Config, Reactor, StartError};
+use cairn_reactor::{Reactor, StartError};
 
-use crate::common::{Bench, Fake};
+use crate::common::{Bench, Fake, config};
 
 /// Makes `io_uring_setup` fail with `EPERM` for this thread and those it starts.
 fn forbid_io_uring() {
@@ -42,16 +40,9 @@ fn forbid_io_uring() {
 fn a_seccomp_profile_that_forbids_io_uring_is_named() {
     let bench = Bench::new();
     let disk = bench.disk("disk");
-    let (cluster, node) = (ClusterId::random(), NodeId::random());
     let start = move || {
         forbid_io_uring();
-        let config = Config {
-            disk,
-            cluster,
-            node,
-            memory: ByteSize(8 << 20),
-            observer: Box::new(|_| {}),
-        };
+        let config = config(disk, 8 << 20);
         Reactor::start(config, Fake(|_, _: Event, _: &mut Vec<Effect>| ()))
             .err()
             .unwrap()
@@ -69,14 +60,7 @@ fn a_seccomp_profile_that_forbids_io_uring_is_named() {
 fn a_memory_setting_out_of_bounds_is_refused_with_its_bounds() {
     let bench = Bench::new();
     let disk = bench.disk("disk");
-    let (cluster, node) = (ClusterId::random(), NodeId::random());
-    let config = Config {
-        disk,
-        cluster,
-        node,
-        memory: ByteSize(4096),
-        observer: Box::new(|_| {}),
-    };
+    let config = config(disk, 4096);
     let error = Reactor::start(config, Fake(|_, _: Event, _: &mut Vec<Effect>| ()))
         .err()
         .unwrap();

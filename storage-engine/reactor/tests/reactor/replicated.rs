@@ -1,6 +1,6 @@
 //! Three real cores on three reactors: what a frontend writes is on three disks, and is read back after a restart.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -64,13 +64,10 @@ fn start(paths: &[PathBuf]) -> Trio {
                 timing: Timing::default(),
                 limits: Limits::default(),
             });
-            let observer = Box::new(|_| {});
             let config = Config {
-                disk,
                 cluster,
                 node: member.node,
-                memory: ByteSize(64 << 20),
-                observer,
+                ..common::config(disk, 64 << 20)
             };
             Reactor::start(config, core).unwrap()
         })
@@ -115,23 +112,15 @@ impl Trio {
         near.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let info = DeviceInfo {
             name: "volume".to_owned(),
-            description: String::new(),
             size_bytes: VOLUME_BYTES,
-            read_only: false,
-            snapshot: None,
-            background: false,
-            shared: false,
+            ..common::info()
         };
         let session = Box::<TinySession>::default();
-        let spec = self.spec.clone();
-        let cipher = self.cipher.clone();
         let opening = Opening {
             info,
-            spec,
-            cipher,
-            client: None,
-            admission: cairn_core::event::Admission::default(),
-            successor: None,
+            spec: self.spec.clone(),
+            cipher: self.cipher.clone(),
+            ..common::opening()
         };
         self.reactors[to].adopt_stream(far.into(), session, opening).unwrap();
         near
@@ -141,27 +130,14 @@ impl Trio {
         self.reactors.iter().for_each(ReactorHandle::stop);
         for reactor in &self.reactors {
             reactor.join().unwrap();
-            let counters = reactor.counters();
-            assert_eq!(
-                counters.arena_bytes_used.load(Ordering::Relaxed),
-                0,
-                "every buffer came back"
-            );
-            assert_eq!(counters.heap_bytes_used.load(Ordering::Relaxed), 0);
+            common::assert_buffers_returned(reactor);
         }
     }
 }
 
 fn reply(stream: &mut UnixStream) -> Vec<u8> {
-    let mut head = [0; HEAD];
-    stream.read_exact(&mut head).unwrap();
-    assert_eq!(
-        u32::from_le_bytes(head[..4].try_into().unwrap()),
-        0,
-        "the request succeeded"
-    );
-    let mut data = vec![0; u32::from_le_bytes(head[4..8].try_into().unwrap()) as usize];
-    stream.read_exact(&mut data).unwrap();
+    let (status, _, data) = common::reply(stream);
+    assert_eq!(status, 0, "the request succeeded");
     data
 }
 

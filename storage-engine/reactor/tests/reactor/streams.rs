@@ -12,10 +12,10 @@ use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, ReadPiece, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{Decryption, DeviceId, Effect, Event, IoId};
-use cairn_reactor::{Machine, Opening, ReactorHandle};
+use cairn_reactor::{Machine, ReactorHandle};
 
 use crate::common;
-use crate::common::{Bench, Fake, HEAD, TinySession, info, request, spec};
+use crate::common::{Bench, Fake, HEAD, TinySession, opening, reply, request, spec, stop};
 
 /// Keeps what was written in memory, by offset, and tells of what it was asked.
 fn memory(events: mpsc::Sender<String>) -> impl Machine {
@@ -32,11 +32,7 @@ fn memory(events: mpsc::Sender<String>) -> impl Machine {
                 (data.as_ptr() as usize).is_multiple_of(4096)
             ));
             blocks.insert(offset, data);
-            effects.push(Effect::DeviceReply {
-                device,
-                tag,
-                result: Ok(BlockReply::Done),
-            });
+            effects.push(done(device, tag));
         }
         Event::Device {
             device,
@@ -66,15 +62,9 @@ fn memory(events: mpsc::Sender<String>) -> impl Machine {
     })
 }
 
-fn opening() -> Opening {
-    Opening {
-        info: info(),
-        spec: spec(),
-        cipher: None,
-        client: None,
-        admission: cairn_core::event::Admission::default(),
-        successor: None,
-    }
+fn done(device: DeviceId, tag: Tag) -> Effect {
+    let result = Ok(BlockReply::Done);
+    Effect::DeviceReply { device, tag, result }
 }
 
 fn connect(reactor: &ReactorHandle) -> UnixStream {
@@ -86,16 +76,6 @@ fn connect(reactor: &ReactorHandle) -> UnixStream {
         .adopt_stream(far.into(), Box::<TinySession>::default(), opening())
         .unwrap();
     near
-}
-
-fn reply(stream: &mut UnixStream) -> (u32, u64, Vec<u8>) {
-    let mut head = [0; HEAD];
-    stream.read_exact(&mut head).unwrap();
-    let status = u32::from_le_bytes(head[..4].try_into().unwrap());
-    let length = u32::from_le_bytes(head[4..8].try_into().unwrap());
-    let mut data = vec![0; length as usize];
-    stream.read_exact(&mut data).unwrap();
-    (status, u64::from_le_bytes(head[8..].try_into().unwrap()), data)
 }
 
 fn wait_for(events: &mpsc::Receiver<String>, wanted: &str) {
@@ -137,16 +117,9 @@ fn writes_land_aligned_reads_return_them_and_every_buffer_comes_back() {
         "a session that is over ends its connection"
     );
     wait_for(&events, "close 1");
-    reactor.stop();
-    reactor.join().unwrap();
-    let counters = reactor.counters();
-    assert_eq!(counters.streams_open.load(Ordering::Relaxed), 0);
-    assert_eq!(
-        counters.arena_bytes_used.load(Ordering::Relaxed),
-        0,
-        "every buffer came back"
-    );
-    assert_eq!(counters.heap_bytes_used.load(Ordering::Relaxed), 0);
+    stop(&reactor);
+    assert_eq!(reactor.counters().streams_open.load(Ordering::Relaxed), 0);
+    common::assert_buffers_returned(&reactor);
 }
 
 #[test]
@@ -165,8 +138,7 @@ fn a_client_that_vanishes_and_a_volume_that_is_closed_end_their_devices() {
     reactor.close_streams_of(spec().group, false).unwrap();
     wait_for(&events, "close 2");
     assert_eq!(stream.read(&mut [0; 1]).unwrap(), 0);
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -180,11 +152,7 @@ fn only_who_took_its_leave_is_waited_for() {
             asked.push((device, tag));
             tell.send(format!("request {}", device.0)).unwrap();
             if asked.len() == 4 {
-                effects.extend(asked.drain(..).map(|(device, tag)| Effect::DeviceReply {
-                    device,
-                    tag,
-                    result: Ok(BlockReply::Done),
-                }));
+                effects.extend(asked.drain(..).map(|(device, tag)| done(device, tag)));
             }
         }
         Event::CloseDevice(device) => tell.send(format!("close {}", device.0)).unwrap(),
@@ -211,8 +179,7 @@ fn only_who_took_its_leave_is_waited_for() {
     ask(&mut other, 8);
     assert_eq!(reply(&mut orderly).1, 7, "it waits for what it is owed");
     wait_for(&events, "close 2");
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -237,11 +204,7 @@ fn while_a_read_is_decrypted_the_others_are_served() {
             });
             effects.push(Effect::Decrypt { device, tag, read });
         }
-        Event::Device { device, tag, .. } => effects.push(Effect::DeviceReply {
-            device,
-            tag,
-            result: Ok(BlockReply::Done),
-        }),
+        Event::Device { device, tag, .. } => effects.push(done(device, tag)),
         _ => {}
     });
     let (reactor, _) = bench.start("disk", machine);
@@ -261,8 +224,7 @@ fn while_a_read_is_decrypted_the_others_are_served() {
     drop(go_on);
     let (status, tag, _) = reply(&mut stream);
     assert_eq!((status != 0, tag), (true, 3));
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -293,8 +255,7 @@ fn a_client_that_does_not_read_its_replies_is_held_back() {
         assert_eq!(reply(&mut stream).2.len(), LENGTH);
     }
     asking.join().unwrap();
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -323,11 +284,7 @@ fn readers_that_take_no_replies_leave_the_buffers_to_a_writer() {
             });
             tell.send(()).unwrap();
         }
-        Event::Device { device, tag, .. } => effects.push(Effect::DeviceReply {
-            device,
-            tag,
-            result: Ok(BlockReply::Done),
-        }),
+        Event::Device { device, tag, .. } => effects.push(done(device, tag)),
         _ => {}
     });
     let (reactor, _) = bench.start("disk", machine);
@@ -352,8 +309,7 @@ fn readers_that_take_no_replies_leave_the_buffers_to_a_writer() {
     let readers: Vec<UnixStream> = (0..count).map(read).collect();
     write(2);
     drop(readers);
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 #[test]
@@ -368,11 +324,7 @@ fn a_client_that_fills_the_memory_waits_until_some_comes_back() {
         } = event
         {
             hold.send(data).unwrap();
-            effects.push(Effect::DeviceReply {
-                device,
-                tag,
-                result: Ok(BlockReply::Done),
-            });
+            effects.push(done(device, tag));
         }
     });
     let (reactor, _) = bench.start("disk", machine);
@@ -397,8 +349,7 @@ fn a_client_that_fills_the_memory_waits_until_some_comes_back() {
         held.try_iter().for_each(drop);
     }
     writing.join().unwrap();
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
 }
 
 /// While the write waited, another client may have written the same block and been acknowledged.
@@ -411,11 +362,7 @@ fn a_write_that_waited_for_memory_is_dropped_if_its_client_has_left() {
         let (tell, events) = mpsc::channel::<Event>();
         let machine = Fake(move |_, event: Event, effects: &mut Vec<Effect>| {
             if let Event::Device { device, tag, .. } = event {
-                effects.push(Effect::DeviceReply {
-                    device,
-                    tag,
-                    result: Ok(BlockReply::Done),
-                });
+                effects.push(done(device, tag));
             }
             // The channel holds the payloads, and with them the memory.
             drop(tell.send(event));
@@ -451,8 +398,7 @@ fn a_write_that_waited_for_memory_is_dropped_if_its_client_has_left() {
                 _ => {}
             }
         }
-        reactor.stop();
-        reactor.join().unwrap();
+        stop(&reactor);
     }
 }
 
@@ -478,11 +424,7 @@ fn write_through() -> impl Machine {
         Event::Written { io, result } => {
             result.unwrap();
             let (device, tag): (DeviceId, _) = owners.remove(&io).unwrap();
-            effects.push(Effect::DeviceReply {
-                device,
-                tag,
-                result: Ok(BlockReply::Done),
-            });
+            effects.push(done(device, tag));
         }
         _ => {}
     })
@@ -491,15 +433,14 @@ fn write_through() -> impl Machine {
 #[test]
 fn a_stop_answers_what_is_in_flight() {
     let bench = Bench::new();
-    let (reactor, _) = bench.start_observed("disk", write_through(), Box::new(|_| {}));
+    let (reactor, _) = bench.start("disk", write_through());
     let mut stream = connect(&reactor);
     for tag in 0..32 {
         stream.write_all(&request(1, tag, 4096)).unwrap();
         stream.write_all(&[1; 4096]).unwrap();
     }
     reply(&mut stream);
-    reactor.stop();
-    reactor.join().unwrap();
+    stop(&reactor);
     let mut rest = Vec::new();
     stream.read_to_end(&mut rest).unwrap();
     assert_eq!(rest.len() % HEAD, 0, "no reply is cut in two");

@@ -29,11 +29,20 @@ fn start() -> Server {
 }
 
 fn holds(server: &Server, expected: &[u8]) -> bool {
-    server.shared.0.lock().unwrap().data == expected
+    server.shared.lock().unwrap().data == expected
 }
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
+}
+
+fn qemu_io(server: &Server, options: &[&str], commands: &[&str]) -> String {
+    let uri = server.uri();
+    let mut arguments = vec!["-f", "raw"];
+    arguments.extend_from_slice(options);
+    arguments.extend(commands.iter().flat_map(|command| ["-c", *command]));
+    arguments.push(&uri);
+    succeed("qemu-io", &arguments)
 }
 
 #[test]
@@ -97,18 +106,7 @@ fn nbdinfo_maps_data_and_holes() {
         return cairn_skip::skip("it needs nbdinfo and qemu-io");
     }
     let server = start();
-    succeed(
-        "qemu-io",
-        &[
-            "-f",
-            "raw",
-            "-c",
-            "write -P 7 1M 64k",
-            "-c",
-            "write -P 8 8M 4k",
-            &server.uri(),
-        ],
-    );
+    qemu_io(&server, &[], &["write -P 7 1M 64k", "write -P 8 8M 4k"]);
     let map: Vec<String> = succeed("nbdinfo", &["--map", &server.uri()])
         .lines()
         .map(|line| line.split_whitespace().take(3).collect::<Vec<_>>().join(" "))
@@ -152,46 +150,24 @@ fn qemu_io_writes_zeros_trims_and_reads_at_odd_offsets() {
         return cairn_skip::skip("it needs qemu-io");
     }
     let server = start();
-    let output = succeed(
-        "qemu-io",
-        &[
-            "-f",
-            "raw",
-            "-t",
-            "none",
-            "-c",
-            "write -P 0xab 512 70001",
-            "-c",
-            "read -P 0xab 513 70000",
-            "-c",
-            "write -z 4096 8192",
-            "-c",
-            "read -P 0 4096 8192",
-            "-c",
-            "read -P 0xab 512 3584",
-            "-c",
-            "write -z -u 16384 4096",
-            "-c",
-            "read -P 0 16384 4096",
-            "-c",
-            "discard 32768 16384",
-            "-c",
-            "read -P 0 32768 16384",
-            "-c",
-            "write -f -P 0x11 1M 1M",
-            "-c",
-            "aio_write -P 0x22 2M 1M",
-            "-c",
-            "aio_flush",
-            "-c",
-            "flush",
-            "-c",
-            "read -P 0x22 2M 1M",
-            "-c",
-            "read -v 16777215 1",
-            &server.uri(),
-        ],
-    );
+    let commands = [
+        "write -P 0xab 512 70001",
+        "read -P 0xab 513 70000",
+        "write -z 4096 8192",
+        "read -P 0 4096 8192",
+        "read -P 0xab 512 3584",
+        "write -z -u 16384 4096",
+        "read -P 0 16384 4096",
+        "discard 32768 16384",
+        "read -P 0 32768 16384",
+        "write -f -P 0x11 1M 1M",
+        "aio_write -P 0x22 2M 1M",
+        "aio_flush",
+        "flush",
+        "read -P 0x22 2M 1M",
+        "read -v 16777215 1",
+    ];
+    let output = qemu_io(&server, &["-t", "none"], &commands);
     assert!(!output.contains("failed"), "{output}");
     assert!(!output.contains("Pattern verification"), "{output}");
 }

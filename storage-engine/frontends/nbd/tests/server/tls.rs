@@ -296,37 +296,29 @@ fn damaged_certificates_say_which_file_and_why() {
     let good = certificates.files(true);
     let error = |files: &TlsFiles| TlsServer::load(files).unwrap_err();
     let torn = certificates.path("torn.pem");
+    let torn_certificate = TlsFiles {
+        certificate: torn.clone(),
+        ..good.clone()
+    };
     std::fs::write(
         &torn,
         "-----BEGIN CERTIFICATE-----\nMIIB!!\n-----END CERTIFICATE-----\n",
     )
     .unwrap();
     assert!(matches!(
-        error(&TlsFiles {
-            certificate: torn.clone(),
-            ..good.clone()
-        }),
+        error(&torn_certificate),
         TlsConfigError::File(PemError::Damaged { .. })
     ));
     std::fs::write(&torn, "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n").unwrap();
-    assert!(matches!(
-        error(&TlsFiles {
-            certificate: torn.clone(),
-            ..good.clone()
-        }),
-        TlsConfigError::Identity { .. }
-    ));
+    assert!(matches!(error(&torn_certificate), TlsConfigError::Identity { .. }));
     let bad_ca = TlsFiles {
         client_ca: Some(torn.clone()),
-        ..good.clone()
+        ..good
     };
     assert!(matches!(error(&bad_ca), TlsConfigError::ClientAuthorities { .. }));
     std::fs::File::create(&torn).unwrap().set_len(5 << 20).unwrap();
     assert!(matches!(
-        error(&TlsFiles {
-            certificate: torn,
-            ..good
-        }),
+        error(&torn_certificate),
         TlsConfigError::File(PemError::TooLong { .. })
     ));
 }
@@ -353,7 +345,7 @@ fn libnbd_uses_tls_and_is_refused_without() {
             .collect();
         std::fs::write(&source, &data).unwrap();
         succeed("nbdcopy", &["--flush", source.to_str().unwrap(), &uri]);
-        assert!(server.shared.0.lock().unwrap().data == data);
+        assert!(server.shared.lock().unwrap().data == data);
         succeed("nbdcopy", &[&uri, back.to_str().unwrap()]);
         assert!(std::fs::read(&back).unwrap() == data);
     }

@@ -23,6 +23,17 @@ fn pair(dialect: Dialect) -> Pair {
     Pair::in_transmission(dialect, MemoryDevice::new("disk", SIZE))
 }
 
+/// A request without flags.
+fn header(command: u16, cookie: u64, offset: u64, length: u64) -> Request {
+    Request {
+        flags: 0,
+        command,
+        cookie,
+        offset,
+        length,
+    }
+}
+
 /// The flag that announces a payload, where the dialect has it.
 fn payload_flag(dialect: Dialect) -> u16 {
     if dialect == Dialect::Extended {
@@ -402,13 +413,7 @@ fn a_read_only_export_refuses_to_change() {
 #[test]
 fn a_request_without_its_magic_drops_the_connection_after_the_replies_owed() {
     let mut pair = pair(Dialect::Simple);
-    let request = Request {
-        flags: 0,
-        command: command::READ,
-        cookie: 5,
-        offset: 0,
-        length: 16,
-    };
+    let request = header(command::READ, 5, 0, 16);
     let good = pair.request_bytes(request, &[]);
     pair.session.received(&good);
     pair.session.received(&[0x55; 28]);
@@ -426,20 +431,8 @@ fn a_request_without_its_magic_drops_the_connection_after_the_replies_owed() {
 fn a_disconnect_waits_for_what_is_in_flight() {
     for dialect in DIALECTS {
         let mut pair = pair(dialect);
-        let request = Request {
-            flags: 0,
-            command: command::READ,
-            cookie: 5,
-            offset: 0,
-            length: 16,
-        };
-        let disc = Request {
-            flags: 0,
-            command: command::DISC,
-            cookie: 6,
-            offset: 0,
-            length: 0,
-        };
+        let request = header(command::READ, 5, 0, 16);
+        let disc = header(command::DISC, 6, 0, 0);
         pair.session.received(&pair.request_bytes(request, &[]));
         pair.session.received(&pair.request_bytes(disc, &[]));
         assert_eq!(pair.session.want(), Want::Nothing);
@@ -454,13 +447,7 @@ fn a_disconnect_waits_for_what_is_in_flight() {
 #[test]
 fn a_drained_session_answers_what_is_in_flight_and_ends() {
     let mut pair = pair(Dialect::Simple);
-    let request = Request {
-        flags: 0,
-        command: command::READ,
-        cookie: 5,
-        offset: 0,
-        length: 16,
-    };
+    let request = header(command::READ, 5, 0, 16);
     pair.session.received(&pair.request_bytes(request, &[]));
     pair.session.drain();
     assert_eq!(pair.session.want(), Want::Nothing);
@@ -476,13 +463,7 @@ fn replies_may_come_in_any_order_and_cookies_may_repeat() {
     write(&mut pair, 0, 0, &[1; 4096]);
     write(&mut pair, 0, 4096, &[2; 4096]);
     pair.device.reverse = true;
-    let request = |offset| Request {
-        flags: 0,
-        command: command::READ,
-        cookie: 7,
-        offset,
-        length: 4096,
-    };
+    let request = |offset| header(command::READ, 7, offset, 4096);
     for offset in [0, 4096] {
         pair.session.received(&pair.request_bytes(request(offset), &[]));
     }
@@ -498,13 +479,7 @@ fn requests_in_flight_are_bounded_by_number_and_bytes() {
         bytes_max: MAX,
     };
     let mut pair = Pair::in_transmission_with(Dialect::Simple, MemoryDevice::new("disk", 64 << 20), limits);
-    let request = |length| Request {
-        flags: 0,
-        command: command::READ,
-        cookie: 7,
-        offset: 0,
-        length,
-    };
+    let request = |length| header(command::READ, 7, 0, length);
     for _ in 0..3 {
         assert_eq!(pair.session.want(), Want::Bytes(28));
         pair.session.received(&pair.request_bytes(request(1), &[]));
@@ -548,13 +523,7 @@ fn untaken_output_stops_receiving() {
         bytes_max: MAX,
     };
     let mut pair = Pair::in_transmission_with(Dialect::Simple, MemoryDevice::new("disk", 64 << 20), limits);
-    let request = Request {
-        flags: 0,
-        command: command::READ,
-        cookie: 7,
-        offset: 0,
-        length: MAX,
-    };
+    let request = header(command::READ, 7, 0, MAX);
     pair.session.received(&pair.request_bytes(request, &[]));
     let mut requests = Vec::new();
     pair.session.take_requests(&mut requests);
@@ -569,13 +538,7 @@ fn untaken_output_stops_receiving() {
 #[test]
 fn payloads_pass_through_without_a_copy() {
     let mut pair = pair(Dialect::Simple);
-    let request = Request {
-        flags: 0,
-        command: command::WRITE,
-        cookie: 1,
-        offset: 0,
-        length: 4096,
-    };
+    let request = header(command::WRITE, 1, 0, 4096);
     pair.session.received(&pair.request_bytes(request, &[]));
     assert_eq!(pair.session.want(), Want::Payload { length: 4096, then: 28 });
     let payload = Bytes::from(vec![5; 4096]);
@@ -589,13 +552,7 @@ fn payloads_pass_through_without_a_copy() {
     assert_eq!(data.as_ptr(), address);
     pair.session.complete(tag, Ok(BlockReply::Done));
 
-    let request = Request {
-        flags: 0,
-        command: command::READ,
-        cookie: 2,
-        offset: 0,
-        length: 4096,
-    };
+    let request = header(command::READ, 2, 0, 4096);
     pair.session.received(&pair.request_bytes(request, &[]));
     pair.session.take_requests(&mut requests);
     let (tag, _) = requests.remove(0);
@@ -610,13 +567,7 @@ fn payloads_pass_through_without_a_copy() {
 #[test]
 fn a_run_of_reads_is_received_several_at_a_time() {
     let mut pair = pair(Dialect::Simple);
-    let read = Request {
-        flags: 0,
-        command: command::READ,
-        cookie: 7,
-        offset: 0,
-        length: 16,
-    };
+    let read = header(command::READ, 7, 0, 16);
     for _ in 0..16 {
         assert_eq!(pair.session.want(), Want::Bytes(28));
         pair.send(&pair.request_bytes(read, &[]));
@@ -624,20 +575,8 @@ fn a_run_of_reads_is_received_several_at_a_time() {
     assert_eq!(pair.session.want(), Want::Bytes(16 * 28));
     pair.inbox.clear();
     // A write in such a receive is put together, and those behind it are not lost.
-    let write = Request {
-        flags: 0,
-        command: command::WRITE,
-        cookie: 8,
-        offset: 0,
-        length: 40,
-    };
-    let long = Request {
-        flags: 0,
-        command: command::WRITE,
-        cookie: 9,
-        offset: 40,
-        length: 5000,
-    };
+    let write = header(command::WRITE, 8, 0, 40);
+    let long = header(command::WRITE, 9, 40, 5000);
     let mut bytes = BytesMut::new();
     for (request, payload) in [
         (read, vec![]),
@@ -674,13 +613,7 @@ fn a_device_that_answers_nonsense_is_an_io_error() {
         }]),
     ] {
         let mut pair = pair(Dialect::Structured);
-        let request = Request {
-            flags: 0,
-            command: command::READ,
-            cookie: 7,
-            offset: 0,
-            length: 16,
-        };
+        let request = header(command::READ, 7, 0, 16);
         pair.session.received(&pair.request_bytes(request, &[]));
         let mut requests = Vec::new();
         pair.session.take_requests(&mut requests);

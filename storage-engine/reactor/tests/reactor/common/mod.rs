@@ -7,17 +7,18 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, FrontendSession, ReadPiece, Tag, Want};
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
-use cairn_core::event::{Effect, Event, GroupSpec, RecoverySummary, Report};
+use cairn_core::event::{Admission, Effect, Event, GroupSpec, RecoverySummary, Report};
 use cairn_core::time::Timestamp;
 use cairn_format::peer::{HELLO_BYTES, Hello, HelloCode, HelloReply};
 use cairn_reactor::disk::{self, Disk, FormatOptions};
-use cairn_reactor::{Config, Machine, Observer, Reactor, ReactorHandle};
+use cairn_reactor::{Config, Machine, Opening, Reactor, ReactorHandle};
 use tempfile::TempDir;
 
 pub const DISK_SIZE: u64 = 40 << 20;
@@ -57,22 +58,37 @@ impl Bench {
     }
 
     pub fn start<M: Machine>(&self, name: &str, machine: M) -> (ReactorHandle, DiskId) {
-        self.start_observed(name, machine, Box::new(|_| {}))
-    }
-
-    pub fn start_observed<M: Machine>(&self, name: &str, machine: M, observer: Observer) -> (ReactorHandle, DiskId) {
         let disk = self.disk(name);
         let id = disk.superblock().disk;
-        let (cluster, node) = (ClusterId::NIL, NodeId::random());
-        let config = Config {
-            disk,
-            cluster,
-            node,
-            memory: ByteSize(8 << 20),
-            observer,
-        };
-        (Reactor::start(config, machine).unwrap(), id)
+        (Reactor::start(config(disk, 8 << 20), machine).unwrap(), id)
     }
+}
+
+pub fn config(disk: Disk, memory_bytes: u64) -> Config {
+    Config {
+        disk,
+        cluster: ClusterId::NIL,
+        node: NodeId::random(),
+        memory: ByteSize(memory_bytes),
+        observer: Box::new(|_| {}),
+    }
+}
+
+/// Stops a reactor, which must end without a failure.
+pub fn stop(reactor: &ReactorHandle) {
+    reactor.stop();
+    reactor.join().unwrap();
+}
+
+#[track_caller]
+pub fn assert_buffers_returned(reactor: &ReactorHandle) {
+    let counters = reactor.counters();
+    assert_eq!(
+        counters.arena_bytes_used.load(Ordering::Relaxed),
+        0,
+        "every buffer came back"
+    );
+    assert_eq!(counters.heap_bytes_used.load(Ordering::Relaxed), 0);
 }
 
 /// A machine that does what a closure says.
@@ -153,6 +169,17 @@ pub fn info() -> DeviceInfo {
     }
 }
 
+pub fn opening() -> Opening {
+    Opening {
+        info: info(),
+        spec: spec(),
+        cipher: None,
+        client: None,
+        admission: Admission::default(),
+        successor: None,
+    }
+}
+
 /// Length of a request's header and of a reply's.
 pub const HEAD: usize = 16;
 
@@ -175,6 +202,17 @@ pub fn request(kind: u32, tag: u64, length: usize) -> Vec<u8> {
     bytes.put_u32_le(u32::try_from(length).unwrap());
     bytes.put_u64_le(tag);
     bytes
+}
+
+/// Reads a reply: its status, tag and data.
+pub fn reply(stream: &mut impl Read) -> (u32, u64, Vec<u8>) {
+    let mut head = [0; HEAD];
+    stream.read_exact(&mut head).unwrap();
+    let status = u32::from_le_bytes(head[..4].try_into().unwrap());
+    let length = u32::from_le_bytes(head[4..8].try_into().unwrap());
+    let mut data = vec![0; length as usize];
+    stream.read_exact(&mut data).unwrap();
+    (status, u64::from_le_bytes(head[8..].try_into().unwrap()), data)
 }
 
 impl FrontendSession for TinySession {

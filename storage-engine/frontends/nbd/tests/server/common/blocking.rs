@@ -1,51 +1,33 @@
 //! A driver of sessions over blocking streams, one connection at a time.
 
 use std::io::{self, Read, Write};
+use std::sync::Mutex;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockDevice, DeviceInfo, FrontendSession, Want};
-use cairn_nbd::{ListedExport, LookupRefusal, Question, Session};
+use cairn_api::block::{BlockDevice, FrontendSession, Want};
+use cairn_nbd::Session;
+
+use super::client::answer;
+use super::device::MemoryDevice;
 
 /// Bytes received at once at most.
 const RECEIVE_BYTES: usize = 64 << 10;
 
-/// The catalogue that a server answers negotiations from.
-pub trait Exports {
-    /// Every export that a client may see.
-    fn list(&mut self) -> Vec<ListedExport>;
-
-    /// The export of this name (empty: the default one).
-    ///
-    /// # Errors
-    /// Why the client cannot have it.
-    fn lookup(&mut self, name: &str) -> Result<DeviceInfo, LookupRefusal>;
-}
-
-/// Serves one connection to its end.
-///
-/// # Errors
-/// If the stream fails, or the device keeps a request to itself so that the session can make no progress.
+/// Serves one connection to its end. All connections share the device.
 pub fn serve_connection<S: Read + Write>(
     stream: &mut S,
     session: &mut Session,
-    device: &mut dyn BlockDevice,
-    exports: &mut dyn Exports,
+    device: &Mutex<MemoryDevice>,
 ) -> io::Result<()> {
-    negotiate(stream, session, exports)?;
+    negotiate(stream, session, device)?;
     transmit(stream, session, device)
 }
 
 /// Drives the negotiation until an export was entered or the connection is to be closed, and all output is sent.
-///
-/// # Errors
-/// If the stream fails.
-pub fn negotiate<S: Read + Write>(stream: &mut S, session: &mut Session, exports: &mut dyn Exports) -> io::Result<()> {
+fn negotiate<S: Read + Write>(stream: &mut S, session: &mut Session, device: &Mutex<MemoryDevice>) -> io::Result<()> {
     loop {
-        match session.question().cloned() {
-            Some(Question::List) => session.answer_list(&exports.list()),
-            Some(Question::Lookup(name)) => session.answer_lookup(exports.lookup(&name)),
-            None => {}
-        }
+        let export = device.lock().unwrap().info();
+        answer(session, export, None);
         send(stream, session)?;
         if session.is_finished() || !session.is_negotiating() {
             return Ok(());
@@ -56,23 +38,16 @@ pub fn negotiate<S: Read + Write>(stream: &mut S, session: &mut Session, exports
     }
 }
 
-/// Drives the transmission to the connection's end.
-///
-/// # Errors
-/// If the stream fails, or the device keeps a request to itself so that the session can make no progress.
-pub fn transmit<S: Read + Write>(
-    stream: &mut S,
-    session: &mut Session,
-    device: &mut dyn BlockDevice,
-) -> io::Result<()> {
-    let mut requests = Vec::new();
+/// Drives the transmission to the connection's end. The newest request completes first.
+fn transmit<S: Read + Write>(stream: &mut S, session: &mut Session, device: &Mutex<MemoryDevice>) -> io::Result<()> {
+    let (mut requests, mut ready) = (Vec::new(), Vec::new());
     loop {
         loop {
             session.take_requests(&mut requests);
             for (tag, op) in requests.drain(..) {
-                device.submit(tag, op);
+                ready.push((tag, device.lock().unwrap().carry_out(op)));
             }
-            let Some((tag, result)) = device.poll() else { break };
+            let Some((tag, result)) = ready.pop() else { break };
             session.complete(tag, result);
         }
         send(stream, session)?;

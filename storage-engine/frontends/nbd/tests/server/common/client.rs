@@ -82,6 +82,22 @@ pub fn option_bytes(option: u32, data: &[u8]) -> Vec<u8> {
     .concat()
 }
 
+/// Answers the session's question, if it has one, for a server with one export.
+pub fn answer(session: &mut Session, export: DeviceInfo, refusal: Option<&LookupRefusal>) {
+    match session.question().cloned() {
+        Some(Question::List) => {
+            let DeviceInfo { name, description, .. } = export;
+            session.answer_list(&[ListedExport { name, description }]);
+        }
+        Some(Question::Lookup(name)) => session.answer_lookup(match refusal {
+            Some(refusal) => Err(refusal.clone()),
+            None if name == export.name || name.is_empty() => Ok(export),
+            None => Err(LookupRefusal::Unknown),
+        }),
+        None => {}
+    }
+}
+
 impl Pair {
     pub fn new() -> Self {
         Self::with(TlsPolicy::Off, Limits::default(), MemoryDevice::new("disk", SIZE))
@@ -152,21 +168,7 @@ impl Pair {
     /// Everything that can happen without new bytes from the client.
     pub fn turn(&mut self) {
         loop {
-            match self.session.question().cloned() {
-                Some(Question::List) => {
-                    let DeviceInfo { name, description, .. } = self.device.info();
-                    self.session.answer_list(&[ListedExport { name, description }]);
-                }
-                Some(Question::Lookup(name)) => {
-                    let answer = match &self.refusal {
-                        Some(refusal) => Err(refusal.clone()),
-                        None if name == self.device.info.name || name.is_empty() => Ok(self.device.info()),
-                        None => Err(LookupRefusal::Unknown),
-                    };
-                    self.session.answer_lookup(answer);
-                }
-                None => {}
-            }
+            answer(&mut self.session, self.device.info(), self.refusal.as_ref());
             let mut requests = Vec::new();
             self.session.take_requests(&mut requests);
             requests.into_iter().for_each(|(tag, op)| self.device.submit(tag, op));

@@ -7,55 +7,13 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 
-use cairn_api::block::{BlockDevice, BlockError, BlockOp, BlockReply, DeviceInfo, Tag};
-use cairn_nbd::{ListedExport, LookupRefusal, Session, TlsPolicy};
+use cairn_nbd::{Session, TlsPolicy};
 
-use super::blocking::{Exports, serve_connection};
+use super::blocking::serve_connection;
 use super::device::MemoryDevice;
 
-/// One device, shared by all connections.
-#[derive(Clone)]
-pub struct Shared(pub Arc<Mutex<MemoryDevice>>);
-
-/// A connection's view of it, with its own completions.
-struct View {
-    shared: Shared,
-    ready: Vec<(Tag, Result<BlockReply, BlockError>)>,
-}
-
-impl BlockDevice for View {
-    fn info(&self) -> DeviceInfo {
-        self.shared.0.lock().unwrap().info()
-    }
-
-    fn submit(&mut self, tag: Tag, op: BlockOp) {
-        let result = self.shared.0.lock().unwrap().carry_out(op);
-        self.ready.push((tag, result));
-    }
-
-    fn poll(&mut self) -> Option<(Tag, Result<BlockReply, BlockError>)> {
-        self.ready.pop()
-    }
-}
-
-impl Exports for Shared {
-    fn list(&mut self) -> Vec<ListedExport> {
-        let DeviceInfo { name, description, .. } = self.0.lock().unwrap().info();
-        vec![ListedExport { name, description }]
-    }
-
-    fn lookup(&mut self, name: &str) -> Result<DeviceInfo, LookupRefusal> {
-        let info = self.0.lock().unwrap().info();
-        if name == info.name || name.is_empty() {
-            Ok(info)
-        } else {
-            Err(LookupRefusal::Unknown)
-        }
-    }
-}
-
 pub struct Server {
-    pub shared: Shared,
+    pub shared: Arc<Mutex<MemoryDevice>>,
     pub port: u16,
     pub socket: PathBuf,
     _directory: tempfile::TempDir,
@@ -64,7 +22,7 @@ pub struct Server {
 impl Server {
     /// Serves `device` to as many connections as come, until the test's process ends.
     pub fn start(device: MemoryDevice, tls: TlsPolicy) -> Self {
-        let shared = Shared(Arc::new(Mutex::new(device)));
+        let shared = Arc::new(Mutex::new(device));
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("nbd.sock");
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -93,25 +51,21 @@ impl Server {
     }
 
     pub fn uri(&self) -> String {
-        let name = self.shared.0.lock().unwrap().info.name.clone();
+        let name = self.shared.lock().unwrap().info.name.clone();
         format!("nbd://127.0.0.1:{}/{name}", self.port)
     }
 
     pub fn unix_uri(&self) -> String {
-        let name = self.shared.0.lock().unwrap().info.name.clone();
+        let name = self.shared.lock().unwrap().info.name.clone();
         format!("nbd+unix:///{name}?socket={}", self.socket.display())
     }
 }
 
-fn serve<S: Read + Write + Send + 'static>(mut stream: S, shared: &Shared, tls: &TlsPolicy) {
-    let (mut exports, tls) = (shared.clone(), tls.clone());
+fn serve<S: Read + Write + Send + 'static>(mut stream: S, shared: &Arc<Mutex<MemoryDevice>>, tls: &TlsPolicy) {
+    let (device, tls) = (shared.clone(), tls.clone());
     std::thread::spawn(move || {
-        let mut device = View {
-            shared: exports.clone(),
-            ready: Vec::new(),
-        };
         let mut session = Session::new(tls);
-        let result = serve_connection(&mut stream, &mut session, &mut device, &mut exports);
+        let result = serve_connection(&mut stream, &mut session, &device);
         let reason = session.close_reason();
         println!("a connection ended: {result:?}, {reason:?}");
     });
