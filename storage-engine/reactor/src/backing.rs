@@ -83,7 +83,7 @@ pub fn discard_support(path: &Path) -> DiscardSupport {
         .map_or(DiscardSupport::None, |directory| discards_of(&directory))
 }
 
-fn sysfs_directory(device: &Metadata) -> Option<PathBuf> {
+pub(crate) fn sysfs_directory(device: &Metadata) -> Option<PathBuf> {
     let (major, minor) = (libc::major(device.rdev()), libc::minor(device.rdev()));
     PathBuf::from(format!("/sys/dev/block/{major}:{minor}"))
         .canonicalize()

@@ -85,11 +85,8 @@ pub fn open(path: &Path, owner: Option<Owner>) -> Result<Disk, DiskError> {
 
 /// Reads a disk's superblock without locking it, so also while an engine uses it.
 pub fn inspect(path: &Path) -> Result<Superblock, DiskError> {
-    let mut file = File::open(path).map_err(|source| DiskError::Open {
-        path: path.to_owned(),
-        source,
-    })?;
-    let size_bytes = end_of(path, &mut file)?;
+    let file = File::open(path).map_err(|source| DiskError::open(path, source))?;
+    let size_bytes = size_of(path, &file)?;
     read_superblock(path, &file, size_bytes)
 }
 
@@ -100,17 +97,10 @@ pub fn recognise(path: &Path) -> Result<Option<String>, DiskError> {
 }
 
 fn examine(path: &Path, find: fn(&File, u64) -> io::Result<Option<String>>) -> Result<Option<String>, DiskError> {
-    let mut file = File::open(path).map_err(|source| DiskError::Open {
-        path: path.to_owned(),
-        source,
-    })?;
+    let file = File::open(path).map_err(|source| DiskError::open(path, source))?;
     mirror::refuse_partition(path)?;
-    let size_bytes = end_of(path, &mut file)?;
-    find(&file, size_bytes).map_err(|source| DiskError::Io {
-        path: path.to_owned(),
-        action: "reading what it holds",
-        source,
-    })
+    let size_bytes = size_of(path, &file)?;
+    find(&file, size_bytes).map_err(|source| DiskError::io(path, "reading what it holds", source))
 }
 
 /// How to format a disk.
@@ -195,10 +185,7 @@ fn format_locked(
     check_regions(path, size_bytes, regions)?;
     let superblock = Superblock::unclaimed(DiskId::random(), size_bytes, segment_size, created_unix_s)
         .and_then(|one| one.divided(regions))
-        .map_err(|error| DiskError::Size {
-            path: path.to_owned(),
-            reason: error.to_string(),
-        })?;
+        .map_err(|error| DiskError::size(path, error.to_string()))?;
     restrict(path, &file);
     if !is_only_reserved {
         write_zeros(path, &file, &to_zero(size_bytes, is_device), progress)?;
@@ -226,11 +213,7 @@ fn refuse_data(path: &Path, device: &File, size_bytes: u64) -> Result<(), DiskEr
     match recognise::search_thoroughly(device, size_bytes) {
         Ok(None) => Ok(()),
         Ok(Some(found)) => Err(DiskError::Occupied { path, found }),
-        Err(source) => Err(DiskError::Io {
-            path,
-            action: "reading what it holds",
-            source,
-        }),
+        Err(source) => Err(DiskError::io(&path, "reading what it holds", source)),
     }
 }
 
@@ -258,10 +241,7 @@ pub fn check_regions(path: &Path, size_bytes: u64, regions: u8) -> Result<(), Di
             format!("{size} is too small: {regions} regions need at least {least}. Use a larger disk, or fewer regions")
         }
     };
-    Err(DiskError::Size {
-        path: path.to_owned(),
-        reason,
-    })
+    Err(DiskError::size(path, reason))
 }
 
 /// Makes the name of a new file durable.
@@ -402,11 +382,7 @@ impl Disk {
     }
 
     fn io(&self, action: &'static str, source: io::Error) -> DiskError {
-        DiskError::Io {
-            path: self.path.clone(),
-            action,
-            source,
-        }
+        DiskError::io(&self.path, action, source)
     }
 }
 
@@ -436,11 +412,8 @@ pub(crate) fn direct_io_alignment(file: &File) -> io::Result<u32> {
 }
 
 fn check_alignment(path: &Path, file: &File) -> Result<(), DiskError> {
-    let alignment = direct_io_alignment(file).map_err(|source| DiskError::Io {
-        path: path.to_owned(),
-        action: "asking for its alignment",
-        source,
-    })?;
+    let alignment =
+        direct_io_alignment(file).map_err(|source| DiskError::io(path, "asking for its alignment", source))?;
     match alignment {
         0 => Err(DiskError::NoDirectIo { path: path.to_owned() }),
         1..=4096 => Ok(()),
@@ -452,10 +425,7 @@ fn check_alignment(path: &Path, file: &File) -> Result<(), DiskError> {
 }
 
 fn is_block_device(path: &Path, file: &File) -> Result<bool, DiskError> {
-    let metadata = file.metadata().map_err(|source| DiskError::Open {
-        path: path.to_owned(),
-        source,
-    })?;
+    let metadata = file.metadata().map_err(|source| DiskError::open(path, source))?;
     let kind = metadata.file_type();
     if kind.is_block_device() || kind.is_file() {
         Ok(kind.is_block_device())
@@ -464,32 +434,16 @@ fn is_block_device(path: &Path, file: &File) -> Result<bool, DiskError> {
     }
 }
 
-fn end_of(path: &Path, file: &mut File) -> Result<u64, DiskError> {
+pub(crate) fn size_of(path: &Path, mut file: &File) -> Result<u64, DiskError> {
     is_block_device(path, file)?;
-    file.seek(SeekFrom::End(0)).map_err(|source| DiskError::Io {
-        path: path.to_owned(),
-        action: "sizing",
-        source,
-    })
-}
-
-pub(crate) fn size_of(path: &Path, file: &File) -> Result<u64, DiskError> {
-    let mut cursor = file.try_clone().map_err(|source| DiskError::Open {
-        path: path.to_owned(),
-        source,
-    })?;
-    end_of(path, &mut cursor)
+    file.seek(SeekFrom::End(0))
+        .map_err(|source| DiskError::io(path, "sizing", source))
 }
 
 /// Gives a file the size that was asked for, and finds out that of a device.
 fn settle_size(path: &Path, file: &File, wanted: Option<ByteSize>, is_device: bool) -> Result<u64, DiskError> {
     let found = size_of(path, file)?;
-    let refuse = |reason: String| {
-        Err(DiskError::Size {
-            path: path.to_owned(),
-            reason,
-        })
-    };
+    let refuse = |reason: String| Err(DiskError::size(path, reason));
     let Some(ByteSize(wanted)) = wanted else {
         return Ok(found);
     };
@@ -518,13 +472,8 @@ fn settle_size(path: &Path, file: &File, wanted: Option<ByteSize>, is_device: bo
 /// Allocates a part of a file.
 fn reserve(path: &Path, file: &File, bytes: std::ops::Range<u64>) -> Result<(), DiskError> {
     let offset = |bytes: u64| libc::off_t::try_from(bytes).unwrap_or(libc::off_t::MAX);
-    nix::fcntl::posix_fallocate(file, offset(bytes.start), offset(bytes.end - bytes.start)).map_err(|errno| {
-        DiskError::Io {
-            path: path.to_owned(),
-            action: "reserving space for its size",
-            source: errno.into(),
-        }
-    })
+    nix::fcntl::posix_fallocate(file, offset(bytes.start), offset(bytes.end - bytes.start))
+        .map_err(|errno| DiskError::io(path, "reserving space for its size", errno.into()))
 }
 
 fn write_zeros(
@@ -550,11 +499,7 @@ fn write_zeros(
                 && found.as_slice()[..piece] == zeros.as_slice()[..piece];
             if !is_blank {
                 file.write_all_at(&zeros.as_slice()[..piece], at)
-                    .map_err(|source| DiskError::Io {
-                        path: path.to_owned(),
-                        action: "writing zeros",
-                        source,
-                    })?;
+                    .map_err(|source| DiskError::io(path, "writing zeros", source))?;
             }
             at += piece as u64;
             done += piece as u64;

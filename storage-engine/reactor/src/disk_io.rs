@@ -29,7 +29,7 @@ use crate::context::{Context, Tag};
 use crate::disk::{Disk, direct_io_alignment};
 use crate::error::Failure;
 use crate::files::RingFile;
-use crate::operation::{BufferRead, Gather, GatherWrite, Operation};
+use crate::operation::{BufferRead, Gather, GatherWrite, Operation, is_transient};
 
 /// Offsets, lengths and addresses are multiples of this unless the device asks for less; no device we open asks for
 /// more than 4096.
@@ -263,9 +263,4 @@ fn bounce(context: &mut Context, buffer: &Bytes) -> Bytes {
         .disk_bytes_bounced
         .fetch_add(buffer.len() as u64, Ordering::Relaxed);
     copy.into_bytes().slice(..buffer.len())
-}
-
-/// The kernel asks to try again; nothing was transferred and nothing is wrong.
-fn is_transient(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN))
 }

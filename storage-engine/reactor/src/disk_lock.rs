@@ -76,10 +76,7 @@ fn try_open_exclusively(path: &Path, create: bool) -> Result<File, DiskError> {
             holder: File::open(path).ok().and_then(|file| lock_holder(&file)),
         },
         Some(libc::EINVAL) => DiskError::NoDirectIo { path: path.to_owned() },
-        _ => DiskError::Open {
-            path: path.to_owned(),
-            source,
-        },
+        _ => DiskError::open(path, source),
     })?;
     match file.try_lock() {
         Ok(()) => Ok(file),
@@ -87,11 +84,7 @@ fn try_open_exclusively(path: &Path, create: bool) -> Result<File, DiskError> {
             path: path.to_owned(),
             holder: lock_holder(&file),
         }),
-        Err(std::fs::TryLockError::Error(source)) => Err(DiskError::Io {
-            path: path.to_owned(),
-            action: "locking",
-            source,
-        }),
+        Err(std::fs::TryLockError::Error(source)) => Err(DiskError::io(path, "locking", source)),
     }
 }
 
@@ -107,14 +100,10 @@ pub(crate) fn lock_holder(file: &File) -> Option<u32> {
     );
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     locks.lines().find_map(|line| {
-        let mut fields = line.split_whitespace().skip(1);
-        let (kind, _, _, pid, place) = (
-            fields.next()?,
-            fields.next()?,
-            fields.next()?,
-            fields.next()?,
-            fields.next()?,
-        );
-        (kind == "FLOCK" && place == wanted).then(|| pid.parse().ok()).flatten()
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, "FLOCK", _, _, pid, place, ..] = fields[..] else {
+            return None;
+        };
+        (place == wanted).then(|| pid.parse().ok()).flatten()
     })
 }

@@ -1,7 +1,7 @@
 //! Why a reactor could not start, why it stopped, and why a disk cannot be used.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cairn_api::ids::{ClusterId, NodeId};
 use cairn_api::units::ByteSize;
@@ -275,6 +275,23 @@ pub enum DiskError {
         /// What is wrong.
         reason: String,
     },
+}
+
+impl DiskError {
+    pub(crate) fn open(path: &Path, source: io::Error) -> Self {
+        let path = path.to_owned();
+        Self::Open { path, source }
+    }
+
+    pub(crate) fn io(path: &Path, action: &'static str, source: io::Error) -> Self {
+        let path = path.to_owned();
+        Self::Io { path, action, source }
+    }
+
+    pub(crate) fn size(path: &Path, reason: String) -> Self {
+        let path = path.to_owned();
+        Self::Size { path, reason }
+    }
 }
 
 /// What an empty disk holds.

@@ -13,7 +13,7 @@ use cairn_format::peer::{self, FrameHeader, HEADER_BYTES};
 use crate::buffers::BufferPurpose;
 use crate::context::Context;
 use crate::counters::LinkCounters;
-use crate::operation::{Landing, Receiving};
+use crate::operation::{Landing, Receiving, is_transient};
 
 /// Why a link ends.
 pub(crate) enum End {
@@ -53,7 +53,7 @@ impl Frames {
         let bytes = match result {
             Ok(0) => return Err(End::Closed("the peer closed it".to_owned())),
             Ok(bytes) => bytes as usize,
-            Err(error) if is_passing(&error) => return Ok(()),
+            Err(error) if is_transient(&error) => return Ok(()),
             Err(error) => return Err(End::Closed(error.to_string())),
         };
         self.counters.bytes_received.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -109,11 +109,6 @@ impl Frames {
         receiving.landings.push(header_landing());
         true
     }
-}
-
-/// Whether a receive that failed so is simply to be tried again.
-pub(crate) fn is_passing(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN))
 }
 
 fn header_landing() -> Landing {

@@ -74,16 +74,11 @@ impl Reactor {
         let counters = Arc::new(Counters::default());
         let waker = Arc::new(Waker::new().map_err(|errno| StartError::Thread(errno.into()))?);
         let mailbox = Arc::new(Mailbox::new(Arc::clone(&waker)));
-        let parts = StartParts {
-            config,
-            counters: Arc::clone(&counters),
-            waker,
-            mailbox: Arc::clone(&mailbox),
-        };
+        let (own_counters, own_mailbox) = (Arc::clone(&counters), Arc::clone(&mailbox));
         let (started, outcome) = mpsc::sync_channel(1);
         let thread = std::thread::Builder::new()
             .name("cairn-disk".to_owned())
-            .spawn(move || run(parts, machine, &started))
+            .spawn(move || run(config, machine, own_counters, waker, &own_mailbox, &started))
             .map_err(StartError::Thread)?;
         match outcome.recv() {
             Ok(Ok(())) => Ok(ReactorHandle {
@@ -101,25 +96,15 @@ impl Reactor {
     }
 }
 
-struct StartParts {
-    config: Config,
-    counters: Arc<Counters>,
-    waker: Arc<Waker>,
-    mailbox: Arc<Mailbox>,
-}
-
 /// The thread: sets up, turns until it ends, and says how it ended, whatever happens in between.
 fn run<M: Machine>(
-    parts: StartParts,
+    config: Config,
     machine: M,
+    counters: Arc<Counters>,
+    waker: Arc<Waker>,
+    mailbox: &Arc<Mailbox>,
     started: &mpsc::SyncSender<Result<(), StartError>>,
 ) -> Result<(), Failure> {
-    let StartParts {
-        config,
-        counters,
-        waker,
-        mailbox,
-    } = parts;
     let Config {
         disk,
         cluster,
@@ -136,7 +121,7 @@ fn run<M: Machine>(
             node,
             counters,
             waker,
-            mailbox: Arc::clone(&mailbox),
+            mailbox: Arc::clone(mailbox),
         },
         Err(error) => {
             mailbox.close();

@@ -19,8 +19,8 @@ use rustls::ServerConnection;
 
 use crate::context::{Context, Serial, Tag};
 use crate::files::RingFile;
-use crate::frames::{End, Frames, is_passing};
-use crate::operation::{Landing, Operation, Receiving};
+use crate::frames::{End, Frames};
+use crate::operation::{Landing, Operation, Receiving, is_transient};
 use crate::records::Opener;
 use crate::socket;
 
@@ -224,7 +224,7 @@ impl Inbound {
         match result {
             Ok(0) => return Err(End::Closed("the peer closed it".to_owned())),
             Ok(bytes) => receiving.filled += bytes as usize,
-            Err(error) if is_passing(&error) => return Ok(true),
+            Err(error) if is_transient(&error) => return Ok(true),
             Err(error) => return Err(End::Closed(error.to_string())),
         }
         tls.decrypt(context, &mut self.frames, receiving)

@@ -12,7 +12,7 @@ const GET_STATUS: libc::Ioctl = 0x4C05;
 
 /// `struct loop_info64`, 232 bytes, of `linux/loop.h`, as far as it is needed here; the rest is room for what the kernel writes.
 #[repr(C)]
-#[derive(Clone, Copy)]
+#[derive(Default)]
 struct LoopInfo {
     /// The filesystem of the file behind it.
     device: u64,
@@ -28,12 +28,7 @@ struct LoopInfo {
 /// If `node` is no loop device, or stands on nothing.
 pub fn device_below(node: &Path) -> io::Result<Option<String>> {
     let file = File::open(node)?;
-    let mut info = LoopInfo {
-        device: 0,
-        inode: 0,
-        rdevice: 0,
-        rest: [0; 26],
-    };
+    let mut info = LoopInfo::default();
     const { assert!(size_of::<LoopInfo>() == 232, "the kernel writes so many bytes") };
     // SAFETY: the descriptor is open, and the kernel writes one `loop_info64` to `info`, which has as many bytes and is made of integers.
     let result = unsafe { libc::ioctl(file.as_raw_fd(), GET_STATUS, &raw mut info) };

@@ -66,6 +66,11 @@ impl Operation {
     }
 }
 
+/// Whether a failed operation transferred nothing and only has to be retried.
+pub(crate) fn is_transient(error: &std::io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN))
+}
+
 /// Buffers in order, and how far they have been transferred.
 pub(crate) struct Gather {
     /// Never looked at: keeps alive what `iovecs` points to.

@@ -64,10 +64,7 @@ fn open_shared(path: &Path) -> Result<File, DiskError> {
     };
     let cannot = |source: io::Error| match source.raw_os_error() {
         Some(libc::EBUSY) => in_use(),
-        _ => DiskError::Open {
-            path: path.to_owned(),
-            source,
-        },
+        _ => DiskError::open(path, source),
     };
     let metadata: Metadata = std::fs::metadata(path).map_err(cannot)?;
     // An engine in a container locks a device node of its own: only the exclusive opening notices it.

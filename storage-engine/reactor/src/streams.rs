@@ -35,7 +35,7 @@ use crate::buffers::BufferPurpose;
 use crate::context::{Context, Tag};
 use crate::files::RingFile;
 use crate::opening::{Opening, Successor};
-use crate::operation::{Landing, Operation, Receiving, Sending};
+use crate::operation::{Landing, Operation, Receiving, Sending, is_transient};
 use crate::socket;
 
 /// Bytes of replies that may wait for a client before nothing more is received from it: a few of the longest reads.
@@ -624,7 +624,7 @@ impl Stream {
                 send.gather.advance(u64::from(bytes));
                 self.note_sent(context, u64::from(bytes));
             }
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN)) => {}
+            Err(error) if is_transient(&error) => {}
             Err(error) => {
                 tracing::debug!(volume = self.info.name, %error, "a frontend's connection broke");
                 self.broken = true;

@@ -19,10 +19,7 @@ pub const SPARE_BYTES: u64 = 64 << 20;
 /// Checks that a disk which is in use can have `size_bytes`. A file is allocated up to there, durably.
 pub fn prepare_growth(path: &Path, id: DiskId, size_bytes: u64) -> Result<(), DiskError> {
     let opened: io::Result<File> = File::options().read(true).write(path.is_file()).open(path);
-    let file: File = opened.map_err(|source| DiskError::Open {
-        path: path.to_owned(),
-        source,
-    })?;
+    let file: File = opened.map_err(|source| DiskError::open(path, source))?;
     let found_bytes: u64 = size_of(path, &file)?;
     let disk: Disk = Disk {
         superblock: read_superblock(path, &file, found_bytes)?,
@@ -32,7 +29,7 @@ pub fn prepare_growth(path: &Path, id: DiskId, size_bytes: u64) -> Result<(), Di
         region: 0,
     };
     match disk.superblock {
-        own if own.disk != id => Err(disk.refusal(format!("it is not disk {id} any more"))),
+        own if own.disk != id => Err(DiskError::size(path, format!("it is not disk {id} any more"))),
         own if own.device_size == size_bytes => Ok(()),
         _ => disk.make_room(size_bytes).map(drop),
     }
@@ -52,10 +49,11 @@ impl Disk {
     /// Returns the superblock for that size.
     fn make_room(&self, size_bytes: u64) -> Result<Superblock, DiskError> {
         let grown: Superblock = self.superblock.grown(size_bytes).ok_or_else(|| {
-            self.refusal(format!(
+            let reason = format!(
                 "it was not laid out for {}: empty it, and format it again",
                 ByteSize(size_bytes)
-            ))
+            );
+            DiskError::size(&self.path, reason)
         })?;
         if !is_block_device(&self.path, &self.file)? {
             self.check_room(size_bytes)?;
@@ -63,13 +61,6 @@ impl Disk {
             self.file.sync_all().map_err(|source| self.io("flushing", source))?;
         }
         Ok(grown)
-    }
-
-    fn refusal(&self, reason: String) -> DiskError {
-        DiskError::Size {
-            path: self.path.clone(),
-            reason,
-        }
     }
 
     /// A reservation that fails keeps what it has got, and would leave the filesystem full.
@@ -86,10 +77,11 @@ impl Disk {
         if missing == 0 || missing + SPARE_BYTES <= free {
             return Ok(());
         }
-        Err(self.refusal(format!(
+        let reason = format!(
             "it needs {} more, and its filesystem has {} free: free up space, or shorten the file",
             ByteSize(missing + SPARE_BYTES),
             ByteSize(free)
-        )))
+        );
+        Err(DiskError::size(&self.path, reason))
     }
 }

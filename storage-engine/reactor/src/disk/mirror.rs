@@ -4,9 +4,10 @@
 
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::backing::sysfs_directory;
 use crate::error::DiskError;
 use crate::recognise::raid_member;
 
@@ -21,13 +22,7 @@ pub(super) fn refuse_member(path: &Path, disk_bytes: u64, size_bytes: u64) -> Re
         match found {
             Ok(None) => {}
             Ok(Some(found)) => return Err(DiskError::RaidMember { path: member, found }),
-            Err(source) => {
-                return Err(DiskError::Io {
-                    path: member,
-                    action: "looking for RAID metadata",
-                    source,
-                });
-            }
+            Err(source) => return Err(DiskError::io(&member, "looking for RAID metadata", source)),
         }
     }
     Ok(())
@@ -43,14 +38,7 @@ fn parent(path: &Path) -> Option<(PathBuf, u64, u64)> {
     let device: Metadata = fs::metadata(path)
         .ok()
         .filter(|own| own.file_type().is_block_device())?;
-    let link: String = format!(
-        "/sys/dev/block/{}:{}",
-        libc::major(device.rdev()),
-        libc::minor(device.rdev())
-    );
-    let partition: PathBuf = fs::canonicalize(link)
-        .ok()
-        .filter(|own| own.join("partition").exists())?;
+    let partition: PathBuf = sysfs_directory(&device).filter(|own| own.join("partition").exists())?;
     let whole: &Path = partition.parent()?;
     let bytes =
         |folder: &Path, file: &str| Some(fs::read_to_string(folder.join(file)).ok()?.trim().parse::<u64>().ok()? * 512);
