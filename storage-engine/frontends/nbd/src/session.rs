@@ -146,8 +146,7 @@ impl FrontendSession for Session {
         }
     }
 
-    fn received(&mut self, bytes: &[u8]) {
-        let mut bytes = bytes;
+    fn received(&mut self, mut bytes: &[u8]) {
         if self.tls.is_none() {
             self.protocol.received(&mut bytes);
             self.advance();
@@ -202,10 +201,7 @@ impl FrontendSession for Session {
     }
 
     fn is_finished(&self) -> bool {
-        let sent = match &self.tls {
-            Some(tls) => !tls.has_output(&self.protocol),
-            None => true,
-        };
+        let sent = self.tls.as_ref().is_none_or(|tls| !tls.has_output(&self.protocol));
         sent && self.protocol.is_finished() && !self.protocol.has_output() && self.plain.is_empty()
     }
 }

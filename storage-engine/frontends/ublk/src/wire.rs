@@ -85,27 +85,22 @@ pub(crate) struct DeviceInfo {
 
 impl DeviceInfo {
     /// A new device, with whatever number is free.
-    pub(crate) const fn new(tag: u64) -> Self {
+    pub(crate) fn new(tag: u64) -> Self {
         Self {
             queues: 1,
             depth: DEPTH,
-            state: 0,
-            pad0: 0,
             request_bytes_max: REQUEST_BYTES_MAX,
             id: u32::MAX,
-            pid: 0,
-            pad1: 0,
             flags: feature::RECOVERY | feature::REISSUE | feature::IOCTL_NUMBERS | feature::USER_COPY,
             server_flags: tag,
-            owner: [0; 2],
-            reserved: [0; 2],
+            ..Self::default()
         }
     }
 }
 
 /// `struct ublk_params`, up to what is used of it.
 #[repr(C)]
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Parameters {
     length: u32,
     types: u32,
@@ -141,16 +136,12 @@ impl Parameters {
             attributes: VOLATILE_CACHE | FUA | if is_read_only { READ_ONLY } else { 0 },
             shifts: [logical, BLOCK_SHIFT, BLOCK_SHIFT, BLOCK_SHIFT],
             sectors_max: REQUEST_BYTES_MAX >> SECTOR_SHIFT,
-            chunk_sectors: 0,
             sectors: size_bytes >> SECTOR_SHIFT,
-            boundary: 0,
-            discard_alignment: 0,
             discard_granularity: 1 << BLOCK_SHIFT,
             discard_sectors_max: TRIM_BYTES_MAX >> SECTOR_SHIFT,
             zeroes_sectors_max: TRIM_BYTES_MAX >> SECTOR_SHIFT,
             discard_segments_max: 1,
-            reserved: 0,
-            pad: 0,
+            ..Self::default()
         }
     }
 }

@@ -49,20 +49,9 @@ pub(super) fn port_groups(request: &Request<'_>) -> Result<Step, Sense> {
     require(format <= 1 && !request.export.portals.is_empty())?;
     let mut body: Vec<u8> = [0x10, 0, 0, 0].repeat(format.into());
     for port in request.export.portals.iter().map(|portal| portal.port) {
-        body.extend([
-            u8::from(port != request.active_port),
-            0x03,
-            0,
-            port,
-            0,
-            0,
-            0,
-            1,
-            0,
-            0,
-            0,
-            port,
-        ]);
+        // The group's descriptor, then that of its only port.
+        body.extend([u8::from(port != request.active_port), 0x03, 0, port, 0, 0, 0, 1]);
+        body.extend([0, 0, 0, port]);
     }
     Ok(Step::data(with_length(&[], 4, &body), request.field(6..10)))
 }

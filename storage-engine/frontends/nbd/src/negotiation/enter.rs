@@ -9,8 +9,8 @@ use crate::CloseReason;
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::output::Output;
 use crate::wire::{
-    Dialect, InfoRequests, encode_block_size, encode_export_name_reply, encode_info_export, encode_info_text, info,
-    reply_code, transmission_flag,
+    Dialect, InfoRequests, allocation as context, encode_block_size, encode_context, encode_export_name_reply,
+    encode_info_export, encode_info_text, info, reply_code, transmission_flag,
 };
 
 /// "Size constraints": these are the document's defaults, so a client that does not ask for them is served as well.
@@ -51,9 +51,6 @@ impl Negotiation {
         let wrong = Step::Close(CloseReason::Driver { what: "an export" });
         let (option, name, purpose) = match std::mem::replace(&mut self.stage, Stage::Header) {
             Stage::Asking {
-                purpose: Purpose::List, ..
-            } => return wrong,
-            Stage::Asking {
                 option,
                 question: Question::Lookup(name),
                 purpose,
@@ -86,8 +83,21 @@ impl Negotiation {
                 output.encode(|buffer| encode_export_name_reply(buffer, entry.export.size_bytes, flags, no_zeroes));
                 Step::Enter(entry)
             }
-            Purpose::ListContexts { queries } => self.list_contexts(option, queries, output),
-            Purpose::SetContexts { queries } => self.set_contexts(option, name, queries, output),
+            Purpose::ListContexts { queries } => {
+                if queries.lists_allocation() {
+                    // The id is reserved in lists and is to be zero.
+                    output.encode(|buffer| encode_context(buffer, option, 0, context::NAME));
+                }
+                self.reply(output, option, reply_code::ACK, "")
+            }
+            Purpose::SetContexts { queries } => {
+                // Only the exact name selects `base:allocation`, this server's only context. A wildcard does not.
+                if queries.allocation {
+                    output.encode(|buffer| encode_context(buffer, option, context::ID, context::NAME));
+                    self.allocation_for = Some(name);
+                }
+                self.reply(output, option, reply_code::ACK, "")
+            }
             Purpose::List => wrong,
         }
     }

@@ -3,7 +3,6 @@
 //! It requests exactly the bytes of one message at a time, and so never reads beyond the option that starts TLS or transmission. This
 //! prevents plaintext injection into a TLS session, and lets the connection be handed over after any message.
 
-mod context;
 mod enter;
 mod options;
 

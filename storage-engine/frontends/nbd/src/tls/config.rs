@@ -49,11 +49,6 @@ pub enum TlsConfigError {
 pub struct TlsServer(Arc<ServerConfig>);
 
 impl TlsServer {
-    /// From a configuration made elsewhere.
-    pub const fn new(config: Arc<ServerConfig>) -> Self {
-        Self(config)
-    }
-
     /// Reads and checks the files.
     ///
     /// # Errors

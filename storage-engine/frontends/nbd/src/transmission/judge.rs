@@ -32,6 +32,10 @@ impl Refusal {
             text: text.into(),
         }
     }
+
+    fn invalid(text: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(ErrorCode::Invalid, text)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,29 +99,19 @@ const fn allowed_flags(request: &Request, terms: &Terms) -> Option<u16> {
 
 fn check_flags(request: &Request, terms: &Terms) -> Result<(), Refusal> {
     let Some(allowed) = allowed_flags(request, terms) else {
-        return Err(Refusal::new(
-            ErrorCode::Invalid,
-            format!("unknown command {}", request.command),
-        ));
+        return Err(Refusal::invalid(format!("unknown command {}", request.command)));
     };
     let wrong = request.flags & !allowed;
     if wrong != 0 {
         let text = format!("command {} does not take the flags {wrong:#x}", request.command);
-        return Err(Refusal::new(ErrorCode::Invalid, text));
+        return Err(Refusal::invalid(text));
     }
     Ok(())
 }
 
-/// Whether a range reaches beyond the export's end.
-const fn is_beyond_end(offset: u64, length: u64, terms: &Terms) -> bool {
-    match offset.checked_add(length) {
-        Some(end) => end > terms.size_bytes,
-        None => true,
-    }
-}
-
 fn check_range(request: &Request, length: u64, terms: &Terms) -> Result<(), Refusal> {
-    if !is_beyond_end(request.offset, length, terms) {
+    let end: Option<u64> = request.offset.checked_add(length);
+    if end.is_some_and(|end| end <= terms.size_bytes) {
         return Ok(());
     }
     let error = match request.command {
@@ -141,36 +135,25 @@ fn check(request: &Request, terms: &Terms) -> Result<Option<InFlight>, Refusal> 
     });
     match request.command {
         command::FLUSH if request.offset != 0 || length != 0 => {
-            return Err(Refusal::new(
-                ErrorCode::Invalid,
-                "a flush has neither offset nor length",
-            ));
+            return Err(Refusal::invalid("a flush has neither offset nor length"));
         }
         command::FLUSH => return Ok(work),
         command::WRITE if terms.dialect == Dialect::Extended && request.flags & flag::PAYLOAD_LEN == 0 => {
-            return Err(Refusal::new(
-                ErrorCode::Invalid,
-                "with extended headers a write announces its payload",
-            ));
+            return Err(Refusal::invalid("with extended headers a write announces its payload"));
         }
         command::WRITE | command::TRIM | command::WRITE_ZEROES if terms.read_only => {
             return Err(Refusal::new(ErrorCode::NotPermitted, "the export is read-only"));
         }
         command::BLOCK_STATUS if !terms.allocation => {
-            return Err(Refusal::new(
-                ErrorCode::Invalid,
-                "no metadata context was selected for this export",
-            ));
+            return Err(Refusal::invalid("no metadata context was selected for this export"));
         }
         _ => {}
     }
     check_range(request, length, terms)?;
     match request.command {
-        command::WRITE if length > PAYLOAD_BYTES_MAX.into() => Err(Refusal::new(ErrorCode::Invalid, too_long(length))),
+        command::WRITE if length > PAYLOAD_BYTES_MAX.into() => Err(Refusal::invalid(too_long(length))),
         command::READ if length > PAYLOAD_BYTES_MAX.into() => Err(Refusal::new(ErrorCode::Overflow, too_long(length))),
-        command::BLOCK_STATUS if length == 0 => {
-            Err(Refusal::new(ErrorCode::Invalid, "the status of no bytes was asked for"))
-        }
+        command::BLOCK_STATUS if length == 0 => Err(Refusal::invalid("the status of no bytes was asked for")),
         command::CACHE => Ok(None),
         // A read of nothing has a reply of its own form, but no work either.
         _ if length == 0 => Ok(None),
@@ -192,14 +175,11 @@ fn judge_filtered_status(request: &Request, terms: &Terms, payload: u64) -> Requ
         return refuse(refusal);
     }
     if !terms.allocation {
-        return refuse(Refusal::new(
-            ErrorCode::Invalid,
-            "no metadata context was selected for this export",
-        ));
+        return refuse(Refusal::invalid("no metadata context was selected for this export"));
     }
     if payload != STATUS_FILTER_BYTES as u64 {
         let text = "the payload must be a length and the id of the one context that was selected";
-        return refuse(Refusal::new(ErrorCode::Invalid, text));
+        return refuse(Refusal::invalid(text));
     }
     RequestStep::ReceiveFilter
 }
@@ -211,13 +191,12 @@ pub(super) fn judge_status_filter(request: &Request, terms: &Terms, filter: &[u8
         None => (0, filter),
     };
     if id != allocation::ID.to_be_bytes() {
-        return Err(Refusal::new(
-            ErrorCode::Invalid,
+        return Err(Refusal::invalid(
             "the payload names a metadata context that was not selected",
         ));
     }
     if length == 0 {
-        return Err(Refusal::new(ErrorCode::Invalid, "the status of no bytes was asked for"));
+        return Err(Refusal::invalid("the status of no bytes was asked for"));
     }
     check_range(request, length, terms)?;
     Ok(InFlight {

@@ -144,11 +144,6 @@ impl ContextQueries {
     pub const fn lists_allocation(self) -> bool {
         self.count == 0 || self.wildcard || self.allocation
     }
-
-    /// Whether `NBD_OPT_SET_META_CONTEXT` selects `base:allocation`: only its exact name does.
-    pub const fn selects_allocation(self) -> bool {
-        self.allocation
-    }
 }
 
 /// Data of `NBD_OPT_LIST_META_CONTEXT` and `NBD_OPT_SET_META_CONTEXT`.

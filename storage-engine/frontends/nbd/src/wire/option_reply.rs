@@ -25,19 +25,17 @@ pub fn encode_option_reply(buffer: &mut BytesMut, option: u32, kind: u32, data: 
 /// `NBD_REP_SERVER`: one export of a list.
 pub fn encode_server(buffer: &mut BytesMut, option: u32, name: &str, description: &str) {
     let (name, description) = (cut(name), cut(description));
-    let mut data = Vec::with_capacity(4 + name.len() + description.len());
-    data.extend_from_slice(&length_u32(name.len()).to_be_bytes());
-    data.extend_from_slice(name.as_bytes());
-    data.extend_from_slice(description.as_bytes());
+    let mut data = length_u32(name.len()).to_be_bytes().to_vec();
+    data.put_slice(name.as_bytes());
+    data.put_slice(description.as_bytes());
     encode_option_reply(buffer, option, reply_code::SERVER, &data);
 }
 
 /// `NBD_INFO_EXPORT`.
 pub fn encode_info_export(buffer: &mut BytesMut, option: u32, size_bytes: u64, flags: u16) {
-    let mut data = [0; 12];
-    data[..2].copy_from_slice(&info::EXPORT.to_be_bytes());
-    data[2..10].copy_from_slice(&size_bytes.to_be_bytes());
-    data[10..].copy_from_slice(&flags.to_be_bytes());
+    let mut data = info::EXPORT.to_be_bytes().to_vec();
+    data.put_u64(size_bytes);
+    data.put_u16(flags);
     encode_option_reply(buffer, option, reply_code::INFO, &data);
 }
 
@@ -51,9 +49,7 @@ pub fn encode_info_text(buffer: &mut BytesMut, option: u32, kind: u16, text: &st
 /// `NBD_INFO_BLOCK_SIZE`: minimum, preferred, and maximum payload in bytes.
 pub fn encode_block_size(buffer: &mut BytesMut, option: u32, constraints: [u32; 3]) {
     let mut data = info::BLOCK_SIZE.to_be_bytes().to_vec();
-    for bytes in constraints {
-        data.extend_from_slice(&bytes.to_be_bytes());
-    }
+    data.extend(constraints.into_iter().flat_map(u32::to_be_bytes));
     encode_option_reply(buffer, option, reply_code::INFO, &data);
 }
 
@@ -75,11 +71,7 @@ pub fn encode_export_name_reply(buffer: &mut BytesMut, size_bytes: u64, flags: u
 
 /// `text`, shortened at a character boundary to the longest string of the protocol.
 pub(super) fn cut(text: &str) -> &str {
-    let mut end = text.len().min(STRING_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(STRING_BYTES_MAX)]
 }
 
 /// Lengths here are those of strings cut to [`STRING_BYTES_MAX`] and a few numbers, so they always fit.

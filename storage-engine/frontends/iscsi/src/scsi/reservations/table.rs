@@ -131,14 +131,8 @@ impl Table {
         let registration = |mut bytes: &[u8]| -> (Nexus, u64) {
             let (key, name): (u64, u32) = (bytes.get_u64(), bytes.get_u32());
             let isid: [u8; 6] = std::array::from_fn(|index| bytes[index]);
-            (
-                Nexus {
-                    name,
-                    isid,
-                    port: bytes[6],
-                },
-                key,
-            )
+            let port: u8 = bytes[6];
+            (Nexus { name, isid, port }, key)
         };
         let registrations: Vec<(Nexus, u64)> = rest
             .as_chunks::<REGISTRATION_BYTES>()
