@@ -10,7 +10,7 @@ pub(crate) struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// `length` zero bytes.
+    /// Allocates `length` zero bytes.
     pub(crate) fn zeroed(length: usize) -> Self {
         let memory = vec![0; length + PAGE_BYTES];
         let start = memory.as_ptr().align_offset(PAGE_BYTES);
@@ -18,7 +18,7 @@ impl AlignedBuffer {
         Self { memory, start, length }
     }
 
-    /// The same bytes, aligned.
+    /// Copies `bytes` into an aligned buffer.
     pub(crate) fn copy_of(bytes: &[u8]) -> Self {
         let mut buffer = Self::zeroed(bytes.len());
         buffer.as_mut_slice().copy_from_slice(bytes);

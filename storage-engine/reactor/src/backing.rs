@@ -39,7 +39,8 @@ fn flags_of(file: &File) -> libc::c_int {
     flags
 }
 
-/// Has btrfs overwrite a file in place. That takes effect only while the file is empty; [`needs_space`] tells whether it did.
+/// Disables copy-on-write for a file on btrfs. That works only while the file is empty; [`needs_space`] tells whether
+/// it did.
 pub(crate) fn overwrite_in_place(file: &File) {
     if filesystem_of(file) == Some(BTRFS) {
         let flags: libc::c_int = flags_of(file) & !COMPRESSED | NO_COPY_ON_WRITE;
@@ -48,9 +49,10 @@ pub(crate) fn overwrite_in_place(file: &File) {
     }
 }
 
-/// Whether any process has the file open for writing, as a tool that copies it has. `false` if the filesystem cannot tell.
+/// Whether any process has the file open for writing, such as a tool that is still copying it. `false` if the
+/// filesystem cannot tell.
 pub fn is_being_written(path: &Path) -> bool {
-    /// `fcntl(2)`; the same on all architectures that Cairn runs on.
+    /// The `fcntl(2)` command. Its value is the same on all architectures that Cairn runs on.
     const F_SETSIG: libc::c_int = 10;
     let Ok(file) = File::open(path) else { return false };
     // SAFETY: the descriptor is open, and both commands take an integer. The lease ends with `file`. A writer that comes before that
@@ -65,15 +67,15 @@ pub fn is_being_written(path: &Path) -> bool {
 /// What a discard would do on a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiscardSupport {
-    /// It is a file, or a device without discards.
+    /// The disk is a file, or a device that does not support discards.
     None,
-    /// It would punch a hole in the file behind a loop device, whose space may have been allocated on purpose.
+    /// A discard would punch a hole in the file behind a loop device, whose space may have been allocated on purpose.
     PunchesHoles,
-    /// The device takes it.
+    /// The device supports discards.
     Native,
 }
 
-/// Asks the kernel.
+/// Finds out from sysfs what a discard would do on the disk at `path`.
 pub fn discard_support(path: &Path) -> DiscardSupport {
     let device: Option<Metadata> = fs::metadata(path)
         .ok()
@@ -106,13 +108,13 @@ fn discards_of(directory: &Path) -> DiscardSupport {
     DiscardSupport::Native
 }
 
-/// Why writes to a formatted disk may need space from what it lies on, if that is known: "a file on ZFS, with copy-on-write".
+/// Describes the backing storage if overwrites on it may need free space, such as "a file on ZFS, with copy-on-write".
 pub fn needs_space(path: &Path) -> Option<String> {
     let metadata: Metadata = fs::metadata(path).ok()?;
     if metadata.file_type().is_block_device() {
         return of_device(&sysfs_directory(&metadata)?);
     }
-    let file: File = File::open(path).ok()?;
+    let file = File::open(path).ok()?;
     let filesystem: u32 = filesystem_of(&file)?;
     match COPYING.iter().find(|(magic, _)| *magic == filesystem) {
         Some((_, name)) if flags_of(&file) & NO_COPY_ON_WRITE == 0 => {
@@ -122,7 +124,7 @@ pub fn needs_space(path: &Path) -> Option<String> {
     }
 }
 
-/// The same of a device, by its directory in sysfs.
+/// [`needs_space`] for a block device, given its directory in sysfs.
 fn of_device(directory: &Path) -> Option<String> {
     let text = |path: PathBuf| fs::read_to_string(path).ok().map(|text| text.trim_end().to_owned());
     if directory.join("partition").exists() {

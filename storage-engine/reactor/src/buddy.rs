@@ -5,7 +5,7 @@
 
 /// Marks the end of a free list, and a page that heads no free block.
 const NONE: u32 = u32::MAX;
-/// A page that heads no free block.
+/// The value in `Buddy::order` of a page that does not start a free block.
 const NOT_FREE: u8 = u8::MAX;
 
 /// Which pages of an arena are free.
@@ -43,7 +43,8 @@ impl Buddy {
         self.free_pages
     }
 
-    /// The first page of a run of `pages`, which is aligned to the run's length rounded up to a power of two.
+    /// Allocates a run of `pages`, and returns its first page. The run is aligned to its length rounded up to a power
+    /// of two.
     pub(crate) fn allocate(&mut self, pages: u32) -> Option<u32> {
         assert!(pages > 0, "an empty run has no place");
         if pages > self.free_pages {
@@ -59,7 +60,7 @@ impl Buddy {
         Some(first)
     }
 
-    /// Gives back a run of `pages` from `first` on, which was allocated, or is part of one that was.
+    /// Frees `pages` pages starting at `first`. They may be a whole allocation or part of one.
     pub(crate) fn release(&mut self, first: u32, pages: u32) {
         assert!(
             first.checked_add(pages).is_some_and(|end| end <= self.pages),

@@ -28,22 +28,24 @@ use crate::buddy::Buddy;
 use crate::counters::Counters;
 use crate::wake::Waker;
 
-/// The unit of allocation and the alignment of every buffer, in bytes: a memory page, and no disk asks for more.
+/// The unit of allocation and the alignment of every buffer, in bytes. It is a memory page, and no supported disk needs
+/// more.
 pub const PAGE_BYTES: usize = 4096;
 
 /// The part of the budget that frontends cannot take, as a divisor: a quarter is left to peers and disk reads.
 const RESERVE_DIVISOR: usize = 4;
 
-/// Who asks for memory, and with it how far the budget may be used.
+/// What a buffer is for, which decides how much of the memory budget it may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BufferPurpose {
     /// A frontend's payload: refused while only the reserve is left.
     Frontend,
-    /// The same, of a connection with little in flight: it may take half of the reserve, so that bulk writers do not keep it waiting.
+    /// The payload of a frontend connection with little in flight. It may use half of the reserve, so that bulk writers
+    /// do not starve it.
     LightFrontend,
     /// A peer's payload: refused when the budget is used up.
     Peer,
-    /// What the core asked for, which is bounded by the core: never refused.
+    /// A buffer for the core, which bounds its own use of memory: never refused.
     Core,
 }
 
@@ -59,11 +61,11 @@ struct Shared {
     buddy: Mutex<Buddy>,
     heap_bytes: AtomicUsize,
     heap_bytes_max: usize,
-    /// What frontends' payloads have beyond the frontends' share.
+    /// The bytes by which oversized frontend payloads exceed the frontends' share. They are added to the peers' limit.
     excess_bytes: AtomicUsize,
-    /// Somebody waits for memory: the next buffer that comes back wakes the thread.
+    /// Set when an allocation was refused, so that the next freed buffer wakes the reactor's thread.
     starved: AtomicBool,
-    /// The disk is stalled.
+    /// Whether the disk is stalled, which doubles the budget.
     is_stalled: AtomicBool,
     waker: Arc<Waker>,
     counters: Arc<Counters>,
@@ -76,7 +78,8 @@ unsafe impl Send for Shared {}
 unsafe impl Sync for Shared {}
 
 impl BufferPool {
-    /// Maps an arena of `length` bytes, rounded down to whole pages, with as much heap memory behind it.
+    /// Maps an arena of `length` bytes, rounded down to whole pages. As much heap memory again may be used when it is
+    /// full.
     pub(crate) fn new(length: usize, waker: Arc<Waker>, counters: Arc<Counters>) -> nix::Result<Self> {
         let pages = u32::try_from(length / PAGE_BYTES).map_err(|_| nix::errno::Errno::EINVAL)?;
         let bytes = NonZeroUsize::new(pages as usize * PAGE_BYTES).ok_or(nix::errno::Errno::EINVAL)?;
@@ -115,7 +118,7 @@ impl BufferPool {
         assert!(length > 0, "a buffer holds at least a byte");
         if !self.allows(length, purpose) {
             self.shared.starved.store(true, Ordering::SeqCst);
-            // A buffer may have come back between the check and the mark, and then nobody would wake the thread.
+            // Check again: a buffer that was freed before `starved` was set would not have woken the thread.
             if !self.allows(length, purpose) {
                 return None;
             }
@@ -158,7 +161,7 @@ impl BufferPool {
         })
     }
 
-    /// Says whether the disk is stalled.
+    /// Records whether the disk is stalled. A stall doubles the budget, so the thread is woken to retry allocations.
     pub(crate) fn set_stalled(&self, is_stalled: bool) {
         if !self.shared.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
             self.shared.waker.wake();
@@ -176,17 +179,17 @@ impl BufferPool {
             BufferPurpose::Frontend => budget - budget / RESERVE_DIVISOR,
         };
         let used = self.used_bytes();
-        // A single payload larger than the limit is let through when nothing else is in use: it would wait for ever.
+        // A payload larger than the limit is admitted when nothing else is in use, or it would wait for ever.
         used == 0 || used + length <= limit
     }
 
-    /// Whether read data must not wait for its client in these buffers.
+    /// Whether memory is so short that read data must be copied out of the pool before it waits for a client.
     pub(crate) fn is_scarce(&self) -> bool {
         let budget: usize = self.shared.length + self.shared.heap_bytes_max;
         self.used_bytes() > (budget - budget / RESERVE_DIVISOR) / 2
     }
 
-    /// Bytes handed out and not yet back, in whole pages.
+    /// The bytes in use, in whole pages, of arena and heap together.
     pub(crate) fn used_bytes(&self) -> usize {
         let free = self.shared.lock().free_pages() as usize * PAGE_BYTES;
         self.shared.length - free + self.shared.heap_bytes.load(Ordering::Relaxed)
@@ -217,7 +220,8 @@ impl Memory for BufferPool {
                 fill(&mut buffer.as_mut_slice()[..length]);
                 buffer.into_bytes().slice(..length)
             }
-            // The core is never refused; if it were, the disk would copy what is not aligned.
+            // Not reached, since the core is never refused. Heap memory would still work: the disk copies unaligned
+            // buffers.
             None => Heap.filled(length, fill),
         }
     }
@@ -300,12 +304,10 @@ pub(crate) struct PooledBuf {
 unsafe impl Send for PooledBuf {}
 
 impl PooledBuf {
-    /// Bytes in the buffer.
     pub(crate) fn len(&self) -> usize {
         self.length
     }
 
-    /// The bytes, to be filled.
     pub(crate) fn as_mut_slice(&mut self) -> &mut [u8] {
         // SAFETY: the run is at least `length` bytes, initialised (mapped or allocated as zeros), and ours alone for as
         // long as `self` is borrowed.
@@ -320,7 +322,8 @@ impl PooledBuf {
 
 impl AsRef<[u8]> for PooledBuf {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: as in `as_mut_slice`, shared.
+        // SAFETY: the run is at least `length` bytes and initialised, and nothing writes to it while `self` is
+        // borrowed.
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr(), self.length) }
     }
 }

@@ -13,15 +13,14 @@ use crate::buffers::BufferPool;
 use crate::counters::Counters;
 use crate::uring::Ring;
 
-/// Distinguishes connections that follow one another, so that a late completion of an old one is not taken for one of
-/// the new.
+/// Identifies a connection, so that a late completion on a closed one is not mistaken for one on its successor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct Serial(pub(crate) u64);
 
-/// Whose operation has ended.
+/// Identifies the owner of an io_uring operation, to which its completion is dispatched.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tag {
-    /// The read of the waker.
+    /// The read of the eventfd with which other threads wake the reactor.
     Wake,
     /// A write to the disk.
     DiskWrite(IoId),
@@ -35,15 +34,16 @@ pub(crate) enum Tag {
     Stream(DeviceId),
 }
 
-/// See the module.
+/// The state that the parts of a reactor share during an iteration of its event loop.
 pub(crate) struct Context {
     pub(crate) ring: Ring<Tag>,
     pub(crate) pool: BufferPool,
-    /// The time of this turn, read after its completions were reaped.
+    /// The time of this loop iteration, read after its completions were reaped.
     pub(crate) now: Timestamp,
-    /// What has happened and has not been handed to the core.
+    /// Events that have not been passed to the core yet.
     pub(crate) events: Vec<Event>,
-    /// Bytes that have left for peers, of which the core has not been told. They are no reason for a turn by themselves.
+    /// Bytes sent to each peer that have not been reported to the core. Unlike events, they do not trigger another loop
+    /// iteration.
     pub(crate) sent: Vec<(DiskId, usize)>,
     pub(crate) counters: Arc<Counters>,
     serial: u64,
@@ -62,7 +62,7 @@ impl Context {
         }
     }
 
-    /// A serial never used before.
+    /// Returns a new, unique connection serial.
     pub(crate) fn next_serial(&mut self) -> Serial {
         self.serial += 1;
         Serial(self.serial)

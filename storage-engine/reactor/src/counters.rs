@@ -19,11 +19,12 @@ pub struct Counters {
     pub disk_bytes_read: AtomicU64,
     /// Reads finished.
     pub disk_reads: AtomicU64,
-    /// Bytes that the device was told it need not keep.
+    /// Bytes discarded (TRIM) on the device.
     pub disk_bytes_discarded: AtomicU64,
     /// Bytes copied because a buffer was not aligned as the disk needs; 0 when all is well.
     pub disk_bytes_bounced: AtomicU64,
-    /// Bytes of buffers that the core filled itself: what went through the ciphers of volumes, either way.
+    /// Bytes of buffers that the core filled itself, which is the data of encrypted volumes that it encrypted or
+    /// decrypted.
     pub core_bytes_filled: AtomicU64,
     /// Size of the arena, in bytes.
     pub arena_bytes: AtomicU64,
@@ -37,7 +38,7 @@ pub struct Counters {
     pub stream_bytes_received: AtomicU64,
     /// Bytes sent to frontends.
     pub stream_bytes_sent: AtomicU64,
-    /// Turns of the loop.
+    /// Iterations of the event loop.
     pub turns: AtomicU64,
     /// Whether the disk and the thread respond.
     pub pulse: Pulse,
@@ -58,16 +59,16 @@ pub struct LinkCounters {
     pub frames_sent: AtomicU64,
     /// Bytes that wait to be sent.
     pub bytes_queued: AtomicU64,
-    /// 1 while the outgoing link stands.
+    /// 1 while the outgoing link is established, otherwise 0.
     pub up: AtomicU64,
-    /// Whether it stands or is being dialled.
+    /// Whether the outgoing link is established or being dialled.
     pub is_open: AtomicBool,
-    /// Times the outgoing link broke after it stood.
+    /// How often an established outgoing link has broken.
     pub breaks: AtomicU64,
 }
 
 impl Counters {
-    /// The counters of a peer, made when first asked for.
+    /// Returns a peer's counters, and creates them on first use.
     pub(crate) fn link(&self, peer: DiskId) -> Arc<LinkCounters> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(links.entry(peer).or_default())

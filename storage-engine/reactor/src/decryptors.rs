@@ -12,33 +12,33 @@ use cairn_core::event::{Decryption, DeviceId};
 
 use crate::mailbox::{Mailbox, Request};
 
-/// The most threads of a disk: together they decrypt faster than most disks read.
+/// The most decryption threads for one disk. Together they decrypt faster than most disks read.
 const THREADS_MAX: usize = 4;
 
-/// A read, and whose it is.
+/// A read to decrypt, and the frontend request that it answers.
 struct Job {
     device: DeviceId,
     tag: RequestTag,
     read: Decryption,
 }
 
-/// See the module.
+/// The threads that decrypt read data for one disk's thread.
 pub(crate) struct Decryptors {
     mailbox: Arc<Mailbox>,
-    /// How many threads there may be.
+    /// The size of the pool: one less than the number of CPUs, and at most [`THREADS_MAX`].
     threads_max: usize,
     pool: Option<Pool>,
 }
 
 /// Threads that take jobs from one queue.
 struct Pool {
-    /// `None` once they are to end.
+    /// The job queue. It is dropped to make the threads exit.
     jobs: Option<mpsc::Sender<Job>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Decryptors {
-    /// Their results come by this mailbox.
+    /// Creates a pool that posts its results to `mailbox`. No thread is started yet.
     pub(crate) fn new(mailbox: Arc<Mailbox>) -> Self {
         let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
@@ -48,7 +48,7 @@ impl Decryptors {
         }
     }
 
-    /// Hands a read over. Gives the answer at once if there is nobody who takes it.
+    /// Queues a read for decryption. If there is no thread to take it, decrypts it here and returns the result.
     pub(crate) fn decrypt(
         &mut self,
         device: DeviceId,
@@ -67,7 +67,7 @@ impl Decryptors {
 }
 
 impl Pool {
-    /// If no thread can be had, the queue's other end is gone and every job comes back.
+    /// Starts the threads. If none starts, the receiver is dropped, so sending fails and the caller decrypts.
     fn start(mailbox: &Arc<Mailbox>, threads_max: usize) -> Self {
         let (jobs, queue) = mpsc::channel();
         let queue = Arc::new(Mutex::new(queue));
@@ -92,23 +92,23 @@ impl Drop for Pool {
     fn drop(&mut self) {
         self.jobs = None;
         for thread in self.threads.drain(..) {
-            // It cannot have panicked: what may is caught there.
+            // The thread cannot have panicked, because it catches panics in its jobs.
             let _ = thread.join();
         }
     }
 }
 
-/// Takes jobs until nobody hands any over any more.
+/// Decrypts jobs until the queue is closed.
 fn work(mailbox: &Mailbox, queue: &Mutex<mpsc::Receiver<Job>>) {
     loop {
-        // Whoever has the lock waits for the next job, the others for the lock.
+        // The thread that holds the lock waits for the next job, and the others wait for the lock.
         let job = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok(Job { device, tag, read }) = job else { return };
         let result = catch_unwind(AssertUnwindSafe(|| read.finish())).unwrap_or_else(|_| {
             let reason = "what was read could not be decrypted: the engine's log says why";
             Err(BlockError::Io(reason.to_owned()))
         });
-        // If the disk's thread has ended, so have its clients.
+        // Posting fails only if the disk's thread has ended, and then its clients are gone too.
         let _ = mailbox.post(Request::Decrypted { device, tag, result });
     }
 }

@@ -19,17 +19,17 @@ use crate::mailbox::{Mailbox, Request};
 
 /// `BLKDISCARD` of `linux/fs.h`.
 const DISCARD: libc::Ioctl = 0x1277;
-/// A device may take long to fail each of them.
+/// Discards are skipped for this long after one has failed, because a device may take long to fail each of them.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 
-/// An offset from the start of the region, and a length.
+/// A discard: its id, its offset from the start of the region, and its length.
 type Job = (IoId, [u64; 2]);
 
-/// All that the thread needs.
+/// The state of the discard thread.
 struct Device {
     file: File,
     path: PathBuf,
-    /// Of the region.
+    /// The byte offset of the region on the device.
     start: u64,
     mailbox: Arc<Mailbox>,
     counters: Arc<Counters>,
@@ -49,16 +49,16 @@ impl Retry {
     }
 }
 
-/// See the module.
+/// Runs a disk's discards on a background thread.
 pub(crate) struct Discards {
-    /// Until the thread has it.
+    /// The thread's state, kept here until the first discard starts the thread.
     device: Option<Device>,
     thread: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
 }
 
 impl Discards {
     pub(crate) fn new(disk: &Disk, mailbox: Arc<Mailbox>, counters: Arc<Counters>) -> io::Result<Self> {
-        let device: Device = Device {
+        let device = Device {
             file: disk.file().try_clone()?,
             path: disk.path().to_owned(),
             start: disk.start(),
@@ -71,7 +71,7 @@ impl Discards {
         })
     }
 
-    /// Returns whether its end will come by the mailbox. If not, nothing is discarded.
+    /// Queues a discard, whose completion is posted to the mailbox. Returns false if there is no thread to run it.
     pub(crate) fn discard(&mut self, io: IoId, offset: u64, length: u64) -> bool {
         if let Some(device) = self.device.take() {
             let (jobs, queue): (mpsc::Sender<Job>, mpsc::Receiver<Job>) = mpsc::channel();
@@ -90,7 +90,7 @@ impl Drop for Discards {
     fn drop(&mut self) {
         if let Some((jobs, thread)) = self.thread.take() {
             drop(jobs);
-            // It calls nothing that panics.
+            // The thread calls nothing that panics, so its result can be ignored.
             let _ = thread.join();
         }
     }
@@ -98,12 +98,12 @@ impl Drop for Discards {
 
 impl Device {
     fn work(&self, queue: &mpsc::Receiver<Job>) {
-        let mut retry: Retry = Retry::default();
+        let mut retry = Retry::default();
         for (io, [offset, length]) in queue {
             if let Err(error) = retry.run(Instant::now, || self.discard(self.start + offset, length)) {
                 tracing::warn!(path = %self.path.display(), %error, "a discard has failed: the next ten minutes' are skipped");
             }
-            // If the disk's thread has ended, nobody waits for it.
+            // Posting fails only if the disk's thread has ended, and then nothing waits for the completion.
             let _ = self.mailbox.post(Request::Discarded(io));
         }
     }

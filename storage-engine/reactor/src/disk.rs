@@ -1,4 +1,4 @@
-//! A disk outside the ring: opening and locking it, its superblock, its size, and formatting. All of it is synchronous.
+//! Synchronous disk operations, outside io_uring: opening, locking, sizing, formatting, and the superblock.
 
 mod growth;
 mod mirror;
@@ -31,23 +31,23 @@ pub struct Disk {
     path: PathBuf,
     size_bytes: u64,
     superblock: Superblock,
-    /// The one that a reactor uses.
+    /// The index of the region (a shard of the disk) that this handle is for.
     region: u8,
 }
 
-/// To whom a disk may belong for it to be opened; an unclaimed disk may always be.
+/// The cluster and node that a disk must belong to in order to be opened. An unclaimed disk can always be opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Owner {
-    /// The cluster.
+    /// The cluster that has claimed the disk.
     pub cluster: ClusterId,
-    /// The node.
+    /// The node that has claimed the disk.
     pub node: NodeId,
 }
 
 /// Opens a formatted disk for use: `O_DIRECT`, locked, with a valid superblock, of full size, and of `owner` if given.
 ///
-/// It is flushed, because recovery vouches for whatever it reads. After a failed write or a copy, that may be only in a cache, and no
-/// later write would store it: with FUA, a durable write covers nothing but its own blocks.
+/// The disk is flushed, because recovery treats whatever it reads as durable. After a failed write or a copy, data may
+/// be only in a cache, and no later write would persist it: a FUA write covers only its own blocks.
 pub fn open(path: &Path, owner: Option<Owner>) -> Result<Disk, DiskError> {
     let file = open_exclusively(path, false)?;
     check_alignment(path, &file)?;
@@ -106,24 +106,24 @@ fn examine(path: &Path, find: fn(&File, u64) -> io::Result<Option<String>>) -> R
 /// How to format a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FormatOptions {
-    /// For a file: create it, or extend it, to this size. A device has the size it has.
+    /// The size to which a file is created or extended. It must be `None` for a device.
     pub size: Option<ByteSize>,
-    /// Even if it holds something.
+    /// Format the disk even if it contains data.
     pub force: bool,
     /// Length of a segment; `None` for what suits the size of the disk.
     pub segment_size: Option<u64>,
-    /// `None` for as many as suit the device and this machine.
+    /// The number of regions (shards, each with its own thread); `None` to choose by the device and this machine.
     pub regions: Option<u8>,
     /// A file that is created is only reserved, not written: it reads as zeros all the same, but the first write to each
     /// block changes its metadata. No effect on an existing file or a device, whose old content must not pass for a log.
     pub no_zero: bool,
 }
 
-/// Makes a disk: a file is written with zeros from end to end, so that later writes change no metadata; of a device the
-/// first MiB and the last blocks are. The superblock comes last, so an interrupted run leaves no Cairn disk. Zeros that
-/// a file holds already are not written again; see also [`FormatOptions::no_zero`].
+/// Formats a disk. A file is zeroed from end to end, so that later writes change no filesystem metadata; a device only
+/// in its first and last MiB. The superblock is written last, so an interrupted run leaves no Cairn disk. Zeros that a
+/// file already contains are not written again; see also [`FormatOptions::no_zero`].
 ///
-/// `progress` is called with bytes done and bytes in all.
+/// `progress` is called with the bytes done and the total.
 pub fn format(
     path: &Path,
     options: FormatOptions,
@@ -143,7 +143,7 @@ pub fn format(
     }
     let result = format_locked(path, options, create, &mut progress);
     if create && result.is_err() {
-        // What was created here a moment ago and failed is of no use to anybody.
+        // Best effort: do not leave the half-formatted new file behind.
         let _ = std::fs::remove_file(path);
     }
     result
@@ -207,7 +207,8 @@ fn format_locked(
     Ok(superblock)
 }
 
-/// Searches a device that is locked, so that nothing mounts or formats it between the search and the first write.
+/// Fails if a device contains data. The device is locked, so nothing mounts or formats it between this search and the
+/// first write.
 fn refuse_data(path: &Path, device: &File, size_bytes: u64) -> Result<(), DiskError> {
     let path: PathBuf = path.to_owned();
     match recognise::search_thoroughly(device, size_bytes) {
@@ -217,7 +218,7 @@ fn refuse_data(path: &Path, device: &File, size_bytes: u64) -> Result<(), DiskEr
     }
 }
 
-/// All of a file, and a MiB at each end of a device.
+/// The ranges that formatting zeroes: all of a file, or a MiB at each end of a device.
 fn to_zero(size_bytes: u64, is_device: bool) -> [std::ops::Range<u64>; 2] {
     let whole: u64 = size_bytes & !(BLOCK_BYTES - 1);
     let edge: u64 = (1_u64 << 20).min(whole);
@@ -228,7 +229,7 @@ fn to_zero(size_bytes: u64, is_device: bool) -> [std::ops::Range<u64>; 2] {
     }
 }
 
-/// Refuses a size that is too small for so many regions.
+/// Fails if a disk of `size_bytes` is too small for this number of regions.
 pub fn check_regions(path: &Path, size_bytes: u64, regions: u8) -> Result<(), DiskError> {
     let needed: u64 = superblock::DEVICE_BYTES_MIN * u64::from(regions);
     if size_bytes >= needed {
@@ -250,8 +251,8 @@ pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Overwrites with zeroes one block of the log at `offset` (bytes) that the device cannot read, durably, so that the
-/// device puts another in its place. A block that can be read is left alone. Offsets count from the start of a region.
+/// Durably overwrites an unreadable log block with zeros, so that the device remaps it. A readable block is left alone.
+/// `offset` is in bytes from the start of a region.
 pub fn clear(path: &Path, offset: u64) -> Result<Superblock, DiskError> {
     let disk = open(path, None)?;
     let geometry = disk.superblock.geometry;
@@ -283,12 +284,12 @@ pub fn clear(path: &Path, offset: u64) -> Result<Superblock, DiskError> {
 }
 
 impl Disk {
-    /// What the disk says of itself.
+    /// The disk's superblock, as it was last read or written.
     pub fn superblock(&self) -> &Superblock {
         &self.superblock
     }
 
-    /// The same open disk for the reactor of a region. The lock lasts until the last of them has ended.
+    /// Duplicates the handle for the reactor of one region. The disk stays locked until all handles are dropped.
     pub fn region(&self, region: u8) -> Result<Self, DiskError> {
         let file: File = self
             .file
@@ -302,7 +303,7 @@ impl Disk {
         })
     }
 
-    /// The id of its region.
+    /// The disk id of the region that this handle is for.
     pub const fn id(&self) -> DiskId {
         self.superblock.disk.region(self.region)
     }
@@ -311,17 +312,17 @@ impl Disk {
         self.superblock.region_start(self.region)
     }
 
-    /// Its path.
+    /// The path by which the disk was opened.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Its size in bytes.
+    /// The size of the file or device.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// Claims the disk for a cluster and a node, durably. Claimed already by the same is done.
+    /// Durably claims the disk for a cluster and a node. Does nothing if they own it already.
     pub fn claim(&mut self, owner: Owner) -> Result<(), DiskError> {
         let mut superblock = self.superblock;
         if (superblock.cluster, superblock.node) == (owner.cluster, owner.node) {
@@ -341,7 +342,7 @@ impl Disk {
         self.write_superblock(superblock)
     }
 
-    /// Writes both anchors of a disk without a checkpoint, durably.
+    /// Durably writes each region's two anchors (the pointers to its checkpoint), in their initial, empty state.
     fn write_anchors(&mut self) -> Result<(), DiskError> {
         for (region, offset) in
             (0..self.superblock.regions).flat_map(|region| ANCHOR_OFFSETS.map(|offset| (region, offset)))
@@ -355,7 +356,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes both copies of the superblock, one after the other, each durably, so that one is whole at any time.
+    /// Writes both copies of the superblock, one after the other, each durably, so that one is intact at any time.
     pub fn write_superblock(&mut self, superblock: Superblock) -> Result<(), DiskError> {
         self.write_copies(superblock, [0, superblock::second_copy_offset(superblock.device_size)])
     }
@@ -440,7 +441,7 @@ pub(crate) fn size_of(path: &Path, mut file: &File) -> Result<u64, DiskError> {
         .map_err(|source| DiskError::io(path, "sizing", source))
 }
 
-/// Gives a file the size that was asked for, and finds out that of a device.
+/// Extends a file to the requested size, if any. Returns the size of the file or device.
 fn settle_size(path: &Path, file: &File, wanted: Option<ByteSize>, is_device: bool) -> Result<u64, DiskError> {
     let found = size_of(path, file)?;
     let refuse = |reason: String| Err(DiskError::size(path, reason));
@@ -469,7 +470,7 @@ fn settle_size(path: &Path, file: &File, wanted: Option<ByteSize>, is_device: bo
     Ok(wanted)
 }
 
-/// Allocates a part of a file.
+/// Allocates a byte range of a file with `posix_fallocate`.
 fn reserve(path: &Path, file: &File, bytes: std::ops::Range<u64>) -> Result<(), DiskError> {
     let offset = |bytes: u64| libc::off_t::try_from(bytes).unwrap_or(libc::off_t::MAX);
     nix::fcntl::posix_fallocate(file, offset(bytes.start), offset(bytes.end - bytes.start))
@@ -483,7 +484,7 @@ fn write_zeros(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(), DiskError> {
     let zeros = AlignedBuffer::zeroed(ZERO_BYTES);
-    let mut found: AlignedBuffer = AlignedBuffer::zeroed(ZERO_BYTES);
+    let mut found = AlignedBuffer::zeroed(ZERO_BYTES);
     // After the first piece that needs writing the rest is written unread, so that a used disk is not read as well.
     let mut is_blank: bool = true;
     let total = ranges.iter().map(|range| range.end - range.start).sum();
@@ -509,11 +510,11 @@ fn write_zeros(
     Ok(())
 }
 
-/// Reads both copies, wherever a valid one says that they are, and takes the newer.
+/// Reads both copies of the superblock, and returns the newer valid one.
 pub(crate) fn find_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblock, DiskError> {
     let mut copies = AlignedBuffer::zeroed(2 * SUPERBLOCK_BYTES);
     let (first, second) = copies.as_mut_slice().split_at_mut(SUPERBLOCK_BYTES);
-    // One copy that cannot be read is no worse than one that is damaged: there are two for that.
+    // An unreadable copy is treated like a corrupt one: the other copy is used.
     let mut unreadable = None;
     let mut read = |offset: u64, block: &mut [u8]| match file.read_exact_at(block, offset) {
         // What lies behind the end reads as zeros: no superblock.
@@ -550,7 +551,7 @@ pub(crate) fn find_superblock(path: &Path, file: &File, size_bytes: u64) -> Resu
     })
 }
 
-/// The superblock of a disk that has its full size.
+/// Reads the superblock, and fails if the disk is truncated or is a member of a RAID array.
 fn read_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblock, DiskError> {
     let superblock: Superblock = find_superblock(path, file, size_bytes)?;
     if superblock.device_size > size_bytes {

@@ -1,4 +1,4 @@
-//! The disk on the ring: carries out the core's reads and writes, and turns their ends into events.
+//! Disk I/O through io_uring: submits the core's reads and writes, and turns their completions into events.
 //!
 //! # No space beneath the disk
 //!
@@ -31,29 +31,28 @@ use crate::error::Failure;
 use crate::files::RingFile;
 use crate::operation::{BufferRead, Gather, GatherWrite, Operation, is_transient};
 
-/// Offsets, lengths and addresses are multiples of this unless the device asks for less; no device we open asks for
-/// more than 4096.
+/// The minimum alignment of offsets, lengths and addresses. A device may require more, up to 4096.
 const ALIGNMENT_FALLBACK: usize = 512;
 
 /// The longest frame header that is moved into the arena; a usual one is a block or two.
 const STAGED_BYTES_MAX: usize = 64 << 10;
 
-/// The pause before a write is tried again for which there was no space.
+/// The pause before a write that failed with `ENOSPC` or `EDQUOT` is retried.
 const NO_SPACE_PAUSE: Duration = Duration::from_millis(250);
 
 /// The disk of a reactor.
 pub(crate) struct DiskIo {
     file: Rc<RingFile>,
-    /// Writes to be submitted at the end of the turn.
+    /// Writes to be submitted at the end of this loop iteration.
     writes: Vec<(IoId, Box<GatherWrite>)>,
-    /// Writes that found no space and have not ended since. Those that pause are in `paused`, until `retry_at`.
+    /// Writes that ran out of space and have not completed since. Those that wait for `retry_at` are also in `paused`.
     starved: BTreeSet<IoId>,
     paused: Vec<(IoId, Box<GatherWrite>)>,
     retry_at: Option<Timestamp>,
     path: PathBuf,
     /// What direct I/O needs of addresses and lengths; a power of two.
     alignment: usize,
-    /// Of the region, from which the core counts.
+    /// The byte offset of the region on the device. The core's offsets are relative to it.
     start: u64,
 }
 
@@ -94,8 +93,8 @@ impl DiskIo {
         self.writes.push((io, Box::new(write)));
     }
 
-    /// At the end of a turn, after the sends: handing a write to the device takes longer than handing a frame to a
-    /// socket, and followers must not wait for the leader's own disk.
+    /// Submits the queued writes. It runs after the network sends: submitting a write takes longer than a send, and
+    /// followers must not wait for the leader's own disk.
     pub(crate) fn flush(&mut self, context: &mut Context) {
         if self.retry_at.take_if(|at| *at <= context.now).is_some() {
             self.writes.append(&mut self.paused);
@@ -110,12 +109,12 @@ impl DiskIo {
         self.starved.first().copied()
     }
 
-    /// When writes are to be tried again.
+    /// When the writes that ran out of space are retried.
     pub(crate) const fn next_deadline(&self) -> Option<Timestamp> {
         self.retry_at
     }
 
-    /// Keeps a write that found no space.
+    /// Holds back a write that ran out of space, until the next retry.
     fn pause(&mut self, context: &Context, io: IoId, write: Box<GatherWrite>, error: &io::Error) {
         if self.starved.is_empty() {
             context.counters.is_out_of_space.store(true, Ordering::Relaxed);
@@ -152,7 +151,7 @@ impl DiskIo {
         context.ring.submit(Tag::DiskRead(io), Operation::Read(Box::new(read)));
     }
 
-    /// A write has ended, or a piece of it.
+    /// Handles a write's completion. The rest of a short write is resubmitted.
     pub(crate) fn written(
         &mut self,
         context: &mut Context,
@@ -193,7 +192,7 @@ impl DiskIo {
         context.events.push(Event::Written { io, result });
     }
 
-    /// A read has ended, or a piece of it.
+    /// Handles a read's completion. The rest of a short read is resubmitted.
     pub(crate) fn was_read(&self, context: &mut Context, io: IoId, mut read: Box<BufferRead>, result: io::Result<u32>) {
         let asked = read.buffer.len();
         let result = match result {

@@ -1,4 +1,4 @@
-//! Taking a disk so that no other process can: an advisory lock, and exclusive opening for devices.
+//! Exclusive access to a disk: an advisory lock, and `O_EXCL` for devices.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
@@ -10,16 +10,16 @@ use cairn_tls::private;
 use crate::disk;
 use crate::error::DiskError;
 
-/// How long a disk is waited for that another process uses: that may be about to end.
+/// How long to wait for a disk that another process has locked, in case that process is about to exit.
 const LOCK_TIME_MAX: Duration = Duration::from_secs(1);
-/// How long, if that process has ended already: the kernel lets go of the disk when everything that was under way there has ended, which
-/// takes a slow disk a while. An engine that gave up before would not come back after a crash.
+/// How long to wait if the lock's owner has already exited. The kernel releases the disk only when that process's I/O
+/// has completed, which takes a while on a slow disk. With a shorter wait, an engine would not restart after a crash.
 const LEFTOVER_TIME_MAX: Duration = Duration::from_secs(30);
 /// How often the lock is tried.
 const LOCK_PERIOD: Duration = Duration::from_millis(10);
 
-/// Opens for direct reading and writing, and takes the lock, with a little patience. A device is opened exclusively too,
-/// which keeps out what is mounted or part of an array.
+/// Opens a disk for direct I/O and locks it, retrying briefly if it is in use. A device is also opened with `O_EXCL`,
+/// which fails if it is mounted or part of an array.
 pub(crate) fn open_exclusively(path: &Path, create: bool) -> Result<File, DiskError> {
     let begun = Instant::now();
     let mut is_told = false;
@@ -41,7 +41,7 @@ pub(crate) fn open_exclusively(path: &Path, create: bool) -> Result<File, DiskEr
     }
 }
 
-/// Closes a disk file to everybody but its owner. Devices are left to udev, which would undo it.
+/// Restricts a disk file's permissions to its owner. Devices are left to udev, which would undo the change.
 pub(crate) fn restrict(path: &Path, file: &File) {
     if file.metadata().is_ok_and(|metadata| metadata.is_file())
         && let Err(error) = private::restrict(file, private::GROUP_AND_OTHERS)
@@ -50,9 +50,9 @@ pub(crate) fn restrict(path: &Path, file: &File) {
     }
 }
 
-/// Whether nobody has the disk any more but the kernel. Nothing else than an engine takes a disk that is formatted for one.
+/// Whether only the outstanding I/O of an exited engine keeps the disk busy. Only engines lock a formatted disk.
 fn is_leftover(path: &Path, holder: Option<u32>) -> bool {
-    // The link of a process that writes no core dumps is closed even to its own user.
+    // For a non-dumpable process, even its own user is denied reading this link. That error still proves that it runs.
     let is_running = |pid: u32| match std::fs::read_link(format!("/proc/{pid}/exe")) {
         Ok(_) => true,
         Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
@@ -88,7 +88,7 @@ fn try_open_exclusively(path: &Path, create: bool) -> Result<File, DiskError> {
     }
 }
 
-/// Who holds the lock of a file, as `/proc/locks` tells it.
+/// The pid of the process that has locked a file, according to `/proc/locks`.
 pub(crate) fn lock_holder(file: &File) -> Option<u32> {
     let metadata = file.metadata().ok()?;
     let device = metadata.dev();

@@ -21,44 +21,44 @@ pub enum StartError {
          and io_uring_register, or Unconfined (in a pod: securityContext.seccompProfile.type, Localhost or Unconfined)"
     )]
     NotPermitted {
-        /// What the sysctl says.
+        /// The value of the sysctl `kernel.io_uring_disabled`.
         sysctl: String,
     },
-    /// The memory for the ring may not be locked.
+    /// The locked-memory limit is too low for the ring.
     #[error(
         "no memory for io_uring (ENOMEM): the locked-memory limit of {limit} is used up; raise it (ulimit -l, or \
          LimitMEMLOCK= of the service) or give the process CAP_IPC_LOCK (in a pod: securityContext.capabilities.add: \
          [IPC_LOCK])"
     )]
     Memory {
-        /// The limit in force.
+        /// The current `RLIMIT_MEMLOCK`, formatted for the message.
         limit: String,
     },
     /// io_uring lacks something that is needed.
     #[error("io_uring of this kernel lacks {name}: Cairn needs Linux 5.15 or later")]
     OperationMissing {
-        /// What.
+        /// The name of the missing operation or feature.
         name: &'static str,
     },
-    /// Any other refusal of io_uring.
+    /// Setting up io_uring failed for another reason.
     #[error("io_uring could not be set up: {0}")]
     Ring(#[source] io::Error),
     /// The arena could not be mapped.
     #[error("no memory for the I/O buffers of {size} of a disk: {source}; lower `memory` of the disk")]
     Buffers {
-        /// What was asked for.
+        /// The requested size of the arena.
         size: ByteSize,
-        /// Why not.
+        /// The error from `mmap`.
         source: io::Error,
     },
-    /// The setting is out of bounds.
+    /// The disk's `memory` setting is out of bounds.
     #[error("`memory` of a disk is {found}, which is not from {min} to {max}")]
     MemorySetting {
-        /// The setting.
+        /// The configured size.
         found: ByteSize,
-        /// The least that works.
+        /// The smallest size that works.
         min: ByteSize,
-        /// The most that can be registered.
+        /// The largest size that io_uring can register.
         max: ByteSize,
     },
     /// The thread could not be started.
@@ -67,7 +67,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Tells what a refusal by the kernel means.
+    /// Classifies an error from setting up io_uring.
     pub(crate) fn from_ring(error: io::Error) -> Self {
         match error.raw_os_error() {
             Some(libc::ENOSYS) => Self::NotSupported,
@@ -98,10 +98,10 @@ fn memlock_limit() -> String {
 /// Why a reactor's thread ended without having been asked to.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Failure {
-    /// The core gave the disk up.
+    /// The disk had an I/O error from which the core cannot recover.
     #[error("the disk failed: {0}")]
     Disk(String),
-    /// The ring failed.
+    /// A call to io_uring failed.
     #[error("io_uring failed: {0}")]
     Ring(String),
     /// The thread panicked: a defect.
@@ -115,164 +115,164 @@ pub enum HandleError {
     /// The thread has ended or is ending.
     #[error("the disk's thread has stopped")]
     Stopped,
-    /// Too many requests wait.
+    /// The reactor's mailbox is full.
     #[error("the disk's thread has too many control requests waiting; try again")]
     Busy,
 }
 
-/// Why a disk cannot be used. Each says which disk and what to do.
+/// Why a disk cannot be used. Each message names the disk, and the remedy if there is one.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    /// It could not be opened.
+    /// The disk could not be opened.
     #[error("disk {path} could not be opened: {source}")]
     Open {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// Why not.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// It could not be read or written.
+    /// An I/O operation on the disk failed.
     #[error("disk {path}: {action} failed: {source}")]
     Io {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// What was being done.
+        /// The operation, in words, such as "flushing".
         action: &'static str,
-        /// Why it failed.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// The file system cannot bypass its cache.
+    /// The file system does not support direct I/O.
     #[error("disk {path}: its file system does not support O_DIRECT; put the file on ext4 or xfs, or use a device")]
     NoDirectIo {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
     },
     /// Direct I/O needs more than 4 KiB alignment.
     #[error("disk {path}: direct I/O there needs an alignment of {alignment} bytes, Cairn writes in units of 4096")]
     Alignment {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// What it needs.
+        /// The alignment that the device requires, in bytes.
         alignment: u32,
     },
-    /// Another process has it.
+    /// Another process has locked the disk.
     #[error(
         "disk {path} is in use by another process{}: stop that process, or use another disk",
         holder.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
     )]
     InUse {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// Who has it, where known.
+        /// The pid of that process, if it is known.
         holder: Option<u32>,
     },
     /// The path is neither a block device nor a file.
     #[error("{path} is neither a block device nor a regular file")]
     NotADisk {
-        /// The path.
+        /// The path that was given as a disk.
         path: PathBuf,
     },
-    /// Never formatted.
+    /// The disk has no Cairn superblock.
     #[error("disk {path} holds no Cairn superblock; it holds {found}. {}", remedy(found))]
     NotFormatted {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// What it seems to hold.
+        /// A description of what the disk seems to contain.
         found: String,
     },
-    /// It was a Cairn disk once.
+    /// The disk was formatted for Cairn, but it has no valid superblock.
     #[error("disk {path} has a corrupt superblock: {source}. Nothing has been changed on it")]
     CorruptSuperblock {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the superblock's copies were rejected.
         source: Box<ChooseError>,
     },
-    /// The disk is on a mirror, and this is one side of it. Writes to it would be lost when the mirror is assembled.
+    /// The device is one member of a RAID mirror. Writes to it would be lost when the mirror is assembled.
     #[error(
         "{path} is {found}: assemble the array, and use its device. If it no longer exists, `wipefs {path}` lists the stale \
          signature, and its option --offset erases only that"
     )]
     RaidMember {
-        /// The member.
+        /// The path of the RAID member.
         path: PathBuf,
-        /// What kind it is.
+        /// A description of the RAID format.
         found: &'static str,
     },
-    /// The device is shorter than it was.
+    /// The device is smaller than its superblock says.
     #[error(
         "disk {path} is truncated: it has {found_bytes} bytes, its superblock says {expected_bytes}. \
          Restore the file or device to its full size; nothing has been changed on it"
     )]
     Truncated {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// Its size now, in bytes.
+        /// The disk's current size.
         found_bytes: u64,
-        /// Its size when it was formatted, in bytes.
+        /// The size that the superblock records.
         expected_bytes: u64,
     },
-    /// It belongs to another cluster.
+    /// The disk belongs to another cluster.
     #[error(
         "disk {path} belongs to cluster {found}, not to {expected}: remove it from the configuration, or format it with \
          --force if what it holds is not needed"
     )]
     OtherCluster {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// Its cluster.
+        /// The cluster in the disk's superblock.
         found: ClusterId,
-        /// This cluster.
+        /// The cluster of the engine that opens the disk.
         expected: ClusterId,
     },
-    /// It belongs to another node of this cluster.
+    /// The disk belongs to another node of this cluster.
     #[error(
         "disk {path} belongs to node {found}, this is node {expected}: put it back there, or format it with --force"
     )]
     OtherNode {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// Its node.
+        /// The node in the disk's superblock.
         found: NodeId,
-        /// This node.
+        /// The node that opens the disk.
         expected: NodeId,
     },
-    /// Formatting would destroy something.
+    /// Formatting was refused, because the disk contains data.
     #[error("disk {path} holds {found}: it is not formatted unless forced (--force)")]
     Occupied {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// What it holds.
+        /// A description of the data that was found.
         found: String,
     },
-    /// A place where no block of the log is.
+    /// The offset to clear is not that of a block in the disk's log.
     #[error(
         "byte {offset} of disk {path} is not a block of its log: those are the multiples of 4096 from {first} to below {end}"
     )]
     NotInLog {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// The place, in bytes.
+        /// The requested byte offset.
         offset: u64,
-        /// The first block's.
+        /// The byte offset of the log's first block.
         first: u64,
-        /// Where the log's space ends.
+        /// The byte offset at which the log ends.
         end: u64,
     },
-    /// The block may be needed: it can be read.
+    /// The block was not cleared, because it is readable and may be needed.
     #[error("the block at byte {offset} of disk {path} can be read: it is left as it is")]
     Readable {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// The place, in bytes.
+        /// The requested byte offset.
         offset: u64,
     },
-    /// The requested size does not fit.
+    /// The disk cannot have the requested size.
     #[error("disk {path}: {reason}")]
     Size {
-        /// The disk.
+        /// The disk's path.
         path: PathBuf,
-        /// What is wrong.
+        /// Why the size was refused.
         reason: String,
     },
 }
@@ -294,10 +294,10 @@ impl DiskError {
     }
 }
 
-/// What an empty disk holds.
+/// The description of an empty disk's content, for messages.
 pub(crate) const NOTHING: &str = "only zeros at its ends";
 
-/// What to do about a disk that is none of ours. Only an empty one may be formatted on a word.
+/// Advice for a disk without a Cairn superblock. Formatting is suggested only if the disk is empty.
 fn remedy(found: &str) -> &'static str {
     if found == NOTHING {
         "If it is to be one, prepare it with `cairn disk format`"

@@ -46,7 +46,7 @@ struct Request {
 /// Whether plain, written extents cover all of `range` (bytes). False where that is unknown: on a device, or on a file
 /// system without FIEMAP.
 pub(crate) fn is_written(file: &File, range: Range<u64>) -> bool {
-    let mut request: Request = Request {
+    let mut request = Request {
         header: Header {
             start: range.start,
             length: range.end - range.start,

@@ -18,7 +18,7 @@ pub(crate) struct FileTable {
 #[derive(Default)]
 struct Slots {
     free: Vec<u32>,
-    /// Slots whose file is closed here and still held by the ring.
+    /// Slots whose file has been dropped, but is still registered with the ring.
     vacated: Vec<u32>,
 }
 
@@ -34,23 +34,23 @@ impl FileTable {
         })
     }
 
-    /// A slot for a new file.
+    /// Allocates a free slot for a new file.
     pub(crate) fn take(&self) -> Option<u32> {
         self.slots.borrow_mut().free.pop()
     }
 
-    /// Gives back a slot that the ring has been told to empty, or that was never filled.
+    /// Frees a slot that has been unregistered from the ring, or that was never filled.
     pub(crate) fn put_back(&self, slot: u32) {
         self.slots.borrow_mut().free.push(slot);
     }
 
-    /// A slot that the ring must be told to empty.
+    /// Takes the next slot whose closed file must be unregistered from the ring.
     pub(crate) fn next_vacated(&self) -> Option<u32> {
         self.slots.borrow_mut().vacated.pop()
     }
 }
 
-/// An open file of a ring.
+/// A file descriptor for use with io_uring, registered with the ring if a slot was free.
 pub(crate) struct RingFile {
     descriptor: OwnedFd,
     slot: Option<u32>,
@@ -66,7 +66,7 @@ impl RingFile {
         }
     }
 
-    /// Its place in the ring's table.
+    /// The file's index in the ring's table of registered files, if it is registered.
     pub(crate) fn slot(&self) -> Option<u32> {
         self.slot
     }

@@ -15,24 +15,24 @@ use crate::context::Context;
 use crate::counters::LinkCounters;
 use crate::operation::{Landing, Receiving, is_transient};
 
-/// Why a link ends.
+/// Why an incoming link is closed.
 pub(crate) enum End {
-    /// The peer closed it, or it broke.
+    /// The peer closed the connection, or it broke.
     Closed(String),
-    /// The peer sent what is no frame.
+    /// The peer sent an invalid frame.
     Garbage(FormatError),
 }
 
-/// What has been received of a link's frames.
+/// The frame parser of one incoming link.
 pub(crate) struct Frames {
     pub(crate) from: DiskId,
     pub(crate) counters: Arc<LinkCounters>,
-    /// The header of the frame whose body and payload are being received; `None` while a header is.
+    /// The header of the frame whose body and payload are being received; `None` while a header is being received.
     header: Option<FrameHeader>,
 }
 
 impl Frames {
-    /// A link on which a header comes first, which `receiving` is to take.
+    /// Creates the parser of a new link, and sets up `receiving` for the first frame header.
     pub(crate) fn begin(from: DiskId, counters: Arc<LinkCounters>, receiving: &mut Receiving) -> Self {
         receiving.landings.push(header_landing());
         Self {
@@ -42,8 +42,8 @@ impl Frames {
         }
     }
 
-    /// Takes what a receive brought: a header that a body must follow, or a whole frame and what is there of the next
-    /// header.
+    /// Processes the result of a receive. Emits an event if a frame is complete, and decodes the next header if that
+    /// is.
     pub(crate) fn take_in(
         &mut self,
         context: &mut Context,
@@ -90,7 +90,7 @@ impl Frames {
         self.header.is_some()
     }
 
-    /// Makes room for what comes next. False if there is no memory for it.
+    /// Allocates the buffers for the frame's body and payload and for the next header. False if the pool has no memory.
     pub(crate) fn plan(&self, context: &Context, receiving: &mut Receiving) -> bool {
         let Some(header) = self.header.as_ref().filter(|_| receiving.landings.is_empty()) else {
             return true;
@@ -115,7 +115,7 @@ fn header_landing() -> Landing {
     Landing::Heap(vec![0; HEADER_BYTES])
 }
 
-/// Decodes the frame that has been received whole, and leaves the landing of the next header.
+/// Decodes a completely received frame, and leaves only the buffer for the next header in `receiving`.
 fn take_frame(header: &FrameHeader, receiving: &mut Receiving) -> Result<Vec<peer::PeerMessage>, FormatError> {
     let next_header = receiving.landings.pop();
     let mut parts = std::mem::take(&mut receiving.landings).into_iter();

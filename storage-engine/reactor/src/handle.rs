@@ -25,32 +25,32 @@ use crate::tls::LinkTls;
 use crate::uring::Ring;
 use crate::wake::Waker;
 
-/// Who is told what the disk's core tells of itself, and how the thread ended if it failed. It is called on that thread, so it may not block: it hands over to a
-/// queue, or counts.
+/// Receives the core's reports, including the failure of the disk's thread. It is called on that thread, so it must not
+/// block.
 pub type Observer = Box<dyn FnMut(Report) + Send>;
 
-/// The usual arena: a few hundred requests of 128 KiB in flight.
+/// The default size of the buffer arena: a few hundred requests of 128 KiB in flight.
 pub const MEMORY_DEFAULT: ByteSize = ByteSize(64 << 20);
-/// The least arena: a few of the longest entries.
+/// The smallest buffer arena: a few of the longest log entries.
 pub const MEMORY_MIN: ByteSize = ByteSize(4 << 20);
-/// The most: the kernel registers no buffer longer than a gibibyte.
+/// The largest buffer arena: the kernel registers no buffer longer than 1 GiB.
 pub const MEMORY_MAX: ByteSize = ByteSize(1 << 30);
 
-/// What a reactor needs to know.
+/// The configuration of a reactor.
 pub struct Config {
     /// The disk, opened and locked; the reactor owns it until it ends.
     pub disk: Disk,
-    /// The cluster, for the greeting of peers.
+    /// The cluster's id, which the handshake with peers carries.
     pub cluster: ClusterId,
-    /// This node, for the greeting of peers.
+    /// This node's id, which the handshake with peers carries.
     pub node: NodeId,
     /// Size of the registered buffers.
     pub memory: ByteSize,
-    /// Who is told what happens.
+    /// The callback for the core's reports.
     pub observer: Observer,
 }
 
-/// A disk's thread.
+/// Starts the thread that drives one disk's core over io_uring.
 pub struct Reactor;
 
 impl Reactor {
@@ -61,7 +61,8 @@ impl Reactor {
         Self::start(config, core)
     }
 
-    /// Starts the thread. Returns once its ring stands; recovery goes on from there, see [`Report::Recovered`].
+    /// Starts the thread, and returns once its io_uring is set up. Recovery continues there, until
+    /// [`Report::Recovered`].
     pub fn start<M: Machine>(config: Config, machine: M) -> Result<ReactorHandle, StartError> {
         let memory = config.memory;
         if !(MEMORY_MIN..=MEMORY_MAX).contains(&memory) {
@@ -96,7 +97,7 @@ impl Reactor {
     }
 }
 
-/// The thread: sets up, turns until it ends, and says how it ended, whatever happens in between.
+/// The body of the reactor's thread. It runs the event loop, and reports a failure or panic to the observer.
 fn run<M: Machine>(
     config: Config,
     machine: M,
@@ -125,7 +126,7 @@ fn run<M: Machine>(
         },
         Err(error) => {
             mailbox.close();
-            // The starter is waiting; it would only be gone if its own thread had been unwound.
+            // `Reactor::start` is waiting for this message, unless its own thread has panicked.
             let _ = started.send(Err(error));
             return Ok(());
         }
@@ -166,7 +167,7 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
         .unwrap_or_else(|| "without a message".to_owned())
 }
 
-/// How other threads speak to a reactor. Clones speak to the same one.
+/// The handle through which other threads control a reactor. Clones refer to the same reactor.
 #[derive(Clone)]
 pub struct ReactorHandle {
     shared: Arc<Shared>,
@@ -184,7 +185,8 @@ enum Join {
 }
 
 impl ReactorHandle {
-    /// Where a peer's core is reached, and how a link to it is made safe. Given again with another address, the link moves there.
+    /// Sets the address, TLS settings and dialling policy for a peer's disk. If the address changes, the link
+    /// reconnects.
     pub fn set_peer(
         &self,
         disk: DiskId,
@@ -197,7 +199,8 @@ impl ReactorHandle {
             .post(Request::SetPeer(disk, Target { address, tls, dialling }))
     }
 
-    /// Receives from a peer's core on a connection that it has dialled, after its greeting has been answered; with `tls` if that was spoken.
+    /// Hands the reactor an incoming link from a peer, after the handshake. `tls` is the link's TLS session, if it has
+    /// one.
     pub fn adopt_peer(
         &self,
         socket: OwnedFd,
@@ -243,13 +246,13 @@ impl ReactorHandle {
             .post(Request::CloseStreamsOf { group, keeps_snapshots })
     }
 
-    /// Asks the thread to end: it answers what frontends have in flight, as far as that is possible within a few
-    /// seconds, and goes. Stopped already is done.
+    /// Asks the thread to stop. It first answers the frontends' requests in flight, for at most a few seconds. Does
+    /// nothing if the thread has already stopped.
     pub fn stop(&self) {
         let _ = self.shared.mailbox.post(Request::Stop);
     }
 
-    /// Waits until the thread has ended, and says how. Any clone may ask, more than once.
+    /// Waits until the thread has ended, and returns its outcome. Any clone may call this, more than once.
     pub fn join(&self) -> Result<(), Failure> {
         let mut thread = self.shared.thread.lock().unwrap_or_else(PoisonError::into_inner);
         let running = std::mem::replace(&mut *thread, Join::Ended(Ok(())));
@@ -271,7 +274,7 @@ impl ReactorHandle {
             .load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// What it has counted.
+    /// The reactor's metrics.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.shared.counters
     }

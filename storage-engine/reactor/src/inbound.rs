@@ -24,11 +24,12 @@ use crate::operation::{Landing, Operation, Receiving, is_transient};
 use crate::records::Opener;
 use crate::socket;
 
-/// Receives that one link may do at once in one turn, so that a busy peer does not keep others waiting.
+/// The most receives on one link in one loop iteration, so that a busy peer does not keep others waiting.
 const RECEIVES_PER_TURN_MAX: usize = 32;
-/// Bytes received behind a frame's header before it is known how long the frame is: a write of one block with all that goes with it.
+/// The read-ahead behind a frame's header, before the frame's length is known. It fits a write of one block with its
+/// metadata.
 const AHEAD_BYTES: usize = 8 << 10;
-/// After a silence of so long, acknowledgements have to be put off again: before the kernel, which gives up after 40 ms, does so.
+/// After this much silence, delayed ACKs are enabled again, because the kernel returns to immediate ACKs after 40 ms.
 const SILENCE_MAX: Duration = Duration::from_millis(20);
 /// Bytes received at once with TLS: a few records.
 const ENCRYPTED_BYTES: usize = 64 << 10;
@@ -38,7 +39,7 @@ const ENCRYPTED_BYTES: usize = 64 << 10;
 pub(crate) struct Inbounds {
     links: BTreeMap<Serial, Inbound>,
     by_peer: BTreeMap<DiskId, Serial>,
-    /// Those that wait for memory.
+    /// Links that wait for buffer memory.
     starved: BTreeSet<Serial>,
 }
 
@@ -46,22 +47,23 @@ struct Inbound {
     file: Rc<RingFile>,
     frames: Frames,
     tls: Option<Box<Decryption>>,
-    /// When something came last.
+    /// When data last arrived on this link.
     heard: Timestamp,
     arrivals: Arrivals,
-    /// Held while no receive is under way: while memory is missing.
+    /// The receive operation, parked here while the link waits for buffer memory.
     idle: Option<Box<Receiving>>,
 }
 
-/// With TLS a receive takes encrypted bytes, and what is in them goes to where a receive would have put it.
+/// The TLS state of a link. Ciphertext is received into a separate buffer, and its plaintext is copied to the frame's
+/// buffers.
 struct Decryption {
     opener: Opener,
-    /// The places; never submitted.
+    /// The destination buffers for the plaintext. This operation is never submitted to the ring.
     plain: Receiving,
 }
 
 impl Inbounds {
-    /// Takes a connection over. It replaces an older one of the same peer, which has dialled again for a reason.
+    /// Takes over a peer's connection. It replaces that peer's older one, which the peer has evidently abandoned.
     pub(crate) fn adopt(
         &mut self,
         context: &mut Context,
@@ -105,7 +107,7 @@ impl Inbounds {
         context.ring.submit(Tag::Inbound(serial), Operation::Receive(receiving));
     }
 
-    /// A receive has ended.
+    /// Handles a completed receive, and keeps reading for as long as the socket fills the buffers.
     pub(crate) fn completed(
         &mut self,
         context: &mut Context,
@@ -151,7 +153,7 @@ impl Inbounds {
         context.ring.submit(Tag::Inbound(serial), Operation::Receive(receiving));
     }
 
-    /// At the end of a turn: goes on with the links that waited for memory.
+    /// Resumes the links that waited for memory. It runs at the end of each loop iteration.
     pub(crate) fn flush(&mut self, context: &mut Context) {
         for serial in std::mem::take(&mut self.starved) {
             let Some(link) = self.links.get_mut(&serial) else {
@@ -171,7 +173,6 @@ impl Inbounds {
         }
     }
 
-    /// Closes everything.
     pub(crate) fn close_all(&mut self) {
         for serial in self.links.keys().copied().collect::<Vec<_>>() {
             self.close(serial);
@@ -201,7 +202,7 @@ impl Inbounds {
 }
 
 impl Inbound {
-    /// Tells the core if frames arrive slowly. What `receiving` still has is a part of a header or of a TLS record.
+    /// Tells the core if frames arrive slowly. Bytes left in `receiving` are part of a header or of a TLS record.
     fn note_arrival(&mut self, context: &mut Context, receiving: &Receiving, bytes: usize) {
         let is_incomplete: bool = self.frames.is_incomplete() || receiving.filled > 0;
         if self.arrivals.note(context.now, bytes, is_incomplete) {
@@ -209,7 +210,7 @@ impl Inbound {
         }
     }
 
-    /// Takes what a receive brought, and makes room for what comes next. False if there is no memory for it.
+    /// Processes the result of a receive, and allocates the next buffers. False if there is no memory for them.
     fn take_in(
         &mut self,
         context: &mut Context,
@@ -230,7 +231,7 @@ impl Inbound {
         tls.decrypt(context, &mut self.frames, receiving)
     }
 
-    /// Goes on after memory was missing.
+    /// Resumes a link that waited for memory. False if there is still none.
     fn go_on(&mut self, context: &mut Context, receiving: &mut Receiving) -> Result<bool, End> {
         let Some(tls) = &mut self.tls else {
             return take_waiting(context, &mut self.frames, receiving);
@@ -242,7 +243,7 @@ impl Inbound {
     }
 }
 
-/// Makes room for what comes next, and takes of it what is here already. False if there is no memory for it.
+/// Allocates the next buffers, and fills them from the read-ahead bytes. False if there is no memory for them.
 fn take_waiting(context: &mut Context, frames: &mut Frames, receiving: &mut Receiving) -> Result<bool, End> {
     loop {
         if !frames.plan(context, receiving) {
@@ -257,7 +258,7 @@ fn take_waiting(context: &mut Context, frames: &mut Frames, receiving: &mut Rece
 }
 
 impl Decryption {
-    /// Passes on all that was received whole. False if memory is missing for the rest.
+    /// Decrypts and parses all complete TLS records. False if there is no memory for the next frame.
     fn decrypt(&mut self, context: &mut Context, frames: &mut Frames, receiving: &mut Receiving) -> Result<bool, End> {
         let Some(Landing::Heap(received)) = receiving.landings.first_mut() else {
             return Ok(true);

@@ -1,7 +1,8 @@
 //! Two calls of the C library that the `cairn` command needs, and that no safe crate wraps.
 
-/// Makes a static program look up hosts by what is linked into it: `/etc/hosts` and DNS. Otherwise glibc loads the machine's own modules for
-/// that, which crash beside another version of it. To be called before any thread is started.
+/// Makes a statically linked program resolve host names only by glibc's built-in `/etc/hosts` and DNS support.
+/// Otherwise glibc loads the host's NSS modules, which crash with another version of glibc. Call this before any thread
+/// is started.
 pub fn use_builtin_resolver() {
     #[cfg(target_env = "gnu")]
     {
@@ -15,7 +16,7 @@ pub fn use_builtin_resolver() {
 
 /// Whether a time service has told the kernel that its clock is right; `None` if the kernel may not be asked.
 pub fn is_clock_synchronised() -> Option<bool> {
-    // SAFETY: it consists of integers.
+    // SAFETY: `timex` consists of integers, for which all zeros is a valid value.
     let mut state: libc::timex = unsafe { std::mem::zeroed() };
     // SAFETY: the pointer is valid for the call, which changes nothing while `modes` is 0.
     let result: libc::c_int = unsafe { libc::adjtimex(&raw mut state) };

@@ -10,22 +10,20 @@ use std::path::Path;
 /// `LOOP_GET_STATUS64` of `linux/loop.h`.
 const GET_STATUS: libc::Ioctl = 0x4C05;
 
-/// `struct loop_info64`, 232 bytes, of `linux/loop.h`, as far as it is needed here; the rest is room for what the kernel writes.
+/// `struct loop_info64` of `linux/loop.h`, 232 bytes. The fields that are not needed here are lumped into `rest`.
 #[repr(C)]
 #[derive(Default)]
 struct LoopInfo {
-    /// The filesystem of the file behind it.
+    /// The device of the filesystem that holds the backing file.
     device: u64,
     inode: u64,
-    /// The device that this file is, if it is one.
+    /// The backing file's device number if it is a device node, otherwise 0.
     rdevice: u64,
     rest: [u64; 26],
 }
 
-/// The number, `MAJOR:MINOR`, of the block device that a loop device stands on; `None` if it stands on an ordinary file.
-///
-/// # Errors
-/// If `node` is no loop device, or stands on nothing.
+/// The `MAJOR:MINOR` of the block device that backs a loop device; `None` if a regular file backs it. Fails if `node`
+/// is not an attached loop device.
 pub fn device_below(node: &Path) -> io::Result<Option<String>> {
     let file = File::open(node)?;
     let mut info = LoopInfo::default();

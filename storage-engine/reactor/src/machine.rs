@@ -8,21 +8,23 @@ use cairn_core::time::Timestamp;
 
 /// A state machine that takes events and gives effects. The reactor calls nothing of it concurrently.
 pub trait Machine: Send + 'static {
-    /// Where it may make payloads of its own, from before the start on.
+    /// Gives the machine the buffer pool from which it allocates payloads. It is called before [`Self::start`].
     fn use_memory(&mut self, memory: Arc<dyn Memory>);
-    /// Recovery begins: emits reads.
+    /// Begins recovery, by emitting the first disk reads.
     fn start(&mut self, now: Timestamp, effects: &mut Vec<Effect>);
-    /// Something has happened.
+    /// Processes one event.
     fn handle(&mut self, now: Timestamp, event: Event, effects: &mut Vec<Effect>);
-    /// Once after each batch of events: says what others wait for.
+    /// Emits the messages and replies that peers and clients wait for. It is called once after each batch of events.
     fn answer(&mut self, now: Timestamp, effects: &mut Vec<Effect>);
-    /// Once after each answer, when that is on its way: group commit happens here.
+    /// Emits the batch's disk writes (group commit). It is called after the output of [`Self::answer`] has been sent.
     fn settle(&mut self, now: Timestamp, effects: &mut Vec<Effect>);
     /// When a [`Event::Tick`] is wanted at the latest.
     fn next_deadline(&self) -> Timestamp;
-    /// Whether volumes are held for clients, or are being given back.
+    /// Whether any volume is still attached for a client, or is being released. A stopping reactor waits for that to
+    /// end.
     fn holds_volumes(&self) -> bool;
-    /// Once all connections are closed, and after each turn from then on: whether it can stop.
+    /// Prepares the disk for shutdown, and returns true when that is done. It is called in each loop iteration after
+    /// all connections are closed.
     fn wind_down(&mut self, _now: Timestamp, _effects: &mut Vec<Effect>) -> bool {
         true
     }

@@ -14,7 +14,8 @@ use crate::links::Target;
 use crate::opening::Opening;
 use crate::wake::Waker;
 
-/// Requests that may wait. A reactor looks every turn, so a full mailbox means a thread that does not get on.
+/// The most requests that may wait. A reactor empties its mailbox whenever it is woken, so a full one means a stuck
+/// thread.
 const MAILBOX_LENGTH_MAX: usize = 4096;
 
 /// What another thread asks of a reactor.
@@ -39,7 +40,7 @@ pub(crate) enum Request {
         group: GroupId,
         keeps_snapshots: bool,
     },
-    /// What a frontend has read is decrypted.
+    /// A decryption thread has finished a frontend's read.
     Decrypted {
         device: DeviceId,
         tag: Tag,
@@ -51,18 +52,20 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// Whether it is taken by a full mailbox, too: of these there are no more than the thread itself has asked for.
+    /// Whether even a full mailbox accepts the request: a stop, or the completion of work that the reactor itself has
+    /// started.
     const fn is_owed(&self) -> bool {
         matches!(self, Self::Stop | Self::Decrypted { .. } | Self::Discarded(_))
     }
 }
 
-/// The answer owed to a command. If the reactor ends first, the answer is that it has.
+/// The pending reply to a command. If it is dropped unanswered, the callback gets an error that the reactor has
+/// stopped.
 pub(crate) struct Reply {
     callback: Option<Callback>,
 }
 
-/// How a command's result is taken.
+/// Receives a command's result.
 pub type Callback = Box<dyn FnOnce(Result<CommandReply, CommandError>) + Send>;
 
 impl Reply {
@@ -120,7 +123,7 @@ impl Mailbox {
             if queue.closed {
                 Some((HandleError::Stopped, request))
             } else if matches!(request, Request::WakeStreamsOf(_)) && queue.requests.len() >= MAILBOX_LENGTH_MAX / 2 {
-                // They are periodic, and must not crowd out other requests while the thread is blocked.
+                // Wakeups are periodic, and must not crowd out other requests while the thread is blocked.
                 Some((HandleError::Busy, request))
             } else if queue.requests.len() >= MAILBOX_LENGTH_MAX && !request.is_owed() {
                 Some((HandleError::Busy, request))
@@ -140,12 +143,12 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Takes all that waits.
+    /// Removes and returns all queued requests.
     pub(crate) fn take(&self) -> VecDeque<Request> {
         std::mem::take(&mut self.lock().requests)
     }
 
-    /// Refuses everything from here on, and drops what waits.
+    /// Rejects all later requests, and drops the queued ones.
     pub(crate) fn close(&self) {
         let waiting = {
             let mut queue = self.lock();

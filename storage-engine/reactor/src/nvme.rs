@@ -10,7 +10,7 @@ use std::path::Path;
 const ADMIN_COMMAND: libc::Ioctl = libc::_IOWR::<AdminCommand>(b'N' as u32, 0x41);
 const GET_LOG_PAGE: u8 = 0x02;
 const HEALTH_LOG: u32 = 0x02;
-/// The log of the whole controller, which every drive has.
+/// The namespace id that selects the controller-wide log, which every drive has.
 const ALL_NAMESPACES: u32 = u32::MAX;
 const LOG_BYTES: u32 = 512;
 
@@ -28,7 +28,7 @@ struct AdminCommand {
     metadata_bytes: u32,
     data_bytes: u32,
     dwords_10_to_15: [u32; 6],
-    /// 0 for the driver's own. A timeout resets the controller, so it must not be short.
+    /// 0 selects the driver's default. A timeout resets the controller, so it must not be short.
     timeout_ms: u32,
     result: u32,
 }
@@ -36,7 +36,7 @@ struct AdminCommand {
 #[repr(C, align(512))]
 struct LogPage([u8; LOG_BYTES as usize]);
 
-/// What a drive says of itself.
+/// The fields of an NVMe drive's SMART log that Cairn monitors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HealthLog {
     /// The bits of the field Critical Warning.
@@ -69,9 +69,9 @@ pub fn health_log(device: &Path) -> io::Result<Option<HealthLog>> {
     if !device.metadata()?.file_type().is_block_device() {
         return Ok(None);
     }
-    let file: File = File::open(device)?;
-    let mut log: LogPage = LogPage([0; LOG_BYTES as usize]);
-    let mut command: AdminCommand = AdminCommand {
+    let file = File::open(device)?;
+    let mut log = LogPage([0; LOG_BYTES as usize]);
+    let mut command = AdminCommand {
         opcode: GET_LOG_PAGE,
         namespace: ALL_NAMESPACES,
         address: (&raw mut log).expose_provenance() as u64,
@@ -97,10 +97,10 @@ mod tests {
 
     #[test]
     fn the_fields_are_where_the_specification_has_them() {
-        let mut log: LogPage = LogPage([0xEE; LOG_BYTES as usize]);
+        let mut log = LogPage([0xEE; LOG_BYTES as usize]);
         log.0[..6].copy_from_slice(&[0x05, 0x41, 0x01, 7, 10, 103]);
         log.0[160..176].copy_from_slice(&258_u128.to_le_bytes());
-        let expected: HealthLog = HealthLog {
+        let expected = HealthLog {
             critical_warning: 0x05,
             spare_percent: 7,
             wear_percent: 103,

@@ -1,4 +1,4 @@
-//! A volume as a frontend's connection opens it.
+//! The parameters with which a frontend's connection opens a volume.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -8,21 +8,22 @@ use cairn_api::client::ClientId;
 use cairn_core::event::{Admission, GroupSpec};
 use cairn_crypto::VolumeCipher;
 
-/// Takes a connection on which no reply is owed, with the bytes that were received and not carried out. It is called on the disk's thread.
+/// A callback that takes over a connection when the reactor stops. It gets the socket, on which no reply is owed, and
+/// the bytes that were received but not processed. It is called on the disk's thread.
 pub type Successor = Box<dyn FnOnce(OwnedFd, Vec<u8>) + Send>;
 
-/// See the module.
+/// The volume that a frontend's connection opens, and the client that opens it.
 pub struct Opening {
-    /// What the client was told of it.
+    /// The device as it was presented to the client.
     pub info: DeviceInfo,
-    /// The volume, with its present members.
+    /// The volume's replication group, with its current members.
     pub spec: GroupSpec,
-    /// What it is encrypted with, if it is.
+    /// The volume's cipher, if it is encrypted.
     pub cipher: Option<Arc<VolumeCipher>>,
-    /// Who opens it, if it named itself. Its connections of earlier generations end.
+    /// The client's id, if it sent one. Its connections of earlier generations are closed.
     pub client: Option<ClientId>,
     /// Where the connection comes from, and since when.
     pub admission: Admission,
-    /// Who gets the connection when the thread is asked to stop; without one it is closed.
+    /// Takes over the connection when the reactor stops. Without a successor, the connection is closed.
     pub successor: Option<Successor>,
 }

@@ -73,7 +73,7 @@ pub(crate) fn is_transient(error: &std::io::Error) -> bool {
 
 /// Buffers in order, and how far they have been transferred.
 pub(crate) struct Gather {
-    /// Never looked at: keeps alive what `iovecs` points to.
+    /// Never read: it only keeps alive the memory that `iovecs` points to.
     _buffers: Vec<Bytes>,
     iovecs: Vec<libc::iovec>,
     /// The first iovec that has bytes left.
@@ -113,7 +113,6 @@ impl Gather {
         self.left
     }
 
-    /// Bytes in all.
     pub(crate) fn total(&self) -> u64 {
         self.total
     }
@@ -125,7 +124,7 @@ impl Gather {
         (self.iovecs[self.next..].as_mut_ptr(), count as u32)
     }
 
-    /// `bytes` more have been transferred.
+    /// Advances past `bytes` that have been transferred.
     pub(crate) fn advance(&mut self, bytes: u64) {
         assert!(bytes <= self.left, "no more can be transferred than was asked");
         self.left -= bytes;
@@ -147,10 +146,10 @@ impl Gather {
 /// Writes buffers contiguously at an offset with `RWF_DSYNC`: the data is on the media when it completes.
 pub(crate) struct GatherWrite {
     pub(crate) file: Rc<RingFile>,
-    /// Where the first of the bytes that are left goes.
+    /// The disk offset of the first byte that has not been written yet.
     pub(crate) offset: u64,
     pub(crate) gather: Gather,
-    /// The registered buffer that all of it lies in, if it does.
+    /// The index of the io_uring registered buffer that contains all the data, if one does.
     pub(crate) registered: Option<u16>,
 }
 
@@ -174,12 +173,12 @@ impl GatherWrite {
 /// Reads one buffer.
 pub(crate) struct BufferRead {
     pub(crate) file: Rc<RingFile>,
-    /// Where the buffer's first byte comes from.
+    /// The disk offset of the buffer's first byte.
     pub(crate) offset: u64,
     pub(crate) buffer: PooledBuf,
     /// Bytes read so far.
     pub(crate) done: usize,
-    /// The registered buffer that it lies in, if it does.
+    /// The index of the io_uring registered buffer that contains `buffer`, if one does.
     pub(crate) registered: Option<u16>,
 }
 
@@ -226,8 +225,8 @@ impl Sending {
         self.message.msg_iovlen = count as _;
     }
 
-    /// Sends what the socket takes without waiting, and says how much that was. A socket mostly takes all: the peer has it sooner than by the
-    /// ring, and the loop need not turn once more only to learn that. What is left, and what is wrong, is the ring's affair.
+    /// Sends without blocking, and returns the bytes sent. The socket usually accepts everything, which is faster than
+    /// the ring and saves a loop iteration. The caller submits any rest to the ring, which also reports errors.
     pub(crate) fn send_now(&mut self) -> u64 {
         let before = self.gather.left();
         while self.gather.left() > 0 {
@@ -253,11 +252,11 @@ impl Sending {
     }
 }
 
-/// Where a part of a receive goes.
+/// One destination buffer of a scattered receive.
 pub(crate) enum Landing {
-    /// Protocol bytes.
+    /// Heap memory, for headers and other protocol bytes.
     Heap(Vec<u8>),
-    /// A payload.
+    /// A page-aligned buffer from the pool, for a payload.
     Pooled(PooledBuf),
 }
 
@@ -269,7 +268,6 @@ impl Landing {
         }
     }
 
-    /// Bytes it takes.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Heap(bytes) => bytes.len(),
@@ -277,7 +275,7 @@ impl Landing {
         }
     }
 
-    /// As `Bytes`, without a copy.
+    /// Converts the buffer without copying it.
     pub(crate) fn into_bytes(self) -> Bytes {
         match self {
             Self::Heap(bytes) => bytes.into(),
@@ -286,22 +284,22 @@ impl Landing {
     }
 }
 
-/// The most places one receive fills: a body, a payload and the header that follows.
+/// The most destination buffers of one receive: a body, a payload and the header that follows.
 pub(crate) const LANDINGS_MAX: usize = 3;
 
-/// Receives from a socket into several places in order.
+/// A scattered receive from a socket, which fills several destination buffers in order.
 ///
-/// What comes behind them is received with them, as far as there is room [`ahead`](Self::with_room_ahead): a small message is there whole
-/// after one call, and is copied to where it belongs. A long one has its place by the second call, and is not copied but for its beginning.
+/// Bytes beyond them go to the [read-ahead buffer](Self::with_read_ahead). So a small message arrives in one call, and
+/// is copied to its destination. A long one has its own buffer by the second call, and only its beginning is copied.
 pub(crate) struct Receiving {
     pub(crate) file: Rc<RingFile>,
     pub(crate) landings: Vec<Landing>,
-    /// Bytes received so far, over all landings.
+    /// The bytes received so far, over all destination buffers.
     pub(crate) filled: usize,
-    /// The socket was empty when last looked at.
+    /// Whether the socket was empty at the last receive, so that the kernel should poll it before trying to read.
     pub(crate) poll_first: bool,
     ahead: Box<[u8]>,
-    /// What lies there and has not been moved to a landing yet.
+    /// The range of the read-ahead buffer that has not been moved to a destination yet.
     waiting: Range<usize>,
     iovecs: [libc::iovec; LANDINGS_MAX + 1],
     message: libc::msghdr,
@@ -325,7 +323,7 @@ impl Receiving {
         }
     }
 
-    /// The same, with room for as many bytes of what comes behind the landings.
+    /// Creates a receive with a read-ahead buffer of `bytes`, for the data that follows the destination buffers.
     pub(crate) fn with_room_ahead(file: Rc<RingFile>, bytes: usize) -> Self {
         Self {
             ahead: vec![0; bytes].into(),
@@ -333,29 +331,29 @@ impl Receiving {
         }
     }
 
-    /// Bytes that the landings take in all.
+    /// The total size of the destination buffers.
     fn capacity(&self) -> usize {
         self.landings.iter().map(Landing::len).sum()
     }
 
-    /// Whether `bytes` more leave no room.
+    /// Whether a receive of `bytes` has filled all buffers, in which case the socket may hold more.
     pub(crate) fn is_filled_by(&self, bytes: u32) -> bool {
         self.filled + bytes as usize == self.capacity() + self.ahead.len()
     }
 
-    /// A receive has brought `bytes`: how many of them are in the landings.
+    /// Records a receive of `bytes`, and returns how many went to the destination buffers. The rest is read-ahead.
     pub(crate) fn landed(&mut self, bytes: u32) -> u32 {
         let room = u32::try_from(self.capacity() - self.filled).unwrap_or(u32::MAX);
         self.waiting = 0..bytes.saturating_sub(room) as usize;
         bytes.min(room)
     }
 
-    /// Bytes that were received and have no landing yet.
+    /// The number of read-ahead bytes that have not been moved to a destination.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// All that was received and not handed over, in its order.
+    /// Copies out all bytes that were received but not consumed, in order.
     pub(crate) fn unread(&mut self) -> Vec<u8> {
         let mut bytes: Vec<u8> = Vec::new();
         for landing in &mut self.landings {
@@ -366,7 +364,7 @@ impl Receiving {
         bytes
     }
 
-    /// Moves waiting bytes to the landings that there are now. Says how many found a place.
+    /// Moves read-ahead bytes into the current destination buffers, and returns how many fitted.
     pub(crate) fn land_waiting(&mut self) -> u32 {
         let (ahead, mut waiting) = (std::mem::take(&mut self.ahead), self.waiting.clone());
         let moved = self.fill(|place| {
@@ -379,7 +377,7 @@ impl Receiving {
         u32::try_from(moved).unwrap_or(u32::MAX)
     }
 
-    /// Fills what is still empty, in order, by `read`, which says how much it had for a place. Says how much that was in all.
+    /// Calls `read` on the unfilled part of each destination buffer, until it returns a short count. Returns the total.
     pub(crate) fn fill(&mut self, mut read: impl FnMut(&mut [u8]) -> usize) -> usize {
         let (mut skip, mut total) = (self.filled, 0);
         for landing in &mut self.landings {
@@ -398,7 +396,7 @@ impl Receiving {
         total
     }
 
-    /// Points the message header at what is still empty. Nothing may be waiting: it comes before what is received now.
+    /// Points the message header at the unfilled buffers. The read-ahead must be empty, or bytes would be reordered.
     fn aim(&mut self) {
         debug_assert!(self.waiting.is_empty(), "received bytes are taken in order");
         let mut skip = self.filled;
@@ -474,7 +472,7 @@ impl Connecting {
 
 /// Reads an eventfd.
 pub(crate) struct WakeRead {
-    /// Blocking; not registered, because it is read once a wake-up.
+    /// The eventfd, in blocking mode. It is not registered with the ring, because it is read only once per wakeup.
     pub(crate) event: Rc<OwnedFd>,
     pub(crate) count: [u8; 8],
 }

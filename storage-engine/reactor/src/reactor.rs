@@ -43,7 +43,7 @@ use crate::watchdog::{SLEEP_MAX, Watchdog};
 /// How long a thread that was asked to stop goes on to answer what clients have in flight.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// What a loop is made of.
+/// The resources from which an [`EventLoop`] is built.
 pub(crate) struct Parts {
     pub(crate) ring: Ring<Tag>,
     pub(crate) pool: BufferPool,
@@ -73,7 +73,7 @@ pub(crate) struct Turner<'a, M> {
     watchdog: Watchdog,
     effects: Vec<Effect>,
     completions: Vec<Completion<Tag>>,
-    /// The core has more to say: the next turn does not wait.
+    /// Whether the core has more work, so that the next iteration must not sleep.
     goes_on: bool,
     /// When to stop at the latest, once asked to.
     stop_at: Option<Timestamp>,
@@ -101,7 +101,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         };
         let wake_event = waker.descriptor().map_err(|error| Failure::Ring(error.to_string()))?;
         machine.use_memory(Arc::new(pool.clone()));
-        let discards: Discards = Discards::new(&disk, Arc::clone(&mailbox), Arc::clone(&counters))
+        let discards = Discards::new(&disk, Arc::clone(&mailbox), Arc::clone(&counters))
             .map_err(|error| Failure::Disk(error.to_string()))?;
         let mut context = Context::new(ring, pool, counters);
         let disk = DiskIo::new(disk, &mut context)?;
@@ -129,7 +129,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         })
     }
 
-    /// Turns until asked to stop, or until something fails for good.
+    /// Runs the loop until it is asked to stop, or until a fatal failure.
     pub(crate) fn run(&mut self) -> Result<(), Failure> {
         self.listen_for_wakes();
         self.machine.start(self.context.now, &mut self.effects);
@@ -138,7 +138,8 @@ impl<'a, M: Machine> Turner<'a, M> {
         while self.failure.is_none() && !self.is_done() {
             self.turn()?;
             if self.stop_at.is_some() && self.streams.is_drained() {
-                // The core gives the volumes back once their clients have gone: others need not wait until this node counts as dead.
+                // Closing the connections makes the core detach their volumes, so other nodes need not wait until this
+                // one counts as dead.
                 self.streams.close_all(&mut self.context);
             }
         }
@@ -147,7 +148,8 @@ impl<'a, M: Machine> Turner<'a, M> {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-    /// Turns until the core has prepared its disk for the next start, which it can finish only now that nothing is written any more.
+    /// Runs the loop until the core has prepared its disk for the next start, which it can finish only after all writes
+    /// have ended.
     fn wind_down(&mut self) -> Result<(), Failure> {
         self.stop_at = None;
         self.close_connections();
@@ -177,7 +179,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         self.completions = completions;
         self.context.ring.tidy_files();
         self.links.on_time(&mut self.context);
-        // What the dispatch did took time, and the requests it found must not be older than the clock.
+        // Read the clock again: leases must not be checked against a time before the requests just received.
         self.context.now = clock();
         if self.machine.next_deadline() <= self.context.now {
             self.context.events.push(Event::Tick);
@@ -195,7 +197,8 @@ impl<'a, M: Machine> Turner<'a, M> {
         Ok(())
     }
 
-    /// Tells the core what has left for its peers. Mostly it has nothing to say to that; else the next turn goes on with it at once.
+    /// Reports the bytes sent to peers to the core. If that produces effects, the next iteration starts without
+    /// sleeping.
     fn tell_sent(&mut self) {
         let mut sent = std::mem::take(&mut self.context.sent);
         for (to, bytes) in sent.drain(..) {
@@ -209,8 +212,8 @@ impl<'a, M: Machine> Turner<'a, M> {
         }
     }
 
-    /// Hands the events of the turn to the core and carries out what it wants. What that brings up at once (a reply's
-    /// follow-up request, a broken link) belongs to the next turn.
+    /// Passes this iteration's events to the core, and applies its effects. Events that those cause at once, such as a
+    /// follow-up request or a broken link, wait for the next iteration.
     fn feed(&mut self) {
         let mut events = std::mem::take(&mut self.context.events);
         for event in events.drain(..) {
@@ -221,7 +224,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         }
         self.machine.answer(self.context.now, &mut self.effects);
         self.carry_out();
-        // Peers and clients need not wait until the disk's own frame is made.
+        // Send first, so that peers and clients do not wait while the core builds the frame for its own disk.
         self.streams.flush(&mut self.context);
         self.links.flush(&mut self.context);
         self.machine.settle(self.context.now, &mut self.effects);
@@ -334,7 +337,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         }
     }
 
-    /// How long there is nothing to do.
+    /// How long the loop may sleep before its next deadline.
     fn sleep_time(&self) -> Duration {
         if self.goes_on || !self.context.events.is_empty() {
             return Duration::ZERO;
@@ -354,7 +357,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         earliest.since(now).min(SLEEP_MAX)
     }
 
-    /// Whether a stop was asked for and nothing is owed any more, or time is up.
+    /// Whether a stop was requested, and either all replies are sent and volumes released, or the drain has timed out.
     fn is_done(&self) -> bool {
         let Some(stop_at) = self.stop_at else { return false };
         let owes_nothing = self.context.events.is_empty()

@@ -1,4 +1,4 @@
-//! A disk that is opened only to be read: it may be on a read-only mount or device, and shorter than it was.
+//! Read-only access to a disk, which may be on a read-only mount or device, and may be truncated.
 
 use std::fs::{File, Metadata, OpenOptions, TryLockError};
 use std::io;
@@ -14,11 +14,11 @@ use crate::disk::{find_superblock, size_of};
 use crate::disk_lock::lock_holder;
 use crate::error::DiskError;
 
-/// How long the lock is waited for: the kernel keeps that of a killed engine until its last operations have ended.
+/// How long to wait for the disk's lock. The kernel keeps a killed engine's lock until its last I/O has completed.
 const LOCK_TIME_MAX: Duration = Duration::from_secs(2);
 const LOCK_PERIOD: Duration = Duration::from_millis(20);
 
-/// See the module. No engine can open the disk while this lives.
+/// A disk that is opened for reading only. No engine can open it meanwhile.
 #[derive(Debug)]
 pub struct ReadOnlyDisk {
     file: File,
@@ -28,7 +28,7 @@ pub struct ReadOnlyDisk {
 impl ReadOnlyDisk {
     /// Opens a file or device that no engine has open.
     pub fn open(path: &Path) -> Result<Self, DiskError> {
-        let begun: Instant = Instant::now();
+        let begun = Instant::now();
         let file: File = loop {
             match open_shared(path) {
                 Err(DiskError::InUse { .. }) if begun.elapsed() < LOCK_TIME_MAX => std::thread::sleep(LOCK_PERIOD),
@@ -39,7 +39,7 @@ impl ReadOnlyDisk {
         Ok(Self { file, size_bytes })
     }
 
-    /// Reads what the disk at this path says of itself.
+    /// Reads the disk's superblock. `path` is that of the open disk.
     pub fn superblock(&self, path: &Path) -> Result<Superblock, DiskError> {
         find_superblock(path, &self.file, self.size_bytes)
     }
@@ -51,7 +51,7 @@ impl ReadOnlyDisk {
 
     /// Reads whole blocks.
     pub fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        let mut buffer: AlignedBuffer = AlignedBuffer::zeroed(length);
+        let mut buffer = AlignedBuffer::zeroed(length);
         self.file.read_exact_at(buffer.as_mut_slice(), offset)?;
         Ok(Bytes::copy_from_slice(buffer.as_slice()))
     }
@@ -67,14 +67,14 @@ fn open_shared(path: &Path) -> Result<File, DiskError> {
         _ => DiskError::open(path, source),
     };
     let metadata: Metadata = std::fs::metadata(path).map_err(cannot)?;
-    // An engine in a container locks a device node of its own: only the exclusive opening notices it.
+    // An engine in a container locks its own device node, so only `O_EXCL` detects that it uses the device.
     let exclusive: i32 = match metadata.file_type() {
         kind if kind.is_block_device() => libc::O_EXCL,
         kind if kind.is_file() => 0,
         _ => return Err(DiskError::NotADisk { path: path.to_owned() }),
     };
     let open = |flags: i32| OpenOptions::new().read(true).custom_flags(flags | exclusive).open(path);
-    // Directly if that can be, so that a bad sector costs one block and not all that the kernel caches with it.
+    // Prefer direct I/O, so that a bad sector fails one block and not all that the kernel would cache with it.
     let file: File = match open(libc::O_DIRECT) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open(0),
         opened => opened,

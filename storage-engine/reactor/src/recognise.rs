@@ -19,14 +19,14 @@ use nix::unistd::{Whence, lseek};
 
 use crate::aligned::AlignedBuffer;
 
-/// How much of the start is looked at.
+/// How much of a disk's start is searched for signatures. Searches for other data read in pieces of this size.
 const START_BYTES: usize = 1 << 20;
 
 /// The device and the inode of a device node.
 type Node = (u64, u64);
 
-/// Where each device last showed data. Listings read there too, so a device that formatting has refused is not offered again, and
-/// is offered as soon as it is wiped.
+/// The range in which data was last found on each device. Device listings read it again, so a device that formatting
+/// has refused is not offered as empty until it is wiped.
 static FINDS: Mutex<BTreeMap<Node, Range<u64>>> = Mutex::new(BTreeMap::new());
 
 /// A signature at a fixed place.
@@ -40,7 +40,8 @@ const fn signature(offset: usize, magic: &'static [u8], name: &'static str) -> S
     Signature { offset, magic, name }
 }
 
-/// Signatures near the start, the more telling first: a partition table may coexist with a boot sector's mark.
+/// Signatures near the start of a disk, the more specific first: a partition table may coexist with a boot sector's
+/// mark.
 const SIGNATURES: [Signature; 18] = [
     signature(0, b"LUKS\xba\xbe", "a LUKS encrypted volume"),
     signature(0, b"XFSB", "an xfs file system"),
@@ -96,7 +97,8 @@ pub(crate) fn recognise(file: &File, size_bytes: u64) -> io::Result<Option<Strin
     Ok(unknown(start, 0))
 }
 
-/// The data behind the start of a disk in which [`recognise`] finds nothing, as when somebody has overwritten that start.
+/// Searches for data beyond the start of a disk in which [`recognise`] finds nothing, as when only that start was
+/// wiped.
 pub(crate) fn search(file: &File, size_bytes: u64) -> io::Result<Option<String>> {
     if is_unfinished(read_at(file, 0, START_BYTES, size_bytes)?.as_slice()) {
         return Ok(None);
@@ -108,7 +110,7 @@ pub(crate) fn search(file: &File, size_bytes: u64) -> io::Result<Option<String>>
     }
 }
 
-/// The data on a device in which [`search`] finds nothing. It takes seconds, and suits a file that is open for direct I/O.
+/// Searches many more ranges of a device than [`search`]. It takes seconds, and also works with direct I/O.
 pub(crate) fn search_thoroughly(device: &File, size_bytes: u64) -> io::Result<Option<String>> {
     if is_unfinished(read_at(device, 0, START_BYTES, size_bytes)?.as_slice()) {
         return Ok(None);
@@ -117,16 +119,16 @@ pub(crate) fn search_thoroughly(device: &File, size_bytes: u64) -> io::Result<Op
     search_device(device, size_bytes, places::many(size_bytes, is_rotational))
 }
 
-/// True unless the kernel denies it. A partition has the queue of its disk.
+/// Whether a device is a hard disk; true unless sysfs says otherwise. A partition uses the queue settings of its disk.
 fn is_rotational(number: u64) -> bool {
-    let device: String = format!("/sys/dev/block/{}:{}", major(number), minor(number));
+    let device = format!("/sys/dev/block/{}:{}", major(number), minor(number));
     ["queue", "../queue"]
         .iter()
         .find_map(|queue| fs::read_to_string(format!("{device}/{queue}/rotational")).ok())
         .is_none_or(|answer| answer.trim() != "0")
 }
 
-/// Reads all but the holes.
+/// Searches a whole file for non-zero bytes, skipping its holes.
 fn search_file(file: &File, size_bytes: u64) -> io::Result<Option<String>> {
     let mut offset: u64 = 0;
     loop {
@@ -145,7 +147,7 @@ fn finds() -> MutexGuard<'static, BTreeMap<Node, Range<u64>>> {
     FINDS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Reads the place of the last find, and then `ranges`.
+/// Searches a device for non-zero bytes: first where some were last found, and then in `ranges`.
 fn search_device(file: &File, size_bytes: u64, ranges: Vec<Range<u64>>) -> io::Result<Option<String>> {
     let metadata: Metadata = file.metadata()?;
     let node: Node = (metadata.dev(), metadata.ino());
@@ -176,7 +178,7 @@ fn unknown(bytes: &[u8], offset: u64) -> Option<String> {
     ))
 }
 
-/// Up to `length` bytes at `offset`, zeros behind the end.
+/// Reads `length` bytes at `offset`. The part beyond the end of the disk reads as zeros.
 fn read_at(file: &File, offset: u64, length: usize, size_bytes: u64) -> io::Result<AlignedBuffer> {
     let mut buffer = AlignedBuffer::zeroed(length);
     let available = usize::try_from(size_bytes.saturating_sub(offset))
@@ -283,13 +285,14 @@ pub(crate) fn raid_member(file: &File, from: u64, size_bytes: u64) -> io::Result
     const INTEL: (&[u8], &str) = (b"Intel Raid ISM Cfg Sig. ", "a member of an Intel RAID array");
     const DDF: [&[u8]; 2] = [b"\xde\x11\xde\x11", b"\x11\xde\x11\xde"];
     let sectors: u64 = size_bytes / 512;
-    // Versions 1.0 and 0.90.
+    // The superblock positions of md metadata versions 1.0 and 0.90.
     let md = [
         sectors.checked_sub(16).map(|sector| sector & !7),
         (sectors & !127).checked_sub(128),
     ]
     .map(|sector| (sector, MD, "a member of an md RAID array"));
-    // These count in logical sectors, of 512 or 4096 bytes. Some controllers keep 256 sectors behind DDF's anchor.
+    // Intel and DDF metadata is placed in logical sectors, of 512 or 4096 bytes. Some controllers leave 256 sectors
+    // behind DDF's anchor.
     let intel = [2, 16].map(|back| (sectors.checked_sub(back), INTEL.0, INTEL.1));
     let ddf =
         [1, 8, 257].map(|back| DDF.map(|magic| (sectors.checked_sub(back), magic, "a member of a DDF RAID array")));

@@ -17,15 +17,15 @@ use rustls::{ClientConnection, ConnectionTrafficSecrets, ContentType, ProtocolVe
 
 use crate::buffers::{BufferPool, BufferPurpose};
 
-/// What one record carries at most (RFC 8446, 5.1).
+/// The most plaintext in one TLS record (RFC 8446, 5.1).
 const RECORD_BYTES_MAX: usize = 16 << 10;
-/// What encryption may add to it (5.2).
+/// The most that encryption may add to a record (RFC 8446, 5.2).
 const EXPANSION_BYTES_MAX: usize = 256;
 /// A record's type, version and length.
 const HEADER_BYTES: usize = 5;
-/// What ends a record: what it carries, and the tag that shows a change.
+/// The end of a record: one byte of inner content type, and the 16-byte authentication tag.
 const TRAILER_BYTES: usize = 17;
-/// What carries data, and not TLS's own messages.
+/// The TLS content type of application data.
 const APPLICATION_DATA: u8 = 23;
 
 /// What AES-GCM may encrypt with one key: 2^24 full records, of the 2^24.5 that RFC 8446, 5.5 allows.
@@ -36,22 +36,22 @@ pub(crate) struct Sealer {
     key: LessSafeKey,
     iv: Iv,
     sequence: u64,
-    /// How much the key may still encrypt.
+    /// How many more bytes the key may encrypt.
     left: u64,
 }
 
-/// Decrypts what was received, where it lies.
+/// Decrypts received TLS records in place.
 pub(crate) struct Opener {
     decrypter: Box<dyn MessageDecrypter>,
     sequence: u64,
-    /// How far the received bytes are opened.
+    /// The offset in the receive buffer up to which records are decrypted.
     opened: usize,
-    /// What lies there decrypted and was not taken yet.
+    /// The range of the receive buffer with plaintext that has not been consumed.
     plain: Range<usize>,
 }
 
 impl Sealer {
-    /// Goes on where the handshake ended, for as many bytes.
+    /// Takes over the sending key from a finished handshake. The key may encrypt `bytes_max` bytes.
     pub(crate) fn new(connection: ClientConnection, bytes_max: u64) -> io::Result<Self> {
         let secrets = connection.dangerous_extract_secrets().map_err(io::Error::other)?;
         let (sequence, secrets) = secrets.tx;
@@ -70,7 +70,7 @@ impl Sealer {
         self.left == 0
     }
 
-    /// The records that carry `buffers`.
+    /// Encrypts `buffers` into consecutive TLS records, in one buffer from the pool.
     pub(crate) fn seal(&mut self, pool: &BufferPool, buffers: &[Bytes]) -> io::Result<Bytes> {
         let carried: usize = buffers.iter().map(Bytes::len).sum();
         let length = carried + carried.div_ceil(RECORD_BYTES_MAX) * (HEADER_BYTES + TRAILER_BYTES);
@@ -93,7 +93,7 @@ impl Sealer {
         Ok(sealed.into_bytes())
     }
 
-    /// Fills `record` with as much of the source as it has room for.
+    /// Fills `record` with the next plaintext from `source`, and encrypts it in place.
     fn record(&mut self, record: &mut [u8], source: &mut Source<'_>) -> io::Result<()> {
         let (header, body) = record.split_at_mut(HEADER_BYTES);
         let (content, tag) = body.split_at_mut(body.len() + 1 - TRAILER_BYTES);
@@ -101,7 +101,7 @@ impl Sealer {
             source.copy(carried);
             *kind = APPLICATION_DATA;
         }
-        // The header is what is authenticated beside the content.
+        // The record's header is the additional authenticated data.
         let described = make_tls13_aad(content.len() + tag.len());
         header.copy_from_slice(&described);
         let nonce = aead::Nonce::assume_unique_for_key(Nonce::new(&self.iv, self.sequence).0);
@@ -114,7 +114,7 @@ impl Sealer {
     }
 }
 
-/// Buffers, copied from in order.
+/// A cursor that copies from a list of buffers in order.
 struct Source<'a> {
     buffers: std::slice::Iter<'a, Bytes>,
     piece: &'a [u8],
@@ -136,7 +136,7 @@ impl Source<'_> {
 }
 
 impl Opener {
-    /// Goes on where the handshake ended.
+    /// Takes over the receiving key from a finished handshake.
     pub(crate) fn new(connection: ServerConnection) -> io::Result<Self> {
         let suite = connection.negotiated_cipher_suite().and_then(|suite| suite.tls13());
         let suite = suite.ok_or_else(|| io::Error::other("links need TLS 1.3"))?;
@@ -184,7 +184,7 @@ impl Opener {
         Ok(true)
     }
 
-    /// Copies what was decrypted, as far as `place` has room. Says how much that was.
+    /// Copies as much pending plaintext as fits into `place`, and returns the byte count.
     pub(crate) fn take(&mut self, received: &[u8], place: &mut [u8]) -> usize {
         let bytes = self.plain.len().min(place.len());
         place[..bytes].copy_from_slice(&received[self.plain.start..][..bytes]);
@@ -192,7 +192,7 @@ impl Opener {
         bytes
     }
 
-    /// Makes room behind what is not opened yet, which moves to the front. Says how much that is.
+    /// Moves the undecrypted rest to the front of the receive buffer, and returns its length.
     pub(crate) fn keep_rest(&mut self, received: &mut [u8]) -> usize {
         let rest = received.len() - self.opened;
         received.copy_within(self.opened.., 0);

@@ -9,11 +9,12 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 
 use crate::aligned::AlignedBuffer;
 
-/// So that the usual devices of 3.84 and 7.68 TB get two and four.
+/// The smallest automatic region, chosen so that the common devices of 3.84 and 7.68 TB get two and four.
 const REGION_BYTES_MIN: u64 = 1536 << 30;
-/// Of the machine, for each region: most are for its applications.
+/// The CPUs that the machine needs for each region. A region uses one, and the rest are left to applications.
 const PROCESSORS_MIN: u64 = 4;
-/// Local flash answers within this; disks that spin or are behind a network do not.
+/// The highest read latency at which a device is split into regions. Local flash meets it; hard disks and network disks
+/// do not.
 const LATENCY_MAX: Duration = Duration::from_micros(120);
 const READS: u64 = 33;
 
@@ -29,7 +30,7 @@ fn choose(size_bytes: u64, processors: u64, latency: impl FnOnce() -> Duration) 
     }
 }
 
-/// The median of some reads all over it.
+/// The median latency of single-block reads spread over the device.
 fn latency(device: &File, size_bytes: u64) -> Duration {
     let mut block = AlignedBuffer::zeroed(BLOCK_SIZE as usize);
     let read = |number: u64| {

@@ -10,19 +10,20 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socket, sockopt};
 
-/// How long bytes sent to a peer may stay unacknowledged, in milliseconds, before the kernel gives the link up: longer
-/// than a lost packet or two, shorter than the quarter of an hour it would try on its own.
+/// `TCP_USER_TIMEOUT` for links to peers: how long sent bytes may stay unacknowledged. It outlasts a lost packet or
+/// two, and is far shorter than the kernel's default of about 15 minutes.
 const USER_TIMEOUT_MS: u32 = 10_000;
-/// The same for connections of clients. They may be suspended for a while, but one whose host died while it was owed a reply would keep its
-/// volume for a quarter of an hour: with bytes unacknowledged, the kernel asks for no sign of life.
+/// `TCP_USER_TIMEOUT` for clients, which may be suspended for a while. Without it, a client whose host died while it
+/// was owed a reply would keep its volume for 15 minutes: the kernel sends no keepalives while bytes are
+/// unacknowledged.
 const CLIENT_TIMEOUT_MS: u32 = 60_000;
-/// An adopted connection that has been silent for so many seconds is asked for a sign of life,
+/// The idle time, in seconds, after which an accepted connection gets its first TCP keepalive probe.
 const KEEPALIVE_IDLE_S: u32 = 15;
-/// and then at this interval, until the kernel's usual number of questions has gone unanswered.
+/// The interval between TCP keepalive probes, in seconds.
 const KEEPALIVE_INTERVAL_S: u32 = 5;
 
-/// Makes a connection that tokio had usable here: blocking, because the ring waits for the socket itself and takes
-/// `O_NONBLOCK` to mean that it should not; and without Nagle's delay.
+/// Prepares a socket from tokio for io_uring. It must be blocking, because with `O_NONBLOCK` the ring would not wait
+/// for it. A TCP socket also gets `TCP_NODELAY` and keepalive.
 pub(crate) fn prepare_adopted(descriptor: &OwnedFd) -> nix::Result<()> {
     let flags = OFlag::from_bits_retain(fcntl(descriptor, FcntlArg::F_GETFL)?);
     fcntl(descriptor, FcntlArg::F_SETFL(flags - OFlag::O_NONBLOCK))?;
@@ -31,8 +32,9 @@ pub(crate) fn prepare_adopted(descriptor: &OwnedFd) -> nix::Result<()> {
     Ok(())
 }
 
-/// A connection whose other end has lost power, and which owes us nothing, says nothing for ever: keepalive asks. The longer limit
-/// rules over the number of questions, so that both ways a client is gone after a minute.
+/// Enables TCP keepalive, a user timeout and `TCP_NODELAY`. Without keepalive, an idle connection to a host that lost
+/// power would stay open for ever. The user timeout overrides the probe count, so a dead client is dropped after a
+/// minute, idle or not.
 pub fn notice_the_dead(descriptor: &impl AsFd) -> nix::Result<()> {
     setsockopt(descriptor, sockopt::TcpNoDelay, &true)?;
     setsockopt(descriptor, sockopt::TcpUserTimeout, &CLIENT_TIMEOUT_MS)?;
@@ -47,14 +49,14 @@ pub fn has_peer_left(socket: &impl AsFd) -> bool {
         socket.as_fd(),
         PollFlags::from_bits_retain(libc::POLLRDHUP),
     )];
-    // A refusal says nothing about the peer; a broken connection is found by the next receive.
+    // A failed `poll` says nothing about the peer. The next receive detects a broken connection.
     poll(&mut asked, PollTimeout::ZERO).is_ok_and(|told| told > 0)
 }
 
-/// Lets acknowledgements wait for the next bytes, at most 40 ms. A link is received on and never sent on, so the kernel would acknowledge each
-/// message by itself: a packet more, before the message is even looked at. It goes back to that once nothing came for so long.
+/// Enables delayed ACKs, of at most 40 ms. An incoming link never sends, so the kernel would otherwise acknowledge each
+/// message with a packet of its own, before it is processed. The kernel reverts to that after 40 ms of silence.
 pub(crate) fn acknowledge_late(socket: &impl AsFd) {
-    // Connections other than TCP acknowledge nothing.
+    // This fails only for sockets other than TCP, which send no ACKs.
     let _ = rustix::net::sockopt::set_tcp_quickack(socket, false);
 }
 
@@ -72,7 +74,8 @@ pub(crate) fn for_link(address: &SocketAddr) -> nix::Result<OwnedFd> {
     Ok(descriptor)
 }
 
-/// Keeps the backlog of a slow link out of its socket, where nothing could overtake it.
+/// Sets `TCP_NOTSENT_LOWAT`, so that a slow link's backlog stays in the send queue, where urgent messages can overtake
+/// it.
 #[allow(clippy::cast_possible_truncation, reason = "both sizes are small")]
 pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: usize) -> nix::Result<()> {
     let bytes: u32 = bytes as u32;

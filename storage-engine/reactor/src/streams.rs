@@ -42,25 +42,25 @@ use crate::socket;
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
 /// Bytes of requests in flight on one connection beyond which nothing more is received. A single request may be larger.
 const IN_FLIGHT_BYTES_MAX: u64 = 16 << 20;
-/// Up to so much in flight, a connection is no bulk writer.
+/// A connection with at most this much in flight is not a bulk writer, and may use part of the pool's reserve.
 const LIGHT_BYTES_MAX: u64 = 256 << 10;
 /// The most protocol bytes one receive takes: enough for hundreds of requests without payload.
 const PROTOCOL_BYTES_MAX: usize = 16 << 10;
-/// Bytes received behind what the session wants next: a few small writes, or hundreds of reads.
+/// The read-ahead beyond the bytes that the session asks for: a few small writes, or hundreds of reads.
 const AHEAD_BYTES: usize = 16 << 10;
-/// Receives that one connection may do at once in one turn when its socket holds more, so that pipelined requests share
-/// a turn (and with it a frame of the log) without one connection keeping others waiting.
+/// The most receives on one connection in one loop iteration. Several let pipelined requests share one log frame, and
+/// the limit keeps one connection from delaying the others.
 const RECEIVES_PER_TURN_MAX: usize = 64;
 
 /// All frontend connections of a reactor.
 pub(crate) struct Streams {
     streams: HashMap<DeviceId, Stream>,
-    /// Those whose session may have something to send or receive since the last turn.
+    /// Connections whose session may have something to send or receive in this loop iteration.
     dirty: BTreeSet<DeviceId>,
-    /// Those that wait for memory.
+    /// Connections that wait for buffer memory.
     starved: BTreeSet<DeviceId>,
     next_device: u64,
-    /// No more requests are taken.
+    /// Whether the reactor is stopping, and accepts no more requests.
     draining: bool,
     scratch_requests: Vec<(RequestTag, BlockOp)>,
 }
@@ -80,13 +80,14 @@ struct Stream {
     /// Bytes of each request that the core has not answered.
     in_flight: BTreeMap<RequestTag, u64>,
     in_flight_bytes: u64,
-    /// Kept for the next receive of protocol bytes.
+    /// A buffer that is reused for the next receive of protocol bytes.
     spare: Vec<u8>,
-    /// Requests of a client that had closed its side before they were begun.
+    /// Requests that were read after the client had closed its side, and have not been started.
     left_behind: Vec<(RequestTag, BlockOp)>,
-    /// What is in the socket came just now: it was empty the last time, and has been received from since.
+    /// Whether the socket's data is recent: it was last found empty, and receiving has not paused since.
     is_prompt: bool,
-    /// That question was asked since the last bytes were received: it holds for all requests in them.
+    /// Whether the socket was checked for a disconnect since the last receive. One check covers all requests received
+    /// by then.
     is_peer_asked: bool,
     /// The client was found to have closed its side, whether or not everything before that has been read.
     has_left: bool,
@@ -95,13 +96,13 @@ struct Stream {
     broken: bool,
 }
 
-/// The receiving half: idle with its operation at hand, or under way.
+/// The receiving side of a connection: idle and holding its operation, or submitted to the ring.
 enum Receiver {
     Idle(Box<Receiving>),
     UnderWay,
 }
 
-/// What the landings of a receive are.
+/// What the first buffer of a receive is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Plan {
     Protocol,
@@ -181,7 +182,7 @@ impl Streams {
         });
     }
 
-    /// A receive or send on a connection has ended.
+    /// Handles a completed receive or send on a connection.
     pub(crate) fn completed(
         &mut self,
         context: &mut Context,
@@ -202,7 +203,7 @@ impl Streams {
         }
     }
 
-    /// The core has answered a request.
+    /// Passes the core's answer to a request on to the connection's session.
     pub(crate) fn reply(
         &mut self,
         context: &Context,
@@ -229,7 +230,7 @@ impl Streams {
         self.dirty.insert(device);
     }
 
-    /// At the end of a turn: sends what is to be sent, starts the receives that may go on, closes what is finished.
+    /// Sends pending output, starts the receives that may continue, and closes finished connections.
     pub(crate) fn flush(&mut self, context: &mut Context) {
         let mut due = std::mem::take(&mut self.dirty);
         // Memory goes first to the connection that has the least of it.
@@ -262,7 +263,7 @@ impl Streams {
         }
     }
 
-    /// A volume is larger: its clients may ask for what is new at once.
+    /// Tells a volume's sessions that it was expanded, so that they accept requests for the new range at once.
     pub(crate) fn resized(&mut self, group: GroupId, size_bytes: u64) {
         let is_of_volume = |stream: &&mut Stream| stream.group == group && stream.info.snapshot.is_none();
         for stream in self.streams.values_mut().filter(is_of_volume) {
@@ -270,7 +271,7 @@ impl Streams {
         }
     }
 
-    /// Polls a volume's sessions in this turn, although nothing was received or completed for them.
+    /// Polls a volume's sessions in this loop iteration, although nothing was received or completed for them.
     pub(crate) fn wake(&mut self, group: GroupId) {
         let own = self.streams.iter().filter(|(_, stream)| stream.group == group);
         self.dirty.extend(own.map(|(device, _)| device));
@@ -291,7 +292,7 @@ impl Streams {
         }
     }
 
-    /// Takes no more requests.
+    /// Stops accepting requests, and cancels the pending receives.
     pub(crate) fn start_draining(&mut self, context: &mut Context) {
         self.draining = true;
         self.dirty.extend(self.streams.keys());
@@ -307,7 +308,6 @@ impl Streams {
             .all(|stream| stream.in_flight.is_empty() && stream.output_bytes == 0 && stream.successor.is_none())
     }
 
-    /// Closes everything.
     pub(crate) fn close_all(&mut self, context: &mut Context) {
         self.close_those(context, |_| true);
     }
@@ -327,7 +327,7 @@ impl Streams {
 }
 
 impl Stream {
-    /// Gives the connection to its successor, once nothing is under way on it. True if it has.
+    /// Hands the connection to its successor, if no I/O is in flight on it. Returns whether it did.
     fn pass_on(&mut self) -> bool {
         let Receiver::Idle(receiving) = &mut self.receiver else {
             return false;
@@ -349,11 +349,11 @@ impl Stream {
         true
     }
 
-    /// Whether nobody waits for anything. Of a client that vanished without a word nothing is finished that was not begun: it may be
-    /// started again elsewhere, and what it had asked for here must not come after what it writes there.
+    /// Whether the connection can be closed. After an unclean disconnect, no unstarted request is executed: the client
+    /// may restart elsewhere, and its old writes must not overwrite its new ones.
     fn is_over(&self) -> bool {
         let is_gone = self.ended && (self.in_flight.is_empty() || !self.session.has_taken_leave());
-        // The session waits for answers that nobody will give.
+        // The session would wait for ever for replies to the requests that were set aside.
         let is_abandoned = !self.left_behind.is_empty()
             && self.in_flight.is_empty()
             && (self.session.has_taken_leave() || self.session.want() == Want::Nothing);
@@ -361,12 +361,12 @@ impl Stream {
         self.broken || (owes_nothing && self.output_bytes == 0)
     }
 
-    /// Whether the client must be waited for, or the core.
+    /// Whether backpressure applies: too much output is unsent, or too much is in flight at the core.
     fn is_held_back(&self) -> bool {
         self.output_bytes > OUTPUT_BYTES_MAX || self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
     }
 
-    /// A receive has ended: hands over what it brought, and takes more at once while receives come back full.
+    /// Handles a completed receive, and keeps reading for as long as the socket fills the buffers.
     fn received(
         &mut self,
         context: &mut Context,
@@ -383,7 +383,7 @@ impl Stream {
             let mut goes_on = self.take_in(context, &mut receiving, landed);
             self.take_requests(context, device, requests);
             goes_on = goes_on && self.take_waiting(context, device, &mut receiving, requests);
-            // What is left behind stays as late as it was found to be.
+            // Data counts as recent again only when the socket is empty and the client is still connected.
             self.is_prompt |= !was_full && !self.has_left && receiving.waiting() == 0;
             receives += 1;
             // A receive that came back short has emptied the socket.
@@ -403,7 +403,7 @@ impl Stream {
         self.receiver = Receiver::Idle(receiving);
     }
 
-    /// Hands received bytes to the session. False when the connection brings no more.
+    /// Passes received bytes to the session. False if the connection has ended or broken.
     fn take_in(&mut self, context: &Context, receiving: &mut Receiving, result: io::Result<u32>) -> bool {
         let bytes = match result {
             Ok(0) => {
@@ -450,12 +450,13 @@ impl Stream {
         true
     }
 
-    /// Whether the client may ask for more now.
+    /// Whether more requests may be received from the client at present.
     fn takes_more(&self) -> bool {
         !self.ended && !self.is_held_back() && !self.session.is_finished() && self.session.want() != Want::Nothing
     }
 
-    /// Hands over what was received and had to wait for an answer, or for memory. False if there is nothing of the kind.
+    /// Passes read-ahead bytes that were held back by backpressure or a lack of memory to the session. False if none
+    /// were consumed.
     fn take_held_up(
         &mut self,
         context: &mut Context,
@@ -478,7 +479,8 @@ impl Stream {
         is_less
     }
 
-    /// Prepares the next receive, and hands over what is here of it already. False when nothing more is to be received now.
+    /// Prepares the next receive, and feeds it from the read-ahead bytes. False if nothing more is to be received at
+    /// present.
     fn take_waiting(
         &mut self,
         context: &mut Context,
@@ -499,8 +501,8 @@ impl Stream {
         false
     }
 
-    /// Prepares the next receive as the session wants it, unless a payload is half-way. False if there is none to do,
-    /// or no memory for it.
+    /// Allocates the buffers that the session asks for, unless a receive is half done. False if the session wants
+    /// nothing, or there is no memory.
     fn plan(&mut self, context: &Context, receiving: &mut Receiving) -> bool {
         if !receiving.landings.is_empty() {
             return true;
@@ -533,7 +535,7 @@ impl Stream {
         Landing::Heap(bytes)
     }
 
-    /// Starts a receive if one may be. False if only memory is missing.
+    /// Submits a receive if the connection may receive. Returns false only if it has to wait for memory.
     fn receive(&mut self, context: &mut Context, device: DeviceId) -> bool {
         if !self.takes_more() {
             self.is_prompt = false;
@@ -543,7 +545,7 @@ impl Stream {
             Receiver::Idle(receiving) => receiving,
             Receiver::UnderWay => return true,
         };
-        // What is still waiting has found no memory, which may have come back since.
+        // If read-ahead bytes remain, they found no memory. They must be consumed before more is received.
         if receiving.waiting() == 0 && self.plan(context, &mut receiving) {
             context.ring.submit(Tag::Stream(device), Operation::Receive(receiving));
             return true;
@@ -583,7 +585,8 @@ impl Stream {
         }
     }
 
-    /// Starts a send of all output, unless one is under way. True if the session may have held requests back for what it has given up.
+    /// Starts a send of all output, unless one is in flight. Returns true if the session's output had reached its
+    /// limit, so that it may have held requests back and must be polled again.
     fn send(&mut self, context: &mut Context, device: DeviceId) -> bool {
         let (known, pace): (usize, Option<usize>) = (self.output.len(), self.session.output_bytes_max());
         // What a slow client cannot take yet stays with the session, which can then hold its own requests back.
@@ -617,7 +620,7 @@ impl Stream {
         context.counters.stream_bytes_sent.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// A send has ended, or a piece of it.
+    /// Handles a completed send. The rest of a short send is resubmitted.
     fn sent(&mut self, context: &mut Context, device: DeviceId, mut send: Box<Sending>, result: io::Result<u32>) {
         match result {
             Ok(bytes) => {
@@ -638,7 +641,7 @@ impl Stream {
     }
 }
 
-/// A payload is always the first landing.
+/// Tells whether a receive is for a payload, which is always its first buffer.
 fn plan_of(receiving: &Receiving) -> Plan {
     match receiving.landings.first() {
         Some(Landing::Pooled(_)) => Plan::Payload,

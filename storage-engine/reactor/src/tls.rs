@@ -8,63 +8,61 @@ use rustls::ClientConnection;
 use crate::buffers::BufferPool;
 use crate::records::{KEY_BYTES_MAX, Sealer};
 
-/// What a handshake's messages add to a greeting: enough that sealing allocates once.
+/// Extra capacity for the TLS handshake's messages, so that encrypting the link's greeting allocates only once.
 const OVERHEAD_BYTES: usize = 2048;
-/// Read at once of what a peer says while it is greeted.
+/// The most plaintext that is read at once from the peer's handshake reply.
 const PIECE_BYTES: usize = 64;
 
-/// How links to a peer are begun.
+/// The TLS configuration of outgoing links to one peer.
 pub trait LinkTls: Send + Sync {
-    /// A new connection, which fails if another answers than the peer's engine. Its keys can be extracted.
-    ///
-    /// # Errors
-    /// Why there can be none.
+    /// Creates a client connection whose handshake succeeds only with the peer's engine. It must allow its keys to be
+    /// extracted.
     fn begin(&self) -> Result<ClientConnection, String>;
 
-    /// Whether the peer is spoken to plainly if it does not know TLS.
+    /// Whether the link may fall back to plaintext if the peer does not support TLS.
     fn may_be_plain(&self) -> bool;
 
-    /// After how many bytes the link is made anew, with other keys.
+    /// The number of bytes after which the link reconnects, to get new keys.
     fn bytes_max(&self) -> u64 {
         KEY_BYTES_MAX
     }
 }
 
-/// What is between a link's frames and its socket.
+/// The encryption layer between a link's frames and its socket.
 pub(crate) enum Channel {
-    /// Nothing.
+    /// No encryption.
     Plain,
-    /// TLS, until the peer has answered.
+    /// TLS through rustls, until the peer has answered the link's greeting.
     Greeting(Box<Greeting>),
-    /// TLS.
+    /// Established TLS, through Cairn's own record layer.
     Sealed(Box<Sealer>),
 }
 
-/// A handshake, and the greeting in it.
+/// A TLS connection during its handshake and the link's greeting.
 pub(crate) struct Greeting {
     connection: ClientConnection,
-    /// Whether anything has come that was TLS.
+    /// Whether any valid TLS data has arrived from the peer.
     has_heard: bool,
 }
 
 impl Channel {
-    /// TLS from the first byte on.
+    /// Starts a channel that begins with a TLS handshake.
     pub(crate) fn greeting(connection: ClientConnection) -> Self {
         let has_heard = false;
         Self::Greeting(Box::new(Greeting { connection, has_heard }))
     }
 
-    /// Whether the peer has not shown yet that it knows TLS.
+    /// Whether TLS was started, and the peer has not sent any TLS data yet.
     pub(crate) fn is_unheard(&self) -> bool {
         matches!(self, Self::Greeting(greeting) if !greeting.has_heard)
     }
 
-    /// Whether it has encrypted as much as it may.
+    /// Whether the TLS key has reached its usage limit.
     pub(crate) fn is_worn(&self) -> bool {
         matches!(self, Self::Sealed(sealer) if sealer.is_worn())
     }
 
-    /// The peer has answered: goes on to what is fast.
+    /// Switches from rustls to the faster record layer, once the peer has accepted the greeting.
     pub(crate) fn stand(&mut self, bytes_max: u64) -> io::Result<()> {
         *self = match std::mem::replace(self, Self::Plain) {
             Self::Greeting(greeting) => Self::Sealed(Box::new(Sealer::new(greeting.connection, bytes_max)?)),
@@ -73,7 +71,8 @@ impl Channel {
         Ok(())
     }
 
-    /// All that is to be sent now: `buffers`, unless a handshake still goes on, and what TLS has to say itself.
+    /// Returns the bytes to send for `buffers`, including TLS's own messages. During the handshake, rustls holds
+    /// `buffers` back.
     pub(crate) fn seal(&mut self, pool: &BufferPool, buffers: Vec<Bytes>) -> io::Result<Vec<Bytes>> {
         match self {
             Self::Plain => Ok(buffers),
@@ -82,11 +81,11 @@ impl Channel {
         }
     }
 
-    /// Adds what the socket brought to the peer's answer.
+    /// Appends the plaintext of received bytes to `answer`.
     pub(crate) fn hear(&mut self, raw: &[u8], answer: &mut Vec<u8>) -> io::Result<()> {
         match self {
             Self::Greeting(greeting) => greeting.hear(raw, answer),
-            // Nothing is to come once a link stands, encrypted or not.
+            // Bytes on an established link are a protocol error, which the caller detects without decrypting them.
             Self::Plain | Self::Sealed(_) => {
                 answer.extend_from_slice(raw);
                 Ok(())
@@ -118,7 +117,7 @@ impl Greeting {
             opened.map_err(|error| io::Error::other(format!("TLS: {error}")))?;
             self.has_heard = true;
             let mut piece = [0; PIECE_BYTES];
-            // An error says that nothing is there.
+            // An error only means that no plaintext is available yet.
             let bytes = self.connection.reader().read(&mut piece).unwrap_or(0);
             answer.extend_from_slice(&piece[..bytes]);
         }

@@ -20,20 +20,21 @@ use crate::operation::Operation;
 const SUBMISSION_ENTRIES: u32 = 512;
 /// Entries of the completion queue: a connection has at most two operations in flight, a disk a few hundred.
 const COMPLETION_ENTRIES: u32 = 4096;
-/// Slots for registered files; what does not fit is used by its descriptor.
+/// The number of slots for registered files. Further files are used by their plain descriptors.
 const FILE_SLOTS: u32 = 4096;
-/// How long a ring that is being dropped waits for its operations before it leaves their memory to the kernel.
+/// How long a ring that is being dropped waits for its operations. After that it leaks their buffers, which the kernel
+/// may still use.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
 /// The `user_data` of cancellations, whose completions nobody waits for. No slab key gets that large.
 const NOBODY: u64 = u64::MAX;
 
 /// An operation that has ended.
 pub(crate) struct Completion<T> {
-    /// What the submitter called it.
+    /// The tag with which the operation was submitted.
     pub(crate) tag: T,
     /// The operation, with its buffers.
     pub(crate) operation: Operation,
-    /// Bytes transferred, where that means something.
+    /// The number of bytes transferred, for operations that transfer any.
     pub(crate) result: io::Result<u32>,
 }
 
@@ -46,12 +47,12 @@ struct InFlight<T> {
 pub(crate) struct Ring<T> {
     ring: IoUring,
     in_flight: Slab<InFlight<T>>,
-    /// Entries that the submission queue had no room for.
+    /// Entries that did not fit into the submission queue.
     backlog: VecDeque<squeue::Entry>,
     files: Rc<FileTable>,
     arena_registered: bool,
     has_writev_fixed: bool,
-    /// The kernel is 5.19 or later: it knows what came with cooperative task work.
+    /// Whether the kernel is 5.19 or later, and so supports `POLL_FIRST` and cancelling all operations at once.
     is_recent: bool,
 }
 
@@ -66,7 +67,7 @@ impl<T> Ring<T> {
         Self::with_modes(0..MODES)
     }
 
-    /// The same, as a kernel would give it that knows only these modes.
+    /// Sets a ring up in the first of `modes` that the kernel supports. Tests use this to imitate an old kernel.
     fn with_modes(modes: Range<u32>) -> Result<Self, StartError> {
         let (ring, mode) = build(modes)?;
         let mut probe = Probe::new();
@@ -161,7 +162,7 @@ impl<T> Ring<T> {
         self.in_flight.len()
     }
 
-    /// What their submitters call them.
+    /// The tags of all operations in flight.
     pub(crate) fn tags(&self) -> impl Iterator<Item = &T> {
         self.in_flight.iter().map(|(_, one)| &one.tag)
     }
@@ -176,7 +177,7 @@ impl<T> Ring<T> {
         self.push(entry);
     }
 
-    /// Queues an entry behind those that found no room before.
+    /// Queues an entry behind the backlog, and submits the queue to the kernel if it is full.
     fn push(&mut self, entry: squeue::Entry) {
         self.backlog.push_back(entry);
         if !self.move_backlog() {
@@ -243,7 +244,7 @@ impl<T> Ring<T> {
         self.cancel(|_, _| true);
     }
 
-    /// Cancels the operations that are meant. Each completes all the same: with `ECANCELED`, or with what it had done by then.
+    /// Cancels the selected operations. Each still completes: with `ECANCELED`, or with what it had done by then.
     pub(crate) fn cancel(&mut self, is_meant: impl Fn(&T, &Operation) -> bool) {
         let meant = self
             .in_flight
@@ -281,14 +282,14 @@ impl<T> Drop for Ring<T> {
             );
             std::mem::forget(std::mem::take(&mut self.in_flight));
         }
-        // The kernel takes a ring apart in the background; without this, the disk's lock would outlive the thread by an
-        // unknown while. Where nothing was registered, there is nothing to give up.
+        // The kernel tears a ring down in the background, so without this the disk's lock would outlive the thread for
+        // an unknown time. The calls fail harmlessly if nothing was registered.
         let _ = self.ring.submitter().unregister_files();
         let _ = self.ring.submitter().unregister_buffers();
     }
 }
 
-/// How many modes of a ring there are.
+/// The number of io_uring setup modes that [`build`] knows.
 const MODES: u32 = 3;
 
 /// Builds the ring with the best mode this kernel has: completions deferred to the waiting thread (6.1), else

@@ -12,7 +12,7 @@ pub(crate) struct Waker {
 }
 
 impl Waker {
-    /// A waker that nobody listens to yet. The eventfd blocks, so that the ring's read waits instead of failing.
+    /// Creates a waker. The eventfd is blocking, so that the ring's read waits instead of failing.
     pub(crate) fn new() -> nix::Result<Self> {
         let event = EventFd::from_value_and_flags(0, EfdFlags::EFD_CLOEXEC)?;
         Ok(Self {
@@ -21,7 +21,7 @@ impl Waker {
         })
     }
 
-    /// Wakes the thread, or does nothing if it has been woken and has not looked yet.
+    /// Wakes the thread, unless an earlier wakeup has not been acknowledged yet.
     pub(crate) fn wake(&self) {
         if !self.signalled.swap(true, Ordering::SeqCst) {
             // The counter cannot overflow: there is at most one unread signal.
@@ -29,7 +29,7 @@ impl Waker {
         }
     }
 
-    /// The thread has read the eventfd and is about to look at what it was woken for.
+    /// Re-arms the waker. The thread calls this after reading the eventfd, and before it checks for work.
     pub(crate) fn acknowledge(&self) {
         self.signalled.store(false, Ordering::SeqCst);
     }

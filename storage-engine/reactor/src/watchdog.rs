@@ -1,7 +1,8 @@
 //! Tells other threads when a disk, or its thread, has stopped responding.
 //!
-//! The core cannot: it does not run while it recovers, or while its thread is blocked in the kernel. So the thread publishes when it
-//! last came round, and since when its oldest disk operation has been the oldest. That is sampled, and costs an operation nothing.
+//! The core cannot do that: it does not run while it recovers, or while its thread is blocked in the kernel. So the
+//! thread publishes the time of its last loop iteration, and how long its oldest disk operation has been the oldest.
+//! Both are sampled, which adds no cost to an operation.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,12 +13,12 @@ use cairn_core::time::Timestamp;
 
 use crate::context::{Context, Tag, clock};
 
-/// Between two samples.
+/// The interval between two samples.
 const PERIOD: Duration = Duration::from_millis(100);
-/// The longest sleep, should the core want no tick at all.
+/// The longest sleep of the event loop, even if the core has no deadline.
 pub(crate) const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// What the thread publishes.
+/// The liveness data that a disk's thread publishes for other threads.
 #[derive(Debug, Default)]
 pub struct Pulse {
     sampled_ns: AtomicU64,
@@ -25,7 +26,7 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// For how long the thread has not come round, beyond its longest sleep.
+    /// For how long the thread has been blocked: the time since its last sample, minus its longest sleep.
     pub fn blocked_for(&self) -> Duration {
         match self.sampled_ns.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -39,7 +40,7 @@ impl Pulse {
     }
 }
 
-/// The thread's side.
+/// Samples the disk's progress on the disk's thread, and updates its [`Pulse`].
 #[derive(Default)]
 pub(crate) struct Watchdog {
     next: Timestamp,
@@ -47,7 +48,8 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Once a turn. `held` is the oldest operation that is outstanding and not on the ring.
+    /// Takes a sample if one is due. `held` is the oldest outstanding operation that is not on the ring: a write that
+    /// waits for space.
     pub(crate) fn sample(&mut self, context: &Context, held: Option<IoId>) {
         let now: Timestamp = context.now;
         if now < self.next {

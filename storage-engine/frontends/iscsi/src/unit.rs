@@ -19,25 +19,25 @@ use crate::limits::SESSIONS_MAX;
 use crate::scsi::reservations::{Nexus, Table};
 use crate::scsi::{Class, Outcome, Sense};
 
-/// The copy of the volume's persistent reservations.
+/// The cached copy of the volume's persistent reservations.
 pub(crate) enum Reservations {
     Unknown,
-    /// The session with this number is reading or replacing them.
+    /// The session with this number is loading or storing the reservation table.
     InTransit(u64),
     Known(Table),
 }
 
-/// One session. It closes when its entry is gone.
+/// The unit's record of one session. A session closes when it finds its record removed.
 pub(crate) struct Member {
     pub(crate) nexus: Nexus,
     pub(crate) initiator: String,
     port: u8,
     pub(crate) attentions: VecDeque<Sense>,
-    /// Another session has aborted its tasks.
+    /// Whether another session has aborted this session's tasks.
     pub(crate) is_aborted: bool,
-    /// It has sent RESERVE, and no RELEASE.
+    /// Whether the session holds a legacy reservation: it has sent RESERVE, and no RELEASE.
     pub(crate) is_reserving: bool,
-    /// For how long it has waited for the volume without any reply.
+    /// For how many ticks the session has waited for the volume without any reply.
     pub(crate) stalled_ticks: u64,
 }
 
@@ -61,14 +61,15 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Later commands wait for all writes in flight. A table that is in transit has that effect already.
+    /// Makes later commands wait for all writes in flight, by forcing a reload of the reservation table. A table that
+    /// is being loaded or stored has that effect already.
     fn barrier(&mut self) {
         if matches!(self.reservations, Reservations::Known(_)) {
             self.reservations = Reservations::Unknown;
         }
     }
 
-    /// Closes these sessions. They notice that later, so their writes in flight are not known.
+    /// Closes the selected sessions. They notice only later and may have writes in flight, so a barrier follows.
     pub(crate) fn expel(&mut self, is_meant: impl Fn(&Member) -> bool) {
         if self.members.values().any(&is_meant) {
             self.members.retain(|_, member| !is_meant(member));
@@ -92,7 +93,7 @@ impl State {
         }
     }
 
-    /// RESERVE and RELEASE, which give way to persistent reservations (SPC-4, section 5.12.3).
+    /// Handles legacy RESERVE and RELEASE. Persistent reservations take precedence over them (SPC-4, section 5.12.3).
     pub(crate) fn reserve(&mut self, session: u64, is_reserving: bool) -> Outcome {
         match (&self.reservations, self.members.get_mut(&session)) {
             (Reservations::Known(table), Some(member)) if !table.has_registrations() => {
@@ -106,19 +107,20 @@ impl State {
     }
 }
 
-/// See the module.
+/// A SCSI logical unit: the state that all sessions of one volume share.
 pub struct Unit {
     pub(crate) active_port: u8,
     state: Mutex<State>,
-    /// Rises whenever sessions have to look at the state, so that they need not lock it to find out.
+    /// Incremented on each change that sessions must react to, so that they can detect one without taking the lock.
     version: AtomicU64,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Unit {
-    /// `active_port` is this engine's. `wake` must have every session's `take_requests` called soon, and must not call it itself.
+    /// Creates a unit. `active_port` is this engine's target port. `wake` must schedule a call of every session's
+    /// `take_requests`, and must not call it directly.
     pub fn new(export: Export, active_port: u8, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
-        let state: State = State {
+        let state = State {
             export: Arc::new(export),
             reservations: Reservations::Unknown,
             members: BTreeMap::new(),
@@ -160,7 +162,7 @@ impl Unit {
             if state.is_retired || state.members.len() >= SESSIONS_MAX {
                 return None;
             }
-            let member: Member = Member {
+            let member = Member {
                 nexus,
                 initiator: login.initiator.clone(),
                 port: login.port,
@@ -188,8 +190,9 @@ impl Unit {
         });
     }
 
-    /// [`crate::limits::TICK`] has passed. Returns the ticks for which a session has waited, while the volume has answered none. Under a QoS
-    /// limit, one session may wait behind the others for long.
+    /// Advances the clock; call it every [`crate::limits::TICK`]. Returns for how many ticks the volume has been
+    /// stalled: a session has waited, and no session has had a reply. One waiting session is not enough, since under a
+    /// QoS limit it may queue behind the others for long.
     pub fn tick(&self) -> u64 {
         self.change(|state| {
             state.ticks += 1;
@@ -224,7 +227,7 @@ impl Unit {
         });
     }
 
-    /// Whether [`Self::retire`] was called, or a session found the volume taken away.
+    /// Whether [`Self::retire`] was called, as a session does when it finds that the volume's attachment is lost.
     pub fn is_retired(&self) -> bool {
         self.state().is_retired
     }

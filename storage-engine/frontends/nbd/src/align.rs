@@ -1,11 +1,11 @@
-//! Page-aligned payload buffers without unsafe code: a `Vec` with room to spare, filled from its first aligned byte on.
+//! Page-aligned payload buffers without unsafe code: an oversized `Vec`, filled from its first aligned byte on.
 
 use bytes::Bytes;
 
-/// What O_DIRECT asks of a buffer's address on every disk in use, and the size of a page.
+/// The page size, which satisfies the address alignment that O_DIRECT requires on any disk in use.
 const ALIGNMENT: usize = 4096;
 
-/// A buffer for exactly so many bytes of payload, of which a first part has arrived.
+/// A page-aligned buffer that collects a payload of known length as its pieces arrive.
 #[derive(Debug)]
 pub(crate) struct AlignedBuffer {
     storage: Vec<u8>,
@@ -14,7 +14,7 @@ pub(crate) struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// Room for `length` bytes. Nothing is zeroed but the few bytes in front of the first aligned one.
+    /// Allocates space for `length` bytes. Only the padding before the first aligned byte is zeroed.
     pub(crate) fn new(length: usize) -> Self {
         let mut storage: Vec<u8> = Vec::with_capacity(length + ALIGNMENT - 1);
         let start = storage.as_ptr().addr().wrapping_neg() % ALIGNMENT;
@@ -32,7 +32,7 @@ impl AlignedBuffer {
         &self.storage[self.start..]
     }
 
-    /// Takes what it needs from the front of `bytes` and says how much that was.
+    /// Copies missing bytes from the front of `bytes`, and returns how many it took.
     pub(crate) fn fill(&mut self, bytes: &[u8]) -> usize {
         let count = self.missing().min(bytes.len());
         self.storage.extend_from_slice(&bytes[..count]);

@@ -2,7 +2,7 @@
 
 use crate::wire::BadMagic;
 
-/// Why a session wants its connection closed. The driver logs it once; [`Self::is_fault`] says how loudly.
+/// Why a session wants its connection closed. It is logged once, at a level that [`Self::is_fault`] decides.
 #[derive(Debug, thiserror::Error)]
 pub enum CloseReason {
     /// The client sent `NBD_CMD_DISC`.
@@ -23,7 +23,7 @@ pub enum CloseReason {
     /// The client's answer to the greeting has flags that were not offered.
     #[error("the client set flags that were not offered: {word:#x}")]
     ClientFlags {
-        /// The word it sent.
+        /// The flags that the client sent.
         word: u32,
     },
     /// An option did not begin with its magic.
@@ -32,36 +32,36 @@ pub enum CloseReason {
     /// A request did not begin with its magic.
     #[error("a request begins wrong: {0}")]
     RequestMagic(BadMagic),
-    /// The client negotiates without end.
+    /// The client sent too many options without selecting an export.
     #[error("the client sent more than {limit} options")]
     TooManyOptions {
-        /// The limit.
+        /// The most options in one negotiation.
         limit: u32,
     },
-    /// An option's data is longer than what is read to be thrown away.
+    /// An option's data is too long even to be read and discarded.
     #[error("option {option} has {length} bytes of data; more than {limit} are not read")]
     OptionTooLong {
         /// The option's number.
         option: u32,
-        /// Bytes announced.
+        /// The length that the client announced.
         length: u32,
-        /// The limit.
+        /// The most option data that the server discards.
         limit: u32,
     },
-    /// A request's payload is longer than what is read to be thrown away.
+    /// A request's payload is too long even to be read and discarded.
     #[error("command {command} has {length} bytes of payload; more than {limit} are not read")]
     PayloadTooLong {
         /// The command's number.
         command: u16,
-        /// Bytes announced.
+        /// The length that the client announced.
         length: u64,
-        /// The limit.
+        /// The most payload that the server discards.
         limit: u64,
     },
-    /// `NBD_OPT_EXPORT_NAME` could not be satisfied, and that option has no way to say so.
+    /// `NBD_OPT_EXPORT_NAME` was refused. That option has no error reply, so the connection is closed.
     #[error("the client asked for an export in the old way, which cannot be refused otherwise: {why}")]
     ExportName {
-        /// Why not.
+        /// Why the export was refused.
         why: String,
     },
     /// TLS is required, and the client cannot or did not start it.
@@ -70,10 +70,10 @@ pub enum CloseReason {
     /// The TLS handshake or a record failed.
     #[error("TLS failed: {0}")]
     Tls(#[source] rustls::Error),
-    /// The driver handed over what was not wanted.
+    /// The code that drives the session passed it input that it had not asked for, which is a bug.
     #[error("the session's driver handed over {what} that was not wanted")]
     Driver {
-        /// What it was.
+        /// The kind of the unexpected input.
         what: &'static str,
     },
 }

@@ -5,16 +5,16 @@ use cairn_api::block::REQUEST_BYTES_MAX;
 /// The longest string of the protocol in bytes ("Conventions": names, queries and messages).
 pub const STRING_BYTES_MAX: usize = 4096;
 
-/// The longest option data that is looked at. An export name and some hundred metadata queries fit; a client that needs
-/// more is told `NBD_REP_ERR_TOO_BIG`.
+/// The longest option data that is parsed. An export name and some hundred metadata queries fit; longer data gets
+/// `NBD_REP_ERR_TOO_BIG`.
 pub const OPTION_DATA_BYTES_MAX: u32 = 64 << 10;
 
 /// The longest option data that is read and thrown away so that negotiation can go on. Beyond it the connection is
 /// dropped: nothing legitimate is that long, and reading it would be work for an attacker.
 pub const OPTION_SKIP_BYTES_MAX: u32 = 1 << 20;
 
-/// Options in one negotiation. Clients use some ten; one that walks a long list of exports with `NBD_OPT_INFO` a
-/// few hundred. Without the limit a connection could negotiate for ever.
+/// The most options in one negotiation, so that it cannot last for ever. Clients use about ten, or a few hundred if
+/// they walk a long list of exports with `NBD_OPT_INFO`.
 pub const OPTIONS_MAX: u32 = 4096;
 
 /// The longest payload of a request, advertised as maximum payload: what every client may assume ("Size constraints").
@@ -24,31 +24,31 @@ pub const PAYLOAD_BYTES_MAX: u32 = REQUEST_BYTES_MAX;
 /// the connection is dropped.
 pub const DISCARD_BYTES_MAX: u64 = 256 << 20;
 
-/// Bytes thrown away per receive.
+/// Unwanted data is read and discarded in pieces of this size.
 pub const DISCARD_PIECE_BYTES: usize = 64 << 10;
 
-/// Raw bytes asked for per receive under TLS: four full records.
+/// The size of one socket read under TLS: four full records.
 pub const TLS_RECEIVE_BYTES: usize = 64 << 10;
 
-/// Descriptors in one block status reply. The document allows 2^20; this many keep the reply at 256 KiB, and clients
-/// ask again from where the reply ended.
+/// The most descriptors in one block status reply. The protocol allows 2^20; this keeps the reply at 256 KiB, and
+/// clients ask again from where the reply ended.
 pub const STATUS_EXTENTS_MAX: u32 = 16 << 10;
 
-/// Request headers asked for in one receive once a client has been sending requests without payload only.
+/// The most request headers in one socket read, once a client has been sending only requests without payload.
 pub const HEADERS_PER_RECEIVE_MAX: usize = 16;
 
-/// Requests without payload in a row after which several headers are asked for at once. In a mix of reads and writes the
-/// run is rarely reached, so that a write's payload practically always lands in its own buffer.
+/// After this many consecutive requests without payload, headers are read in batches. A mix of reads and writes rarely
+/// reaches this, so a write's payload is nearly always received directly into its own buffer.
 pub const HEADER_BATCH_RUN: u32 = 16;
 
-/// How much of a connection's work may be in flight at once; at the limit the session wants nothing until a
-/// request completes, and TCP's window holds the client back.
+/// Limits on a connection's requests in flight. At a limit the session stops receiving until a request completes, and
+/// TCP flow control holds the client back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Requests given to the device and not completed. The Linux client keeps up to 128 in flight by default.
+    /// The most requests in flight at the device. The Linux client keeps up to 128 in flight by default.
     pub requests_max: u16,
-    /// Bytes of those requests' payload, in either direction. At least [`PAYLOAD_BYTES_MAX`], or the longest request
-    /// could never start; smaller values are taken as that.
+    /// The most payload in flight, of reads and writes together. A value below [`PAYLOAD_BYTES_MAX`] is raised to that,
+    /// or the longest request could never start.
     pub bytes_max: u64,
 }
 

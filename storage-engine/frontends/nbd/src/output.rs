@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// Headers are carved from one allocation of this size: some hundred replies share it.
+/// Reply headers are encoded into a shared allocation of this size, which holds a few hundred of them.
 const ARENA_BYTES: usize = 4096;
 
 /// The most zeros in one piece; pieces of zeros all share [`ZEROS`].
@@ -46,7 +46,7 @@ impl Output {
         }
     }
 
-    /// Bytes that were not taken.
+    /// The number of bytes that wait to be taken.
     pub(crate) const fn len(&self) -> usize {
         self.bytes
     }

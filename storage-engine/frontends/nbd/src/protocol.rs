@@ -1,4 +1,4 @@
-//! One connection's plaintext: negotiation, then transmission, then the end.
+//! The plaintext state machine of one NBD connection: negotiation, transmission, and close.
 
 use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag, Want};
@@ -23,7 +23,7 @@ pub(crate) struct Protocol {
     output: Output,
     close: Option<CloseReason>,
     encrypted: bool,
-    /// The negotiation has said that TLS begins here; nothing more is taken until the session has seen to it.
+    /// Set when the client has started TLS. No more input is consumed until the session has set up the TLS channel.
     start_tls: bool,
 }
 
@@ -41,7 +41,7 @@ impl Protocol {
         }
     }
 
-    /// Begins with the transmission.
+    /// Enters the transmission phase directly, for a connection that another process has negotiated.
     pub(crate) fn skip_negotiation(&mut self, export: DeviceInfo, Agreement { dialect, allocation }: Agreement) {
         self.output = Output::default();
         self.step(Step::Enter(Entry {
@@ -67,7 +67,7 @@ impl Protocol {
         }
     }
 
-    /// What to receive next, whatever output is waiting.
+    /// What to receive next, without regard to backpressure from unsent output.
     pub(crate) fn want(&self) -> Want {
         if self.close.is_some() || self.start_tls {
             return Want::Nothing;
@@ -83,7 +83,7 @@ impl Protocol {
         self.output.len() as u64 >= self.limits.bytes_max
     }
 
-    /// Takes bytes from the front of `bytes`: all of them, unless TLS begins behind them.
+    /// Consumes all of `bytes`, unless TLS starts within them. The rest is then left in `bytes`.
     pub(crate) fn received(&mut self, bytes: &mut &[u8]) {
         while !bytes.is_empty() && self.close.is_none() && !self.start_tls {
             match &mut self.phase {
@@ -127,7 +127,7 @@ impl Protocol {
         });
     }
 
-    /// Receives nothing more; what is in flight is still answered.
+    /// Stops receiving. Requests in flight are still answered.
     pub(crate) fn fail(&mut self, reason: CloseReason) {
         if let Phase::Transmission(transmission) = &mut self.phase {
             transmission.end();
@@ -135,8 +135,8 @@ impl Protocol {
         self.close_for(reason);
     }
 
-    /// Keeps the first reason. Whoever serves the transmission knows the session only as a `FrontendSession`, which has
-    /// no reasons, so it is logged here; that of a negotiation is its driver's to log.
+    /// Records why the connection closes; the first reason wins. In the transmission phase it is logged here, because
+    /// the reactor sees only a `FrontendSession`, which exposes no reason. During negotiation the caller logs it.
     fn close_for(&mut self, reason: CloseReason) {
         if self.close.is_some() {
             return;
@@ -172,7 +172,7 @@ impl Protocol {
         }
     }
 
-    /// Whether TLS begins behind the output so far; says so once.
+    /// Returns true, once, when TLS has to start after the output that is queued so far.
     pub(crate) fn take_start_tls(&mut self) -> bool {
         let start = std::mem::take(&mut self.start_tls);
         self.encrypted |= start;
@@ -215,7 +215,8 @@ impl Protocol {
         }
     }
 
-    /// The document has no message that tells a connected client of a new size: it sees it when it asks anew.
+    /// Accepts requests up to the new size. NBD cannot notify a connected client, which sees the size when it next asks
+    /// for it.
     pub(crate) fn resized(&mut self, size_bytes: u64) {
         if let Phase::Transmission(transmission) = &mut self.phase {
             transmission.resized(size_bytes);

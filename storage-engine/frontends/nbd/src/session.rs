@@ -18,14 +18,14 @@ use crate::{CloseReason, Limits};
 /// been sent, connection and session can be handed to whoever serves that device. The new driver begins by taking
 /// requests: under TLS some may have arrived already.
 ///
-/// What the session holds is bounded by its [`Limits`]; what the driver has taken and not sent is the driver's to
-/// bound, by not receiving while too much of it waits.
+/// The session's memory is bounded by its [`Limits`]. The driver must bound the output that it has taken and not yet
+/// sent, by not receiving while too much of it waits.
 #[derive(Debug)]
 pub struct Session {
     protocol: Protocol,
     policy: TlsPolicy,
     tls: Option<Box<TlsChannel>>,
-    /// Output that precedes TLS.
+    /// Plaintext output that has to be sent before the TLS handshake.
     plain: Vec<Bytes>,
 }
 
@@ -35,7 +35,7 @@ impl Session {
         Self::with_limits(policy, Limits::default())
     }
 
-    /// The session of a connection that another process has served so far: without TLS, between two requests.
+    /// Resumes a connection that another process has served so far. It must be without TLS, and between two requests.
     pub fn resumed(export: DeviceInfo, agreement: Agreement) -> Self {
         let mut session = Self::new(TlsPolicy::Off);
         session.protocol.skip_negotiation(export, agreement);
@@ -57,27 +57,28 @@ impl Session {
         }
     }
 
-    /// Whether no export has been entered. A session that [`FrontendSession::is_finished`] may still say so.
+    /// Whether the client has not yet selected an export. This stays true if the session ends during negotiation.
     pub fn is_negotiating(&self) -> bool {
         self.export().is_none()
     }
 
-    /// The export that the client entered.
+    /// The export that the client has selected for the transmission phase.
     pub fn export(&self) -> Option<&DeviceInfo> {
         self.protocol.export()
     }
 
-    /// What was negotiated, once an export has been entered.
+    /// The negotiated options. They are valid once the client has selected an export.
     pub fn agreement(&self) -> Agreement {
         self.protocol.agreement()
     }
 
-    /// What the negotiation waits for the driver to answer. Nothing is wanted from the connection meanwhile.
+    /// The query about exports that the caller has to answer. The session receives nothing until then.
     pub fn question(&self) -> Option<&Question> {
         self.protocol.question()
     }
 
-    /// Whether the client enters the export that it asks about.
+    /// Whether the pending lookup opens the export (`NBD_OPT_GO` or `NBD_OPT_EXPORT_NAME`), and does not only inspect
+    /// it.
     pub fn is_entering(&self) -> bool {
         self.protocol.is_entering()
     }
@@ -115,7 +116,7 @@ impl Session {
         self.protocol.close_reason()
     }
 
-    /// Begins TLS if the negotiation has come to that, and hands on what was decrypted and not wanted before.
+    /// Starts TLS if the client has just asked for it, and passes buffered plaintext on to the protocol.
     fn advance(&mut self) {
         if self.protocol.take_start_tls() {
             self.protocol.take_output(&mut self.plain);
@@ -151,7 +152,8 @@ impl FrontendSession for Session {
             self.protocol.received(&mut bytes);
             self.advance();
         }
-        // What follows the option that started TLS on the same receive is taken for TLS, never for plain text.
+        // Bytes that arrive together with `NBD_OPT_STARTTLS` are treated as TLS records, which prevents plaintext
+        // injection.
         if let Some(tls) = &mut self.tls
             && !bytes.is_empty()
         {

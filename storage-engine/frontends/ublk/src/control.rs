@@ -10,7 +10,7 @@ use io_uring::{IoUring, cqueue, opcode, types};
 
 use crate::wire::{self, DeviceInfo, Parameters, command};
 
-/// The device, open.
+/// An open handle of the ublk control device.
 pub(crate) struct Control {
     file: File,
     ring: IoUring<Entry128, cqueue::Entry>,
@@ -43,7 +43,7 @@ impl Control {
         unsafe { self.ring.submission().push(&entry) }.map_err(io::Error::other)?;
         let result = loop {
             match self.ring.submit_and_wait(1) {
-                // Giving up would leave the buffer to the kernel.
+                // Retry after a signal: the kernel may still use the buffer, so the command must be awaited.
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
                 _ => {}
             }
@@ -61,7 +61,7 @@ impl Control {
         self.run::<u64>(command, id, None, data)
     }
 
-    /// What the driver can do, as bits of [`wire::feature`].
+    /// The features that the kernel's driver supports, as bits of [`wire::feature`].
     pub(crate) fn features(&mut self) -> io::Result<u64> {
         let mut features = 0_u64;
         self.run(command::GET_FEATURES, u32::MAX, Some(&mut features), 0)?;
@@ -74,7 +74,7 @@ impl Control {
         Ok(info)
     }
 
-    /// Makes a device, and returns its number.
+    /// Creates a ublk device, and returns its number.
     pub(crate) fn add(&mut self, wanted: &DeviceInfo) -> io::Result<u32> {
         let mut info = *wanted;
         self.run(command::ADD, wanted.id, Some(&mut info), 0)?;
@@ -85,7 +85,7 @@ impl Control {
         self.run(command::SET_PARAMETERS, id, Some(&mut parameters.clone()), 0)
     }
 
-    /// Waits until the device's requests are asked for, and shows it.
+    /// Exposes the block device. The kernel first waits until the queue has submitted its fetch commands.
     pub(crate) fn start(&mut self, id: u32) -> io::Result<()> {
         self.plain(command::START, id, std::process::id().into())
     }
@@ -94,7 +94,7 @@ impl Control {
         self.plain(command::STOP, id, 0)
     }
 
-    /// Waits until nobody has the device's own file open.
+    /// Deletes a device. The kernel answers only when no process has its character device open.
     pub(crate) fn delete(&mut self, id: u32) -> io::Result<()> {
         self.plain(command::DELETE, id, 0)
     }
@@ -103,7 +103,7 @@ impl Control {
         self.plain(command::START_RECOVERY, id, 0)
     }
 
-    /// Waits until the device's requests are asked for, and lets it go on.
+    /// Resumes a recovered device. The kernel first waits until the queue has submitted its fetch commands.
     pub(crate) fn end_recovery(&mut self, id: u32) -> io::Result<()> {
         self.plain(command::END_RECOVERY, id, std::process::id().into())
     }

@@ -11,23 +11,24 @@ use crate::control::Control;
 use crate::queue::{Queue, Request};
 use crate::wire::{DeviceInfo, Parameters, feature, state};
 
-/// How long the kernel may take to notice that the process before has ended. It looks every five seconds before Linux 6.16.
+/// How long the kernel may take to notice that the previous server has exited. Before Linux 6.16 it polls every five
+/// seconds.
 const NOTICE_TIME_MAX: Duration = Duration::from_secs(20);
-/// The pause between two tries.
+/// The pause between two attempts to open or recover a device.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long the users of a device that has ended are waited for.
+/// How long the removal of a device waits for its users to close it.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What a device is to be.
+/// The parameters of a ublk device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeviceSpec {
-    /// By this another process finds the device again. No two have the same.
+    /// A unique value by which another process can find the device again.
     pub tag: u64,
-    /// Its size, in whole blocks of 4096.
+    /// The device's size, a multiple of 4096 bytes.
     pub size_bytes: u64,
-    /// Its logical sector size: 512 or 4096. The physical one is always 4096.
+    /// The logical sector size: 512 or 4096. The physical one is always 4096.
     pub sector_bytes: u32,
-    /// Whether it only can be read.
+    /// Whether the device refuses writes.
     pub is_read_only: bool,
 }
 
@@ -36,14 +37,11 @@ pub struct DeviceSpec {
 pub struct Device {
     control: Arc<Mutex<Control>>,
     id: u32,
-    /// Another process has served it before, and its requests wait.
+    /// Whether the device was left by another process. Its requests then wait until the recovery ends.
     is_found: bool,
 }
 
-/// Whether this kernel has the driver, and this process may use it.
-///
-/// # Errors
-/// What is missing.
+/// Checks that the kernel has a usable ublk driver and that this process may use it, and returns its features.
 pub fn check() -> io::Result<Features> {
     let features = Control::open()?.features()?;
     if features & feature::USER_COPY == 0 {
@@ -60,14 +58,12 @@ pub fn check() -> io::Result<Features> {
 /// What the kernel's driver can do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Features {
-    /// Devices can be made larger while they are used: since Linux 6.16.
+    /// Whether a device can be expanded while it is in use, as it can since Linux 6.16.
     pub can_grow: bool,
 }
 
-/// The number of the device with that tag, served or not; none where the kernel has no driver.
-///
-/// # Errors
-/// Why the kernel cannot be asked: there may be one.
+/// The number of the device with this tag, whether or not a process serves it. `None` also if the kernel has no ublk
+/// driver. After an error, the device may still exist.
 pub fn find(tag: u64) -> io::Result<Option<u32>> {
     let mut control = match Control::open() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -78,10 +74,7 @@ pub fn find(tag: u64) -> io::Result<Option<u32>> {
     Ok(ids.find(|id| control.info(*id).is_ok_and(|info| info.server_flags == tag)))
 }
 
-/// Lets go what a process has left that serves no more.
-///
-/// # Errors
-/// The kernel's.
+/// Removes the device with this tag, if an exited process has left one behind.
 pub fn remove(tag: u64) -> io::Result<()> {
     match find(tag)? {
         Some(id) => end(&Arc::new(Mutex::new(Control::open()?)), id),
@@ -90,11 +83,8 @@ pub fn remove(tag: u64) -> io::Result<()> {
 }
 
 impl Device {
-    /// Makes the device, or finds the one with this tag that another process has left, and gives its requests to `handler` from a thread of
-    /// its own. It can be used once it was [started](Self::start).
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Creates the device, or recovers the one with this tag that another process has left. A dedicated thread passes
+    /// its requests to `handler`. The device can be used after [`Self::start`].
     pub fn open(wanted: DeviceSpec, handler: impl Fn(Request) + Send + 'static) -> io::Result<Self> {
         let mut control = Control::open()?;
         let found = find(wanted.tag)?;
@@ -113,12 +103,12 @@ impl Device {
         let file = Arc::new(device.channel()?);
         let (ready, is_ready) = mpsc::channel();
         thread::Builder::new().name(format!("ublk {id}")).spawn(move || {
-            // The kernel wants all of a device's requests from the thread that asked first.
+            // The kernel requires that all queue commands come from the thread that submitted the first one.
             let (queue, said) = match Queue::new(file) {
                 Ok(queue) => (Some(queue), Ok(())),
                 Err(error) => (None, Err(error)),
             };
-            // Whoever opens the device waits for this.
+            // `Device::open` is waiting for this message, so sending cannot fail.
             let _ = ready.send(said);
             if let Some(queue) = queue {
                 let served = queue.serve(handler);
@@ -131,7 +121,8 @@ impl Device {
         Ok(device)
     }
 
-    /// The file by which the kernel hands requests over. It appears a moment after the device.
+    /// Opens the character device through which the kernel passes requests. It appears a moment after the device is
+    /// added.
     fn channel(&self) -> io::Result<File> {
         let path = format!("/dev/ublkc{}", self.id);
         let deadline = Instant::now() + NOTICE_TIME_MAX;
@@ -143,10 +134,7 @@ impl Device {
         }
     }
 
-    /// Lets the device be used. The kernel reads from it before this returns.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Makes the block device available, and returns its path. The kernel reads from the device before this returns.
     pub fn start(&mut self) -> io::Result<PathBuf> {
         if self.is_found {
             lock(&self.control).end_recovery(self.id)?;
@@ -156,18 +144,12 @@ impl Device {
         Ok(PathBuf::from(format!("/dev/ublkb{}", self.id)))
     }
 
-    /// Makes the device larger.
-    ///
-    /// # Errors
-    /// `Unsupported` before Linux 6.16.
+    /// Expands the device. Fails with `Unsupported` before Linux 6.16.
     pub fn grow(&mut self, size_bytes: u64) -> io::Result<()> {
         lock(&self.control).update_size(self.id, size_bytes)
     }
 
-    /// Ends the device. Whoever uses it still gets errors.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Removes the device. Processes that still have it open get I/O errors.
     pub fn end(&mut self) -> io::Result<()> {
         end(&self.control, self.id)
     }
@@ -196,14 +178,14 @@ fn add(control: &mut Control, wanted: DeviceSpec) -> io::Result<u32> {
     let id = control.add(&DeviceInfo::new(wanted.tag))?;
     let parameters = Parameters::new(wanted.size_bytes, wanted.sector_bytes, wanted.is_read_only);
     if let Err(error) = control.set_parameters(id, &parameters) {
-        // One that has no size yet is of no use to anybody.
+        // Best effort: a device without parameters cannot be used, so do not leave it behind.
         let _ = control.delete(id);
         return Err(error);
     }
     Ok(id)
 }
 
-/// Takes a device over whose process has ended, once the kernel knows that.
+/// Begins the recovery of a device, once the kernel has noticed that its previous server has exited.
 fn recover(control: &mut Control, id: u32) -> io::Result<()> {
     let deadline = Instant::now() + NOTICE_TIME_MAX;
     loop {

@@ -21,42 +21,42 @@ use crate::wire::{self, DEPTH, Descriptor, command, operation};
 /// What a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// Data.
+    /// Read a range.
     Read,
-    /// To keep [`Request::payload`].
+    /// Write [`Request::payload`].
     Write,
-    /// That everything which was answered is durable.
+    /// Make all completed writes durable.
     Flush,
-    /// To forget a range.
+    /// Discard a range.
     Trim,
-    /// A range of zeros, and whether its room may be given up.
+    /// Write zeros to a range.
     Zero {
-        /// It may.
+        /// Whether the range may be deallocated.
         may_trim: bool,
     },
 }
 
-/// A request of somebody who uses the device.
+/// A block I/O request from the kernel.
 #[derive(Debug)]
 pub struct Request {
-    /// What it asks for.
+    /// The kind of I/O.
     pub operation: Operation,
-    /// Whether the answer has to mean that it is durable.
+    /// Whether the write must be durable before it is answered (FUA).
     pub is_durable: bool,
-    /// Where it begins, in bytes.
+    /// The byte offset in the device.
     pub offset: u64,
-    /// How long it is, in bytes.
+    /// The length in bytes.
     pub length: u32,
-    /// What is to be written.
+    /// The data of a write; empty for other operations.
     pub payload: Vec<u8>,
-    /// The way to answer it.
+    /// The handle with which the request is completed.
     pub reply: Reply,
 }
 
-/// Answers that wait for the device's thread.
+/// Results that wait for the queue's thread to commit them to the kernel.
 struct Answers {
     list: Mutex<Vec<(u16, i32)>>,
-    /// One byte is enough for any number.
+    /// A byte written here wakes the queue's thread, which then commits all waiting results.
     waker: UnixStream,
 }
 
@@ -78,7 +78,7 @@ impl fmt::Debug for Reply {
 }
 
 impl Reply {
-    /// Answers: with what was read, or nothing for any other operation; or with an error's number.
+    /// Completes the request: with the data of a read, an empty slice for any other operation, or an errno.
     pub fn done(self, answer: Result<&[u8], i32>) {
         let result = match answer {
             Err(errno) => -errno,
@@ -91,12 +91,12 @@ impl Reply {
         let mut list = self.answers.list.lock().unwrap_or_else(PoisonError::into_inner);
         list.push((self.slot, result));
         drop(list);
-        // Full is awake, too.
+        // If the socket is full, a wakeup is pending already.
         let _ = (&self.answers.waker).write(&[0]);
     }
 }
 
-/// The slots, as the kernel shows them.
+/// The kernel's array of request descriptors, one for each slot, mapped read-only.
 struct Slots(NonNull<Descriptor>);
 
 impl Slots {
@@ -128,7 +128,7 @@ impl Drop for Slots {
     }
 }
 
-/// The queue, on its thread.
+/// A device's request queue. It must stay on the thread that created it.
 pub(crate) struct Queue {
     file: Arc<File>,
     slots: Slots,
@@ -137,11 +137,11 @@ pub(crate) struct Queue {
     woken: UnixStream,
 }
 
-/// Marks the completion that tells of answers.
+/// The `user_data` of the poll that signals waiting results.
 const WOKEN: u64 = u64::MAX;
 
 impl Queue {
-    /// Asks for requests in every slot.
+    /// Sets up the queue, and submits a fetch command for every slot.
     pub(crate) fn new(file: Arc<File>) -> io::Result<Self> {
         let (waker, woken) = UnixStream::pair()?;
         waker.set_nonblocking(true)?;
@@ -174,7 +174,7 @@ impl Queue {
         unsafe { self.ring.submission().push(&entry) }.map_err(io::Error::other)
     }
 
-    /// Wants to hear of answers.
+    /// Submits a poll that completes when another thread has queued a result.
     fn listen(&mut self) -> io::Result<()> {
         let readable = u32::from(nix::libc::POLLIN.unsigned_abs());
         let entry = opcode::PollAdd::new(types::Fd(self.woken.as_raw_fd()), readable)
@@ -200,7 +200,7 @@ impl Queue {
             for (tag, result) in completed {
                 match u16::try_from(tag) {
                     Ok(slot) if result == 0 => self.hand_over(slot, &handler)?,
-                    // The device ends, and with it the slot.
+                    // The device is being stopped, and this slot gets no more requests.
                     Ok(_) => left -= 1,
                     Err(_) => self.answer()?,
                 }
@@ -209,7 +209,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Sends the answers that are there.
+    /// Commits the waiting results to the kernel, and fetches the next request of each of their slots.
     fn answer(&mut self) -> io::Result<()> {
         let mut bytes = [0; 64];
         while matches!((&self.woken).read(&mut bytes), Ok(count) if count == bytes.len()) {}

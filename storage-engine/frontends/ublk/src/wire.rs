@@ -1,10 +1,10 @@
 //! The driver's messages, laid out as in `linux/ublk_cmd.h`: native byte order, and no implicit padding.
 
-/// Requests that a device has under way at a time.
+/// The queue depth of a device.
 pub(crate) const DEPTH: u16 = 128;
 /// The longest read or write, in bytes.
 const REQUEST_BYTES_MAX: u32 = 1 << 20;
-/// The volume's block, as a power of two.
+/// The base-2 logarithm of the volume's block size.
 const BLOCK_SHIFT: u8 = 12;
 const SECTOR_SHIFT: u32 = 9;
 
@@ -26,27 +26,27 @@ pub(crate) mod command {
     pub(crate) const END_RECOVERY: u32 = READ_WRITE | CONTROL_BYTES | TYPE | 0x11;
     pub(crate) const GET_FEATURES: u32 = READ | CONTROL_BYTES | TYPE | 0x13;
     pub(crate) const UPDATE_SIZE: u32 = READ_WRITE | CONTROL_BYTES | TYPE | 0x15;
-    /// Of a device's own file: asks for a request.
+    /// Sent to a device's character device: fetches a request.
     pub(crate) const FETCH: u32 = READ_WRITE | IO_BYTES | TYPE | 0x20;
-    /// Answers one, and asks for the next.
+    /// Completes a request, and fetches the slot's next one.
     pub(crate) const COMMIT_AND_FETCH: u32 = READ_WRITE | IO_BYTES | TYPE | 0x21;
 }
 
-/// What a device, and the driver, can do.
+/// The feature bits of the driver and of a device (`UBLK_F_*`).
 pub(crate) mod feature {
-    /// It outlives its process, and requests wait.
+    /// The device outlives its server process, and requests wait for the next one.
     pub(crate) const RECOVERY: u64 = 1 << 3;
-    /// Requests that the process had are made again.
+    /// Requests that were in flight when the server exited are issued again.
     pub(crate) const REISSUE: u64 = 1 << 4;
     pub(crate) const IOCTL_NUMBERS: u64 = 1 << 6;
-    /// Data is read from the device's own file, and written to it.
+    /// The server transfers request data by reading and writing the character device.
     pub(crate) const USER_COPY: u64 = 1 << 7;
     pub(crate) const UPDATE_SIZE: u64 = 1 << 10;
 }
 
-/// How a device is.
+/// The states of a device (`UBLK_S_DEV_*`).
 pub(crate) mod state {
-    /// Its process has ended.
+    /// The server process has exited, and the device waits for recovery.
     pub(crate) const QUIESCED: u16 = 2;
 }
 
@@ -58,9 +58,9 @@ pub(crate) mod operation {
     pub(crate) const DISCARD: u32 = 3;
     pub(crate) const WRITE_ZEROES: u32 = 5;
     pub(crate) const MASK: u32 = 0xff;
-    /// The answer means that it is durable.
+    /// Force unit access: the write must be durable before it completes.
     pub(crate) const FUA: u32 = 1 << 13;
-    /// The room is to stay taken.
+    /// The zeroed range must stay allocated.
     pub(crate) const NO_UNMAP: u32 = 1 << 15;
 }
 
@@ -77,14 +77,14 @@ pub(crate) struct DeviceInfo {
     pid: i32,
     pad1: u32,
     flags: u64,
-    /// The driver keeps it, and does not look at it.
+    /// An opaque value that the driver stores for the server. Cairn keeps the device's tag here.
     pub(crate) server_flags: u64,
     owner: [u32; 2],
     reserved: [u64; 2],
 }
 
 impl DeviceInfo {
-    /// A new device, with whatever number is free.
+    /// Describes a new device. The id `u32::MAX` lets the kernel choose a free number.
     pub(crate) fn new(tag: u64) -> Self {
         Self {
             queues: 1,
@@ -98,14 +98,14 @@ impl DeviceInfo {
     }
 }
 
-/// `struct ublk_params`, up to what is used of it.
+/// `struct ublk_params`, with only its basic and discard parameters.
 #[repr(C)]
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Parameters {
     length: u32,
     types: u32,
     attributes: u32,
-    /// Logical and physical block, best and smallest request.
+    /// Base-2 logarithms of the logical and physical block size, and of the optimal and minimum I/O size.
     shifts: [u8; 4],
     sectors_max: u32,
     chunk_sectors: u32,
@@ -126,7 +126,7 @@ impl Parameters {
         const READ_ONLY: u32 = 1;
         const VOLATILE_CACHE: u32 = 1 << 2;
         const FUA: u32 = 1 << 3;
-        /// As much as the engine takes of these at once.
+        /// The longest discard or write-zeroes request that the engine accepts.
         const TRIM_BYTES_MAX: u32 = 1 << 30;
         let length = u32::try_from(size_of::<Self>()).unwrap_or(0);
         let logical: u8 = u8::try_from(sector_bytes.trailing_zeros()).unwrap_or(BLOCK_SHIFT);
@@ -156,7 +156,7 @@ pub(crate) struct Descriptor {
     address: u64,
 }
 
-/// `struct ublksrv_ctrl_cmd`, in an entry of the ring.
+/// Encodes `struct ublksrv_ctrl_cmd` for the command area of a submission queue entry.
 pub(crate) fn control(id: u32, buffer: (u64, u16), data: u64) -> [u8; 80] {
     const NO_QUEUE: u16 = u16::MAX;
     let mut bytes = [0; 80];
@@ -168,7 +168,7 @@ pub(crate) fn control(id: u32, buffer: (u64, u16), data: u64) -> [u8; 80] {
     bytes
 }
 
-/// `struct ublksrv_io_cmd`, of the only queue.
+/// Encodes `struct ublksrv_io_cmd` for queue 0, the only one.
 pub(crate) fn io(tag: u16, result: i32) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[2..4].copy_from_slice(&tag.to_ne_bytes());
@@ -176,7 +176,7 @@ pub(crate) fn io(tag: u16, result: i32) -> [u8; 16] {
     bytes
 }
 
-/// Where a request's data is in the device's own file.
+/// The offset in the character device at which a request's data is read or written.
 pub(crate) const fn data_offset(tag: u16) -> u64 {
     const BUFFERS: u64 = 0x8000_0000;
     const TAG_SHIFT: u32 = 25;

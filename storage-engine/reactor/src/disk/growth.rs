@@ -1,4 +1,5 @@
-//! Extends a disk over what its device has grown by. A running core writes the superblocks itself, and needs only the space.
+//! Expands a disk after its device or file has grown. A running core writes the superblocks itself, and needs only the
+//! space.
 
 use std::fs::File;
 use std::io;
@@ -13,15 +14,15 @@ use nix::sys::statvfs::{Statvfs, fstatvfs};
 use super::{Disk, is_block_device, read_superblock, reserve, size_of};
 use crate::error::DiskError;
 
-/// What a file that grows leaves free in its filesystem.
+/// The free space that expanding a disk file must leave in its filesystem.
 pub const SPARE_BYTES: u64 = 64 << 20;
 
-/// Checks that a disk which is in use can have `size_bytes`. A file is allocated up to there, durably.
+/// Checks that a disk which is in use can be expanded to `size_bytes`. For a file, durably allocates the space.
 pub fn prepare_growth(path: &Path, id: DiskId, size_bytes: u64) -> Result<(), DiskError> {
     let opened: io::Result<File> = File::options().read(true).write(path.is_file()).open(path);
     let file: File = opened.map_err(|source| DiskError::open(path, source))?;
     let found_bytes: u64 = size_of(path, &file)?;
-    let disk: Disk = Disk {
+    let disk = Disk {
         superblock: read_superblock(path, &file, found_bytes)?,
         file,
         path: path.to_owned(),
@@ -36,17 +37,18 @@ pub fn prepare_growth(path: &Path, id: DiskId, size_bytes: u64) -> Result<(), Di
 }
 
 impl Disk {
-    /// Takes in what its device has grown by, durably, if it can ([`Superblock::grown`]). No reactor may run on it.
+    /// Durably expands the disk to the size of its device, if its layout allows that ([`Superblock::grown`]). No
+    /// reactor may be running on it.
     pub fn grow(&mut self) -> Result<(), DiskError> {
         if !has_grown(self.superblock.device_size, self.size_bytes) {
             return Ok(());
         }
         let grown: Superblock = self.make_room(self.size_bytes)?;
-        // The second copy comes first. While the first is torn, it is looked for at the device's new end.
+        // Write the second copy first. If the first is then torn, the second is found at the device's new end.
         self.write_copies(grown, [superblock::second_copy_offset(grown.device_size), 0])
     }
 
-    /// Returns the superblock for that size.
+    /// Allocates a file up to `size_bytes`, and returns the superblock for that size.
     fn make_room(&self, size_bytes: u64) -> Result<Superblock, DiskError> {
         let grown: Superblock = self.superblock.grown(size_bytes).ok_or_else(|| {
             let reason = format!(
@@ -63,7 +65,8 @@ impl Disk {
         Ok(grown)
     }
 
-    /// A reservation that fails keeps what it has got, and would leave the filesystem full.
+    /// Checks the filesystem's free space beforehand, because a failed `fallocate` keeps what it has allocated and
+    /// would leave the filesystem full.
     fn check_room(&self, size_bytes: u64) -> Result<(), DiskError> {
         let measure = || -> io::Result<(u64, u64)> {
             let space: Statvfs = fstatvfs(&self.file)?;

@@ -1,6 +1,7 @@
-//! Recognises one side of a mirror, which shows the mirror's content if its RAID metadata is at its end.
+//! Detects a member of a RAID mirror. If its RAID metadata is at the end, it looks like the Cairn disk on the array.
 //!
-//! Only what lies beyond the disk counts, since a volume may contain any signature. The reads are too small for direct I/O.
+//! Only the space beyond the Cairn disk is examined, since a volume's data may contain any signature. The reads are too
+//! small for direct I/O.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -28,12 +29,13 @@ pub(super) fn refuse_member(path: &Path, disk_bytes: u64, size_bytes: u64) -> Re
     Ok(())
 }
 
-/// Refuses a partition of such a member, whatever the partition contains.
+/// Refuses a partition of a RAID member, whatever the partition contains.
 pub(super) fn refuse_partition(path: &Path) -> Result<(), DiskError> {
     refuse_member(path, 0, 0)
 }
 
-/// The device that a partition is on, the end of its last partition, and its size. A container may be given only the partition.
+/// For a partition, returns its parent device, the end of that device's last partition, and its size. `None` also if
+/// the parent cannot be opened, as in a container that was given only the partition.
 fn parent(path: &Path) -> Option<(PathBuf, u64, u64)> {
     let device: Metadata = fs::metadata(path)
         .ok()

@@ -18,7 +18,7 @@ use super::{Link, Links, State};
 use crate::context::Context;
 use crate::tls::LinkTls;
 
-/// How often idle links are looked for.
+/// The interval at which idle links are closed.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// When a peer is dialled.
@@ -26,9 +26,9 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 pub enum Dialling {
     /// At once, and again whenever the link breaks.
     Always,
-    /// The same from the first message on, until there was none for so long.
+    /// On the first message, and again whenever the link breaks, until it has been idle for this long.
     OnDemand(Duration),
-    /// A connection that stands is kept. The peer is forgotten when there is none.
+    /// An established connection is kept, but not redialled. The peer is forgotten once it has none.
     Never,
 }
 
@@ -65,9 +65,9 @@ impl Links {
         }
     }
 
-    /// Dials a peer in the next turn.
+    /// Creates a link to a peer, which is dialled in the next loop iteration.
     pub(super) fn open(&mut self, context: &Context, peer: DiskId, target: Target, is_presumed_up: bool) {
-        let link: Link = Link::new(context, peer, target, is_presumed_up);
+        let link = Link::new(context, peer, target, is_presumed_up);
         link.counters.is_open.store(true, Ordering::Relaxed);
         self.links.insert(peer, link);
         self.pending.insert(peer);

@@ -38,23 +38,23 @@ use crate::tls::Channel;
 pub use dialling::Dialling;
 pub(crate) use dialling::Target;
 
-/// The first pause before dialling again: a restarted engine is found at once.
+/// The first delay before redialling. It is short, so that a restarted engine is found at once.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// The longest: a dead node costs its peers one connection attempt a second.
+/// The longest delay before redialling: a dead node costs each peer one connection attempt per second.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Connecting and greeting must be over by then; a stopped process accepts connections and never answers.
+/// The timeout for connecting and the handshake. A stopped process accepts connections and never answers.
 const GREETING_TIME_MAX: Duration = Duration::from_secs(3);
-/// A link that stood for so long starts again with the shortest pause.
+/// The backoff is reset if a link that breaks had been up for this long.
 const STEADY_TIME: Duration = Duration::from_secs(5);
 /// Bytes that may wait for one peer. The core's windows keep it below 84 MiB, so a queue of this size means a peer that has
 /// taken nothing for a very long time, and the link is dropped.
 const QUEUE_BYTES_MAX: usize = 96 << 20;
-// A frame of several messages is within all bounds of the format.
+// A batch of messages must fit the peer format's limit on a frame's body.
 const _: () = assert!(SEND_BYTES_MAX <= BODY_BYTES_MAX);
-/// Bytes received at once while greeting: a chain of certificates.
+/// The receive buffer for the handshake, sized for a certificate chain.
 const ANSWER_BYTES: usize = 4 << 10;
 
-/// Who this core is, for the greeting.
+/// The ids with which this core introduces itself in a link's handshake.
 #[derive(Clone, Copy)]
 pub(crate) struct Identity {
     pub(crate) cluster: ClusterId,
@@ -79,21 +79,21 @@ struct Link {
     peer: DiskId,
     target: Target,
     state: State,
-    /// It was dormant, and its first attempt has not ended.
+    /// The link was dormant, and the core treats it as up until the first connection attempt has ended.
     is_presumed_up: bool,
     /// When the last message was queued.
     used: Timestamp,
-    /// What the connection's bytes go through.
+    /// The link's encryption state: plaintext, TLS handshake, or established TLS.
     channel: Channel,
-    /// What came in answer to the greeting.
+    /// The bytes received so far of the peer's reply to the handshake.
     answer: Vec<u8>,
     /// The peer did not answer TLS: the next attempt is plain.
     is_fallback: bool,
     backoff: Duration,
-    /// The failure has been logged since the link last stood.
+    /// Whether a connection failure has been logged since the link was last up.
     is_reported: bool,
     queue: SendQueue,
-    /// Bytes as the core counts them: of all in the queue, and of the frame being sent.
+    /// The size of the queued messages and of the frame being sent, as the core's flow control counts it.
     queued_bytes: usize,
     counters: Arc<LinkCounters>,
 }
@@ -159,7 +159,7 @@ impl Links {
         }
     }
 
-    /// At the end of a turn: sends what has been queued.
+    /// Sends the queued messages. It runs at the end of each loop iteration.
     pub(crate) fn flush(&mut self, context: &mut Context) {
         for peer in std::mem::take(&mut self.dirty) {
             if let Some(link) = self.links.get_mut(&peer) {
@@ -169,7 +169,7 @@ impl Links {
         }
     }
 
-    /// Dials links whose pause is over and gives up on those that take too long.
+    /// Dials the links whose backoff has expired, and fails those whose connection attempt has timed out.
     pub(crate) fn on_time(&mut self, context: &mut Context) {
         if self.sweep_at <= context.now {
             self.sweep(context);
@@ -203,7 +203,7 @@ impl Links {
             .min()
     }
 
-    /// An operation on a link has ended.
+    /// Handles a completed connect, send or receive on a link.
     pub(crate) fn completed(
         &mut self,
         context: &mut Context,
@@ -235,7 +235,6 @@ impl Links {
         self.links.values().all(|link| link.queued_bytes == 0)
     }
 
-    /// Closes everything.
     pub(crate) fn close_all(&mut self, context: &mut Context) {
         for link in self.links.values_mut() {
             link.fail(context, "this core stops");
@@ -298,7 +297,7 @@ impl Link {
         };
     }
 
-    /// The connection stands: says who calls, and awaits the answer.
+    /// Sends the handshake on a newly connected socket, and starts receiving the reply.
     fn greet(&mut self, context: &mut Context, identity: Identity) {
         let State::Connecting { serial, file, deadline } = &self.state else {
             return;
@@ -333,8 +332,8 @@ impl Link {
             .submit(Tag::Link(self.peer, serial), Operation::Receive(Box::new(receiving)));
     }
 
-    /// Sends buffers, encrypted if the connection is. One send is under way at a time: while greeting, each waits for an answer to the one
-    /// before it.
+    /// Sends buffers, encrypted if the link uses TLS. Only one send is in flight at a time: during the handshake, each
+    /// send waits for the answer to the previous one.
     fn transmit(&mut self, context: &mut Context, buffers: Vec<Bytes>) {
         let (State::Greeting { serial, file, .. } | State::Up { serial, file, .. }) = &self.state else {
             return;
@@ -357,7 +356,7 @@ impl Link {
             .submit(Tag::Link(self.peer, *serial), Operation::Send(Box::new(send)));
     }
 
-    /// The answer to the greeting, a piece of it, or the end of the connection.
+    /// Handles a completed receive: all or part of the handshake reply, or the end of the connection.
     fn received(&mut self, context: &mut Context, mut receiving: Box<Receiving>, bytes: u32) {
         if bytes == 0 {
             return self.ended(context, "the peer closed it");
@@ -390,10 +389,10 @@ impl Link {
             }
             self.answer.clear();
         } else if is_greeting {
-            // TLS goes on talking until it is settled.
+            // The TLS handshake may have more messages to send.
             self.transmit(context, Vec::new());
         }
-        // Nothing comes on this connection once it stands; the receive is there to notice its end.
+        // Nothing arrives on an established link. The receive stays pending only to detect that it closes.
         receiving.poll_first = true;
         context
             .ring
@@ -424,7 +423,7 @@ impl Link {
         if code != HelloCode::WantsTls {
             self.backoff = BACKOFF_MAX;
         }
-        // A peer that is starting is no reason for a warning, and comes by itself.
+        // Do not log a peer that is starting or shutting down: that is expected, and the link reconnects automatically.
         self.is_reported |= matches!(code, HelloCode::DiskNotReady | HelloCode::ShuttingDown);
         self.fail(context, code.reason());
     }
@@ -463,7 +462,7 @@ impl Link {
         self.transmit(context, buffers);
     }
 
-    /// A send has ended, or a piece of it.
+    /// Handles a completed send. The rest of a short send is resubmitted.
     fn sent(&mut self, context: &mut Context, mut send: Box<Sending>, bytes: u32) {
         send.gather.advance(u64::from(bytes));
         self.counters.bytes_sent.fetch_add(u64::from(bytes), Ordering::Relaxed);
@@ -477,7 +476,8 @@ impl Link {
         self.send_next(context);
     }
 
-    /// All of a frame has left. The greeting is sent in the same way, and nothing waits for its end.
+    /// Accounts for a frame that the socket has fully accepted. It does nothing for the handshake, which is sent in the
+    /// same way.
     fn frame_sent(&mut self, context: &mut Context) {
         let State::Up {
             file, sending, unsent, ..
@@ -487,7 +487,7 @@ impl Link {
         };
         let Some(bytes) = sending.take() else { return };
         if let Some(limit) = unsent.note_frame(bytes, context.now) {
-            // The socket has taken this option before, and works with either limit.
+            // An error is harmless: the socket keeps its previous limit.
             let _ = socket::limit_unsent(file, limit);
         }
         self.queued_bytes -= bytes;
@@ -498,7 +498,8 @@ impl Link {
         context.sent.push((self.peer, bytes));
     }
 
-    /// The connection ended or broke. Who does not speak TLS ends it without a word.
+    /// Handles a closed or broken connection. A peer without TLS closes it without a reply, which may trigger the
+    /// plaintext fallback.
     fn ended(&mut self, context: &mut Context, reason: &str) {
         if !self.channel.is_unheard() {
             return self.fail(context, reason);

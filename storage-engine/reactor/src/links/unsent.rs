@@ -1,4 +1,5 @@
-//! How much may wait unsent in a link's socket, where nothing can overtake it.
+//! The adaptive `TCP_NOTSENT_LOWAT` of a link: how much may wait unsent in its socket, where no urgent message can
+//! overtake it.
 //!
 //! That should be a short time's worth. A fixed size that suits 1 Gbit/s makes a fast link take each long frame in pieces, with a wakeup
 //! for each. So the limit follows what the socket has lately taken. It is a power of two, and so rarely changes.
@@ -11,18 +12,17 @@ use cairn_core::time::Timestamp;
 const UNSENT_TIME: Duration = Duration::from_millis(2);
 /// Long enough that filling an empty socket does not make 1 Gbit/s look like twice that.
 const PERIOD: Duration = Duration::from_millis(50);
-/// With room for two of the longest frames, each is taken whole.
+/// The highest limit. It fits two of the longest frames, so the socket accepts each in one piece.
 const BYTES_MAX: usize = 2 << 20;
 
 pub(super) struct UnsentLimit {
     limit: usize,
-    /// The bytes that the socket has taken in this period.
+    /// The start of the current measuring period. `taken` counts the bytes that the socket has accepted since.
     since: Timestamp,
     taken: usize,
 }
 
 impl UnsentLimit {
-    /// For a new socket.
     pub(super) const fn new(now: Timestamp) -> Self {
         Self {
             limit: SEND_BYTES_MAX,
@@ -31,7 +31,7 @@ impl UnsentLimit {
         }
     }
 
-    /// The socket has taken a frame. Returns the limit if that changes.
+    /// Records a frame that the socket has accepted. Returns the new limit if it changes.
     pub(super) fn note_frame(&mut self, bytes: usize, now: Timestamp) -> Option<usize> {
         self.taken += bytes;
         let elapsed: Duration = now.since(self.since);
@@ -51,8 +51,8 @@ mod tests {
 
     #[test]
     fn the_limit_rises_only_on_a_fast_link_and_falls_with_the_first_slow_period() {
-        let mut now: Timestamp = Timestamp::default();
-        let mut unsent: UnsentLimit = UnsentLimit::new(now);
+        let mut now = Timestamp::default();
+        let mut unsent = UnsentLimit::new(now);
         let mut changes = |frames: u32, each_us: u64| -> Vec<usize> {
             let send = |_| {
                 now = now.after(Duration::from_micros(each_us));

@@ -14,25 +14,26 @@ use cairn_api::units::BLOCK_BYTES;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
-/// Four seconds of a hard disk or a cloud volume.
+/// The most that formatting reads: about four seconds on a hard disk or a cloud volume.
 const BUDGET_BYTES: u64 = 512 * MIB;
-/// At each end. It covers the spare headers of LUKS, ZFS, LVM, NTFS, GPT and RAID controllers.
+/// How much is read at each end of a device. It covers the spare headers of LUKS, ZFS, LVM, NTFS, GPT and RAID
+/// controllers.
 const END_BYTES: u64 = 32 * MIB;
-/// Of all evenly spaced samples together.
+/// The total size of the evenly spaced samples.
 const SAMPLED_BYTES: u64 = BUDGET_BYTES / 2;
-/// As many reads as take about four seconds, with a seek and with a network's latency.
+/// The number of samples that take about four seconds: with seeks on a hard disk, and with network latency otherwise.
 const SAMPLES_ROTATIONAL: u64 = 512;
 const SAMPLES_SOLID: u64 = 4096;
-/// Read on either side of a place, since formats round their offsets.
+/// How much is read on either side of an expected offset, since formats round their offsets.
 const MARGIN_BYTES: u64 = 64 << 10;
 
-/// For a listing.
+/// The few ranges that are read when devices are listed.
 pub(super) fn few(size_bytes: u64) -> Vec<Range<u64>> {
     let places = powers(2, MIB, size_bytes).chain(fractions(16, size_bytes));
     settle(places.map(|place| around(place, 0)), size_bytes)
 }
 
-/// Before formatting. They include those of a listing.
+/// The ranges that are read before formatting. They include those of [`few`].
 pub(super) fn many(size_bytes: u64, is_rotational: bool) -> Vec<Range<u64>> {
     let end_bytes: u64 = if size_bytes <= BUDGET_BYTES {
         size_bytes
@@ -46,7 +47,7 @@ pub(super) fn many(size_bytes: u64, is_rotational: bool) -> Vec<Range<u64>> {
         .into_iter()
         .flat_map(|(base, first)| powers(base, first, size_bytes))
         .chain(fractions(32, size_bytes))
-        // In a first partition or logical volume they lie up to a MiB later.
+        // Inside a first partition or logical volume, the superblocks lie up to a MiB later.
         .map(|place| around(place, MIB));
     let count: u64 = if is_rotational {
         SAMPLES_ROTATIONAL
@@ -69,7 +70,7 @@ fn around(place: u64, more_bytes: u64) -> Range<u64> {
     place.saturating_sub(MARGIN_BYTES)..place + more_bytes + MARGIN_BYTES
 }
 
-/// Aligns them for direct I/O, sorts them so that a disk's head moves one way, and joins those that overlap.
+/// Aligns ranges for direct I/O, sorts them so that a disk's head moves one way, and merges those that overlap.
 fn settle(ranges: impl Iterator<Item = Range<u64>>, size_bytes: u64) -> Vec<Range<u64>> {
     let mut all: Vec<Range<u64>> = ranges
         .map(|range| range.start / BLOCK_BYTES * BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES).min(size_bytes))

@@ -237,7 +237,7 @@ fn an_encrypted_volume_reads_as_written_and_is_on_no_disk() {
         stream.write_all(&request(1, 0, LENGTH)).unwrap();
         stream.write_all(&data).unwrap();
         reply(&mut stream);
-        // The reply waits for a majority only.
+        // The reply waits for a quorum only.
         common::until("all three disks have the write", || {
             let mut all = trio.reactors.iter().zip(&before);
             all.all(|(reactor, before)| written(reactor) >= before + LENGTH as u64)

@@ -13,12 +13,12 @@ use crate::wire::text::{self, Text};
 const MD5: u32 = 5;
 const SHA256: u32 = 7;
 
-/// What the initiator has to send next.
+/// The state of a CHAP exchange, named after what the initiator has to send next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Chap {
     Method,
     Algorithm,
-    /// With this algorithm.
+    /// The response to the challenge, computed with this hash algorithm.
     Response(u32),
     Done,
 }
@@ -37,7 +37,7 @@ impl Chap {
         self == Self::Done || (self == Self::Method && !access.requires_chap)
     }
 
-    /// Takes one request of the security stage.
+    /// Processes one login request of the security stage, and returns the next state.
     pub(super) fn step(
         self,
         access: &Access,

@@ -12,7 +12,7 @@ use crate::wire::{FINAL, Header, NO_TAG, Pdu, Writer, at, opcode};
 pub struct ListedTarget {
     /// Its iSCSI name.
     pub name: String,
-    /// Addresses with their portal group tags. Without any, the initiator uses the address that it has asked.
+    /// Addresses with their portal group tags. Without any, the initiator uses the address of the discovery session.
     pub portals: Vec<(String, u8)>,
 }
 
@@ -21,7 +21,7 @@ pub struct ListedTarget {
 pub(crate) struct Housekeeping {
     targets: Vec<ListedTarget>,
     segment_bytes: usize,
-    /// What is left of a text response that needs several PDUs.
+    /// The unsent rest of a text response that needs several PDUs.
     unsent: Bytes,
 }
 
@@ -34,19 +34,19 @@ impl Housekeeping {
         }
     }
 
-    /// False after a logout.
+    /// Answers a ping, text or logout request. Returns false after a logout.
     pub(crate) fn receive(&mut self, Pdu { header, data }: &Pdu, writer: &mut Writer) -> bool {
         match header.opcode() {
             opcode::NOP_OUT if header.tag() == NO_TAG => {}
             opcode::NOP_OUT => {
-                let reply: Header = Header::new(opcode::NOP_IN, FINAL, header.tag()).with(at::TRANSFER_TAG, NO_TAG);
+                let reply = Header::new(opcode::NOP_IN, FINAL, header.tag()).with(at::TRANSFER_TAG, NO_TAG);
                 writer.respond(reply, data.slice(..data.len().min(self.segment_bytes)));
             }
             opcode::TEXT_REQUEST => self.text(header, data, writer),
             opcode::LOGOUT_REQUEST => {
                 // Reason 2 asks for connection recovery, and response 2 says that there is none.
                 let response: u8 = if header.flags() & 0x7f == 2 { 2 } else { 0 };
-                let reply: Header = Header::new(opcode::LOGOUT_RESPONSE, FINAL, header.tag());
+                let reply = Header::new(opcode::LOGOUT_RESPONSE, FINAL, header.tag());
                 writer.respond(reply.with_bytes(2, &[response]), Bytes::new());
                 return response != 0;
             }
@@ -69,7 +69,7 @@ impl Housekeeping {
         } else {
             CONTINUE
         };
-        let reply: Header = Header::new(opcode::TEXT_RESPONSE, flags, header.tag());
+        let reply = Header::new(opcode::TEXT_RESPONSE, flags, header.tag());
         writer.respond(
             reply.with(at::TRANSFER_TAG, if flags == FINAL { NO_TAG } else { 1 }),
             part,
@@ -77,7 +77,7 @@ impl Housekeeping {
     }
 
     fn answer(&self, asked: &Text) -> Text {
-        let mut answers: Text = Text::default();
+        let mut answers = Text::default();
         let is_meant = |target: &&ListedTarget| {
             let which: Option<&str> = asked.get("SendTargets");
             which.is_some_and(|which| ["All", ""].contains(&which) || which.eq_ignore_ascii_case(&target.name))
@@ -103,7 +103,7 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    /// With the targets that the initiator may see.
+    /// Starts a session that lists `targets`, which are those that the initiator may see.
     pub fn new(established: &Established, targets: Vec<ListedTarget>) -> Self {
         Self {
             housekeeping: Housekeeping::new(established, targets),
@@ -111,7 +111,7 @@ impl Discovery {
         }
     }
 
-    /// Answers a PDU into `output`. False after a logout.
+    /// Appends the answer to a PDU to `output`. Returns false after a logout.
     pub fn receive(&mut self, pdu: &Pdu, output: &mut Vec<Bytes>) -> bool {
         let is_admitted: bool = self.writer.admit(&pdu.header);
         self.writer.open_window(0);

@@ -13,9 +13,9 @@ pub struct Established {
     pub target: String,
     /// The initiator's session id, which names its port.
     pub isid: [u8; 6],
-    /// The target port.
+    /// The number of the target port on which the initiator logged in.
     pub port: u8,
-    /// The digests.
+    /// The negotiated header and data digests.
     pub digests: Digests,
     /// The initiator's `MaxRecvDataSegmentLength`.
     pub(crate) segment_bytes: u32,
@@ -44,7 +44,7 @@ fn length(value: &str) -> Option<u32> {
     text::number(value).filter(|length| (512..1 << 24).contains(length))
 }
 
-/// Takes the initiator's first choice.
+/// Picks the first supported digest in the initiator's list.
 fn digest(offer: &str, is_used: &mut bool) -> Option<String> {
     let chosen: &str = offer.split(',').find(|name| ["None", "CRC32C"].contains(name))?;
     *is_used = chosen == "CRC32C";
@@ -93,9 +93,9 @@ impl Established {
         Writer::new(self.digests, self.stat_sn, self.cmd_sn)
     }
 
-    /// For the engine to which the session is forwarded.
+    /// Serializes the login's result, for the engine to which the session is forwarded.
     pub fn encode(&self) -> bytes::Bytes {
-        let mut text: Text = Text::default();
+        let mut text = Text::default();
         text.push("InitiatorName", &self.initiator);
         text.push("TargetName", &self.target);
         text.push("ISID", text::hex(&self.isid));
@@ -111,7 +111,7 @@ impl Established {
 
     /// The reverse of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let text: Text = Text::parse(bytes)?;
+        let text = Text::parse(bytes)?;
         Some(Self {
             initiator: text.get("InitiatorName")?.to_owned(),
             target: text.get("TargetName")?.to_owned(),

@@ -43,15 +43,15 @@ pub enum Refusal {
 /// How an initiator may log in.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// The target port that it has reached.
+    /// The number of the target port to which the initiator has connected.
     pub port: u8,
-    /// What it may authenticate with, each with the target's own credential.
+    /// The CHAP credentials that the initiator may use, each with the target's own credential for mutual CHAP.
     pub credentials: Vec<(Credential, Option<Credential>)>,
-    /// Whether it must.
+    /// Whether the initiator must authenticate with CHAP.
     pub requires_chap: bool,
 }
 
-/// What the driver does next.
+/// What the code that drives a [`Login`] has to do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Next {
     /// Receive another PDU.
@@ -64,17 +64,17 @@ pub enum Next {
     Refuse(Refusal, &'static str),
 }
 
-/// See the module.
+/// The login phase of one connection, as a state machine.
 #[derive(Debug)]
 pub struct Login {
     random: [u8; 17],
     established: Established,
     access: Option<Access>,
     chap: Chap,
-    /// `None` before the first request.
+    /// The current login stage; `None` before the first request.
     stage: Option<u8>,
     request: Header,
-    /// The text of a request that goes on in further PDUs.
+    /// The text received so far of a request that spans several PDUs.
     continued: Vec<u8>,
     offers: Text,
     answers: Text,
@@ -100,12 +100,12 @@ impl Login {
         }
     }
 
-    /// What is known so far; complete at [`Next::Admit`].
+    /// The parameters negotiated so far. They are complete at [`Next::Admit`].
     pub const fn established(&self) -> &Established {
         &self.established
     }
 
-    /// Takes a PDU.
+    /// Processes one PDU from the initiator.
     pub fn receive(&mut self, Pdu { header, data }: &Pdu) -> Next {
         self.request = *header;
         let (flags, stage): (u8, u8) = (header.flags(), header.flags() >> 2 & 3);
@@ -244,7 +244,7 @@ impl Login {
     }
 
     fn respond(&mut self, flags: u8, status: u32, session: u16) {
-        let header: Header = Header::new(opcode::LOGIN_RESPONSE, flags & 0x8f, self.request.tag())
+        let header = Header::new(opcode::LOGIN_RESPONSE, flags & 0x8f, self.request.tag())
             .with_bytes(8, &self.established.isid)
             .with_bytes(14, &session.to_be_bytes())
             .with(at::LOGIN_STATUS, status << 16);

@@ -6,15 +6,15 @@ use super::{Request, Sense, Step, inquiry, medium, modes, provisioning, reports,
 /// What can keep a command from running (SPC-4, section 5.12.1; SBC-3, section 4.17).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Class {
-    /// Nothing.
+    /// Nothing blocks the command.
     Always,
-    /// A unit attention.
+    /// Only a pending unit attention blocks the command.
     Release,
-    /// Also another initiator's RESERVE.
+    /// Like `Release`, but another initiator's RESERVE also blocks the command.
     Status,
-    /// Also an exclusive access reservation.
+    /// Like `Status`, but an exclusive access reservation also blocks the command.
     Read,
-    /// Also a write exclusive reservation.
+    /// Like `Read`, but a write exclusive reservation also blocks the command.
     Write,
 }
 
@@ -92,7 +92,7 @@ fn find(opcode: u8, action: u64) -> Option<&'static (&'static [u8], Class, Handl
         .find(|(usage, ..)| usage[0] == opcode && (!has_actions(opcode) || u64::from(usage[1]) == action))
 }
 
-/// A command's class and first step.
+/// Decodes a CDB into the command's reservation class and its first step.
 pub(crate) fn decode(request: &Request<'_>) -> (Class, Result<Step, Sense>) {
     const NACA: u8 = 0x04;
     let opcode: u8 = request.cdb[0];
@@ -116,7 +116,7 @@ fn start_stop_unit(request: &Request<'_>) -> Result<Step, Sense> {
     require(request.cdb[4] & 0xf2 != 0x02).map(|()| Step::GOOD)
 }
 
-/// Without extents and third parties.
+/// The legacy RESERVE and RELEASE commands. Extent and third-party reservations are not supported.
 fn reserve_or_release(request: &Request<'_>) -> Result<Step, Sense> {
     require(request.cdb[1] & 0x1f == 0).map(|()| Step::Reserve(request.cdb[0] & 1 == 0))
 }

@@ -27,7 +27,7 @@ pub(super) fn inquiry(request: &Request<'_>) -> Result<Step, Sense> {
 }
 
 fn standard(request: &Request<'_>) -> Vec<u8> {
-    // Implicit ALUA and several ports are the same bit of two bytes. The third says that commands are queued.
+    // With several portals, set TPGS (implicit ALUA) and MULTIP, both 0x10 in their byte. The third byte is CMDQUE.
     let multipath: u8 = if request.export.portals.is_empty() { 0 } else { 0x10 };
     let mut body: Vec<u8> = vec![multipath, multipath, 0x02];
     body.put_slice(b"CAIRN   VOLUME          0001");
@@ -45,7 +45,8 @@ pub(super) fn naa(target: &str) -> u64 {
     3 << 60 | number(&Sha256::digest(target)[..8]) >> 4
 }
 
-/// Of type 6 (IEEE Registered Extended), which Windows clusters ask for. The company id is a locally administered one.
+/// An NAA identifier of type 6 (IEEE Registered Extended), which Windows clusters require. The company id is a locally
+/// administered one.
 fn naa6(target: &str) -> Vec<u8> {
     let digest = Sha256::digest(target);
     [&[0x60, 0x2c, 0xa1, 0xe0 | digest[0] >> 4][..], &digest[1..13]].concat()
@@ -73,14 +74,14 @@ fn identification(export: &Export, port: u8) -> Vec<u8> {
     };
     let designator = |code_set: u8, kind: u8, value: &[u8]| with_length(&[code_set, kind, 0], 1, value);
     [
-        // The disk: NAA, and T10 vendor id.
+        // Designators of the logical unit: NAA, and T10 vendor id.
         designator(0x01, 0x03, &disk),
         designator(0x02, 0x01, format!("CAIRN   {:016x}", naa(target)).as_bytes()),
-        // The port: its number, its group, its name.
+        // Designators of the target port: relative port id, port group, and name.
         designator(0x51, 0x94, &[0, 0, 0, port]),
         designator(0x51, 0x95, &[0, 0, 0, port]),
         designator(0x53, 0x98, &padded(&format!("{target},t,0x{port:04x}"))),
-        // The target.
+        // The name of the target device.
         designator(0x53, 0xa8, &padded(target)),
     ]
     .concat()
@@ -89,7 +90,7 @@ fn identification(export: &Export, port: u8) -> Vec<u8> {
 fn block_limits() -> Vec<u8> {
     const BLOCK_SECTORS: u8 = 8;
     const ALIGNED_AT_ZERO: u32 = 1 << 31;
-    // WRITE SAME needs a length; the longest COMPARE AND WRITE; the best granularity of transfers.
+    // WSNZ (WRITE SAME needs a length), the maximum COMPARE AND WRITE length, and the optimal transfer granularity.
     let mut body: Vec<u8> = vec![1, 255, 0, BLOCK_SECTORS];
     let transfers: [u32; 3] = [TRANSFER_BYTES_MAX / 512, BURST_BYTES_MAX / 512, 0];
     let unmapping: [u32; 4] = [
@@ -112,7 +113,7 @@ mod tests {
     #[test]
     fn the_identifiers_of_a_target_never_change() {
         let first = |has_naa6: bool| -> String {
-            let export: Export = Export {
+            let export = Export {
                 target: "abc".to_owned(),
                 has_naa6,
                 ..Export::default()

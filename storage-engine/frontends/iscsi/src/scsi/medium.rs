@@ -13,7 +13,7 @@ use crate::limits::TRANSFER_BYTES_MAX;
 /// The longest WRITE ATOMIC or ORWRITE. At any alignment it is one log entry, which is applied whole or not at all.
 pub(super) const ATOMIC_BYTES_MAX: u32 = 512 << 10;
 
-/// The first sector and the count, wherever a CDB of this length has them.
+/// Reads the LBA and the sector count from a CDB. Their positions depend on the CDB's length.
 pub(super) fn extent(request: &Request<'_>) -> Result<(u64, u64), Sense> {
     // The disk has no protection information.
     require(request.cdb[1] >> 5 == 0)?;
@@ -25,7 +25,7 @@ pub(super) fn extent(request: &Request<'_>) -> Result<(u64, u64), Sense> {
     })
 }
 
-/// The same in bytes.
+/// The command's offset and length in bytes, checked against the disk's size and `bytes_max`.
 fn range(request: &Request<'_>, bytes_max: u32) -> Result<(u64, u32), Sense> {
     let (lba, sectors) = extent(request)?;
     let offset: u64 = locate(lba, sectors, request.size_bytes)?;
@@ -35,7 +35,7 @@ fn range(request: &Request<'_>, bytes_max: u32) -> Result<(u64, u32), Sense> {
     Ok((offset, length.ok_or(Sense::INVALID_FIELD)?))
 }
 
-/// Receives data that is of use only as a whole.
+/// Receives all of a command's data into one buffer, for commands that cannot process it in pieces.
 fn receive(
     request: &Request<'_>,
     length: u32,
@@ -65,11 +65,11 @@ pub(super) fn cache_hint(request: &Request<'_>) -> Result<Step, Sense> {
 
 pub(super) fn verify(request: &Request<'_>) -> Result<Step, Sense> {
     let (offset, length) = range(request, TRANSFER_BYTES_MAX)?;
-    let read: BlockOp = BlockOp::Read { offset, length };
+    let read = BlockOp::Read { offset, length };
     let sent: u32 = match request.cdb[1] >> 1 & 3 {
         0 => return Ok(Step::io(read, |_| Ok(Step::GOOD))),
         1 => length,
-        // One sector, which each of the range is compared with.
+        // The initiator sends one sector, and each sector of the range is compared with it.
         3 => length.min(512),
         _ => return Err(Sense::INVALID_FIELD),
     };
@@ -103,7 +103,7 @@ pub(super) fn or_write(request: &Request<'_>) -> Result<Step, Sense> {
     receive(request, length, move |bits| set_bits(offset, length, bits))
 }
 
-/// A compare-and-swap loop.
+/// Implements ORWRITE as a compare-and-swap loop: read, OR in `bits`, and retry if the data has changed meanwhile.
 fn set_bits(offset: u64, length: u32, bits: Bytes) -> Step {
     Step::io(BlockOp::Read { offset, length }, move |reply| {
         let old: Vec<u8> = bytes_of(&reply);

@@ -7,7 +7,7 @@ use super::{Request, SECTOR_BYTES, Sense, Step};
 
 const ALL_PAGES: u8 = 0x3f;
 const PAGES: [&[u8]; 4] = [
-    // Read-write error recovery: damaged sectors are repaired automatically.
+    // Read-write error recovery page: corrupt sectors are repaired automatically.
     &[0x01, 10, 0xc0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
     // Caching: no write cache.
     &[0x08, 18, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
@@ -42,7 +42,7 @@ pub(super) fn sense(request: &Request<'_>) -> Result<Step, Sense> {
     Ok(Step::data(with_length(&[], width, &[head, pages].concat()), allocation))
 }
 
-/// Accepts the values that the pages have.
+/// MODE SELECT. No parameter can be changed, so only the current values are accepted.
 pub(super) fn select(request: &Request<'_>) -> Result<Step, Sense> {
     require(request.cdb[1] & 1 == 0)?;
     let (length, descriptors) = if request.cdb[0] == 0x15 {

@@ -9,11 +9,11 @@ use super::medium::extent;
 use super::step::{locate, number, require, with_length};
 use super::{Request, SECTOR_BYTES, Sense, Step};
 
-/// The limits keep a command well within an initiator's timeout.
+/// This limit and the two for UNMAP keep a command well within an initiator's timeout.
 pub(super) const WRITE_SAME_SECTORS_MAX: u64 = 1 << 15;
 pub(super) const UNMAP_SECTORS_MAX: u32 = 1 << 20;
 pub(super) const UNMAP_RANGES_MAX: u32 = 256;
-/// A pattern is written in pieces of this size.
+/// WRITE SAME writes a non-zero pattern in pieces of this size.
 const PATTERN_BYTES: usize = 256 << 10;
 
 pub(super) fn write_same(request: &Request<'_>) -> Result<Step, Sense> {
@@ -72,7 +72,7 @@ pub(super) fn unmap(request: &Request<'_>) -> Result<Step, Sense> {
         if ranges.len() > UNMAP_RANGES_MAX as usize || total > UNMAP_SECTORS_MAX.into() {
             return Err(Sense::INVALID_PARAMETER);
         }
-        // Ranges that touch are joined, or a block that they share would stay mapped.
+        // Merge adjacent ranges. Otherwise a 4 KiB block that two of them share would stay mapped.
         ranges.sort_unstable();
         ranges.dedup_by(|(offset, length), (start, joined)| {
             let touches: bool = *offset <= *start + *joined;
@@ -94,10 +94,10 @@ pub(super) fn unmap(request: &Request<'_>) -> Result<Step, Sense> {
 pub(super) fn lba_status(request: &Request<'_>) -> Result<Step, Sense> {
     let (mut lba, allocation): (u64, u64) = (request.field(2..10), request.field(10..14));
     let offset: u64 = locate(lba, 1, request.size_bytes)?;
-    // Inside a physical sector, QEMU needs the answer to begin where it asked, and libiscsi's tests at the next sector. After a
-    // refusal, QEMU takes the range as mapped, which is always safe.
+    // For an LBA inside a physical sector, QEMU expects the answer to begin at that LBA, and libiscsi's tests at the
+    // next physical sector. So refuse it: QEMU then treats the range as mapped, which is always safe.
     require(offset.is_multiple_of(cairn_api::units::BLOCK_BYTES))?;
-    let status: BlockOp = BlockOp::Status {
+    let status = BlockOp::Status {
         offset,
         length: (request.size_bytes - offset).min(1 << 30),
         extents_max: u32::try_from(allocation.saturating_sub(8) / 16).map_or(1, |count| count.clamp(1, 1024)),

@@ -23,7 +23,7 @@ pub(super) fn capacity_16(request: &Request<'_>) -> Result<Step, Sense> {
     Ok(Step::data(data, request.field(10..14)))
 }
 
-/// Sense data is always delivered with its status, so none is left to ask for.
+/// Sense data is always delivered with its status (autosense), so REQUEST SENSE never finds any pending.
 pub(super) fn request_sense(request: &Request<'_>) -> Result<Step, Sense> {
     require(request.cdb[1] & 1 == 0)?;
     let sense: Sense = if request.is_for_the_disk {

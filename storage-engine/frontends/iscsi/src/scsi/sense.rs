@@ -43,7 +43,8 @@ impl Sense {
         }
     }
 
-    /// Tells a wrong option apart from an unsupported service action.
+    /// INVALID FIELD IN CDB with a field pointer, so that the initiator can tell a wrong option from an unsupported
+    /// service action.
     pub(super) const fn invalid_field_at(byte: u8) -> Self {
         Self {
             field: Some(byte),

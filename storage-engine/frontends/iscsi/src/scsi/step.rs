@@ -10,12 +10,12 @@ use super::{SECTOR_BYTES, Sense};
 /// How a command ends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// With this data for the initiator.
+    /// Status GOOD, with this data for the initiator.
     Good(Vec<ReadPiece>),
     Check(Sense),
     ReservationConflict,
     TaskSetFull,
-    /// By another initiator.
+    /// Another initiator has aborted the task.
     Aborted,
 }
 
@@ -30,7 +30,7 @@ pub(crate) type Then<T> = Box<dyn FnOnce(T) -> Result<Step, Sense> + Send>;
 /// What a command needs next.
 pub(crate) enum Step {
     Done(Outcome),
-    /// So many bytes of the initiator's data, in one buffer.
+    /// Receives this many bytes of the initiator's data into one buffer.
     Receive(u32, Then<Bytes>),
     /// Writes the initiator's data, each segment as it arrives.
     Stream {
@@ -47,7 +47,7 @@ pub(crate) enum Step {
 impl Step {
     pub(crate) const GOOD: Self = Self::Done(Outcome::Good(Vec::new()));
 
-    /// Parameter data, cut to the allocation length.
+    /// Ends the command with parameter data, truncated to the CDB's allocation length.
     pub(super) fn data(mut data: Vec<u8>, allocation: u64) -> Self {
         data.truncate(usize::try_from(allocation).unwrap_or(usize::MAX));
         Self::Done(Outcome::Good(vec![ReadPiece::Data(data.into())]))
@@ -70,13 +70,13 @@ impl Step {
         })
     }
 
-    /// One operation after the other.
+    /// Runs the operations one after another, and then ends the command.
     pub(super) fn all(mut ops: impl Iterator<Item = BlockOp> + Send + 'static) -> Self {
         ops.next().map_or(Self::GOOD, |op| Self::io(op, |_| Ok(Self::all(ops))))
     }
 }
 
-/// The bytes of a read.
+/// Copies a read's pieces into one buffer, with holes filled with zeros.
 pub(crate) fn bytes_of(reply: &BlockReply) -> Vec<u8> {
     let mut bytes: Vec<u8> = Vec::new();
     let BlockReply::Read(pieces) = reply else { return bytes };
@@ -94,7 +94,7 @@ pub(super) fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// `head`, the length of `body` in `width` bytes, and `body`.
+/// Concatenates `head`, the length of `body` as a big-endian number of `width` bytes, and `body`.
 pub(super) fn with_length(head: &[u8], width: usize, body: &[u8]) -> Vec<u8> {
     [head, &(body.len() as u64).to_be_bytes()[8 - width..], body].concat()
 }
@@ -109,7 +109,7 @@ pub(super) fn require(is_valid: bool) -> Result<(), Sense> {
     is_valid.then_some(()).ok_or(Sense::INVALID_FIELD)
 }
 
-/// The byte offset of sectors that lie within a disk of this size.
+/// Converts an LBA to a byte offset. Fails if the sectors reach beyond the end of the disk.
 pub(super) fn locate(lba: u64, sectors: u64, size_bytes: u64) -> Result<u64, Sense> {
     let end: Option<u64> = lba.checked_add(sectors).filter(|end| *end <= size_bytes / SECTOR_BYTES);
     end.map(|_| lba * SECTOR_BYTES).ok_or(Sense::OUT_OF_RANGE)
@@ -126,17 +126,17 @@ pub(crate) struct Request<'a> {
     pub(crate) port: u8,
     /// The port of the engine that serves the volume.
     pub(crate) active_port: u8,
-    /// The initiators that are logged in.
+    /// Lists the names of the initiators that are logged in.
     pub(crate) initiators: &'a dyn Fn() -> Vec<String>,
 }
 
 impl Request<'_> {
-    /// A number in the CDB.
+    /// Reads these bytes of the CDB as a big-endian number.
     pub(super) fn field(&self, bytes: std::ops::Range<usize>) -> u64 {
         number(&self.cdb[bytes])
     }
 
-    /// Receives a parameter list whose length is in this field.
+    /// Receives a parameter list, whose length is in the CDB bytes `length`.
     pub(super) fn parameters(
         &self,
         length: std::ops::Range<usize>,

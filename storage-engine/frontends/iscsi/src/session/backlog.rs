@@ -9,11 +9,11 @@
 
 use crate::limits::{COMMANDS_MAX, OVERTAKING_TICKS};
 
-/// Times are the unit's ticks.
+/// Tracks whether the initiator may have requests queued behind its write data. Times are in the unit's ticks.
 pub(super) struct Backlog {
-    /// What the initiator had queued before this time has arrived.
+    /// All requests that the initiator had queued before this tick have arrived.
     cleared_at: u64,
-    /// Requests since then.
+    /// The number of requests received since `cleared_at`.
     requests: u32,
     /// An R2T was sent while no other data was expected, and nothing has arrived since.
     is_probing: bool,

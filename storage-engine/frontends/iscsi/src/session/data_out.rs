@@ -15,15 +15,15 @@ use crate::scsi::{Sense, Step, Then};
 use crate::wire::{FINAL, Header, NO_TAG, Pdu, at, opcode};
 
 const SECTOR: usize = 512;
-/// A write is cut only at multiples of this in the volume, and into pieces of at least that.
+/// A write is split only at multiples of this volume offset, into pieces of at least `PIECE_BYTES_MIN`.
 const PAGE_BYTES: u64 = 16 << 10;
 const PIECE_BYTES_MIN: usize = 48 << 10;
 
-/// Where the data goes.
+/// Where a task's Data-Out bytes go.
 enum Sink {
     Nowhere,
     Buffer(Then<Bytes>),
-    /// To this offset of the volume.
+    /// They are written to the volume, continuing at this offset.
     Volume(u64),
 }
 
@@ -32,16 +32,16 @@ struct Sequence {
     transfer_tag: u32,
     end: u32,
     data_sn: u32,
-    /// The tick of its R2T; 0 without one.
+    /// The tick at which the sequence's R2T was sent; 0 for unsolicited data.
     asked_at: u64,
 }
 
-/// The data of one task.
+/// The state of one task's data transfer from the initiator.
 pub(super) struct DataOut {
-    /// What the initiator is prepared to send, and what the CDB asks for.
+    /// The bytes that the initiator is prepared to send (`offered`), and those that the CDB asks for (`needed`).
     pub(super) offered: u32,
     pub(super) needed: u32,
-    /// What was missing when its turn for R2Ts came; 0 before that.
+    /// The bytes that were still missing when the task became eligible for R2Ts; 0 before that.
     pub(super) solicited_bytes: usize,
     received: u32,
     sequence: Option<Sequence>,
@@ -88,7 +88,7 @@ impl DataOut {
         self.sequence.is_some()
     }
 
-    /// What its last R2T has asked for, and has not arrived.
+    /// The bytes that the last R2T requested and that have not arrived.
     fn expected_bytes(&self) -> u32 {
         let solicited = self.sequence.as_ref().filter(|own| own.transfer_tag != NO_TAG);
         solicited.map_or(0, |sequence| sequence.end - self.received)
@@ -98,7 +98,7 @@ impl DataOut {
         self.needed.min(self.offered).saturating_sub(self.received)
     }
 
-    /// Takes a segment, and returns the step that it makes possible.
+    /// Consumes a data segment. Returns a step if enough data has arrived to run one.
     fn absorb(&mut self, flags: u8, mut data: Bytes) -> Result<Option<Step>, &'static str> {
         let end: u32 = self.sequence.as_ref().map_or(self.received, |sequence| sequence.end);
         let length: Option<u32> = u32::try_from(data.len())
@@ -184,7 +184,7 @@ impl Session {
         Ok(())
     }
 
-    /// Gives waiting tasks their turn, and sends the R2Ts that are due.
+    /// Makes waiting tasks eligible for R2Ts as far as the memory limit allows, and sends the R2Ts that are due.
     pub(super) fn solicit(&mut self) {
         while let Some(id) = self.unsolicited.front().copied() {
             let bytes: usize = self.task(id).map_or(0, |task| task.data.missing() as usize);
@@ -225,7 +225,7 @@ impl Session {
         let length: u32 = data.missing().min(burst_bytes);
         self.serial_last += 1;
         let transfer_tag: u32 = u32::try_from(self.serial_last % u64::from(NO_TAG)).unwrap_or(0);
-        let r2t: Header = Header::new(opcode::R2T, FINAL, tag)
+        let r2t = Header::new(opcode::R2T, FINAL, tag)
             .with_bytes(8, &task.command.bytes::<8>(8))
             .with(at::TRANSFER_TAG, transfer_tag)
             .with(at::DATA_SN, data.r2t_sn)
@@ -242,7 +242,8 @@ impl Session {
         length
     }
 
-    /// Makes a task due for more data, or answers one that has nothing left to do. No status is sent while a sequence of data is open.
+    /// Queues a task for its next R2T, or sends its status if it has finished. No status is sent during a Data-Out
+    /// sequence.
     pub(super) fn advance(&mut self, tag: u32) {
         let Some(task) = self.tasks.get(&tag).filter(|task| task.data.sequence.is_none()) else {
             return;

@@ -14,24 +14,24 @@ use crate::scsi::{Class, Outcome, Sense, Step, Then, bytes_of};
 use crate::unit::{Reservations, State};
 use crate::wire::Header;
 
-/// What an operation in flight is for.
+/// The purpose of a block operation in flight, which decides what its completion does.
 pub(super) enum Pending {
     Step(TaskId, Then<BlockReply>),
     LoadTable,
     StoreTable(TaskId, Table, Vec<Notice>),
-    /// All writes before this task management request have ended.
+    /// A barrier for a task management request. When it completes, all earlier writes have ended.
     Barrier(Header, Response),
-    /// Any reply shows that the volume is not stalled.
+    /// A probe read. Any reply shows that the volume is not stalled.
     Probe,
 }
 
 /// An operation that the volume has not answered.
 pub(super) struct InFlight {
     pub(super) purpose: Pending,
-    /// What it transfers.
+    /// The size of the operation's payload.
     pub(super) bytes: u64,
     pub(super) may_write: bool,
-    /// The tick of its submission.
+    /// The tick at which the operation was submitted.
     since: u64,
 }
 
@@ -42,7 +42,7 @@ fn is_change(task: &Task, step: &Step) -> bool {
 impl Session {
     pub(super) fn submit(&mut self, op: BlockOp, purpose: Pending) {
         self.serial_last += 1;
-        let own: InFlight = InFlight {
+        let own = InFlight {
             purpose,
             bytes: op.payload_bytes(),
             may_write: op.needs_attachment() && op != BlockOp::Reservations { replace: None },
@@ -57,7 +57,8 @@ impl Session {
         if may_write { &mut self.writes } else { &mut self.reads }
     }
 
-    /// The volume has answered an operation. A read is slow, too, if the link has not taken those before it for a tick.
+    /// Adapts the in-flight limit after the volume has answered an operation. A read also counts as slow if earlier
+    /// read data has been waiting for the network for more than a tick.
     pub(super) fn leave_pipeline(&mut self, own: &InFlight) {
         let is_sending: bool = !own.may_write && self.writer.unsent_bytes() > 0;
         let is_slow: bool = self.ticks - own.since >= SLOW_TICKS || (is_sending && self.ticks > self.sent_at + 1);
@@ -98,7 +99,7 @@ impl Session {
         }
     }
 
-    /// Whether a change waits, and no data is on its way that could renew the lease.
+    /// Whether a write is waiting for the lease, and no expected Data-Out PDU could renew it.
     fn needs_ping(&self) -> bool {
         let changes = |(id, step): &(TaskId, Step)| self.tasks.get(&id.tag).is_some_and(|task| is_change(task, step));
         self.queue.iter().any(changes) && !self.tasks.values().any(|task| task.data.is_expected())

@@ -1,8 +1,8 @@
 //! Keeps a write that was delayed on an abandoned path from overwriting newer data.
 //!
-//! A write can wait in a network or in a forwarding engine while its initiator gives up on that path, repeats it on another one, and
-//! goes on. So a session writes only while it holds a lease. Any answer to something that the target has sent proves that the initiator
-//! still used the connection after that was sent, and the lease runs from then:
+//! A write can wait in a network or in a forwarding engine while its initiator abandons that path, repeats the write on
+//! another one, and continues. So a session writes only while it holds a lease. Any answer to something that the target
+//! has sent proves that the initiator still used the connection after that was sent, and the lease runs from then:
 //!
 //! | the target has sent | the answer |
 //! |---|---|
@@ -22,16 +22,16 @@ use std::collections::VecDeque;
 use crate::limits::LEASE_TICKS;
 use crate::wire::{FINAL, Header, NO_TAG, Writer, at, opcode};
 
-/// All times are the unit's ticks.
+/// A session's time-limited right to write. All times are in the unit's ticks.
 pub(super) struct Lease {
     since: u64,
     pinged_at: u64,
-    /// Recent times, each with the number of the first status that had not been sent by then.
+    /// Recent ticks, each with the first StatSN that had not been sent by then.
     unsent: VecDeque<(u64, u32)>,
 }
 
 impl Lease {
-    /// A login is as good as an echo.
+    /// Starts with a valid lease, since the login has just shown that the initiator uses this connection.
     pub(super) fn new(now: u64, writer: &Writer) -> Self {
         Self {
             since: now,
@@ -45,12 +45,12 @@ impl Lease {
         self.unsent.push_back((now, writer.stat_sn()));
     }
 
-    /// The initiator has answered what was sent at this time or later.
+    /// Renews the lease: the initiator has answered a PDU that was sent at tick `sent` or later.
     pub(super) fn renew(&mut self, sent: u64) {
         self.since = self.since.max(sent);
     }
 
-    /// Takes the header of any PDU.
+    /// Renews the lease if a received PDU acknowledges recent statuses or echoes a ping.
     pub(super) fn heard(&mut self, header: &Header, writer: &Writer) {
         // Numbers wrap, so they are compared by how many statuses have been sent since.
         let age = |stat_sn: u32| writer.stat_sn().wrapping_sub(stat_sn);
@@ -64,10 +64,10 @@ impl Lease {
         }
     }
 
-    /// The transfer tag is the time, which fits for 68 years.
+    /// Sends a NOP-In. Its transfer tag is the current tick, which fits 32 bits for 68 years.
     pub(super) fn ping(&mut self, now: u64, writer: &mut Writer) {
         self.pinged_at = now;
-        let header: Header = Header::new(opcode::NOP_IN, FINAL, NO_TAG);
+        let header = Header::new(opcode::NOP_IN, FINAL, NO_TAG);
         writer.send(
             header.with(at::TRANSFER_TAG, u32::try_from(now).unwrap_or(0)),
             [],

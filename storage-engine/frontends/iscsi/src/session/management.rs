@@ -1,4 +1,4 @@
-//! Task management (RFC 7143, section 11.5), and what other sessions and the passing of time do to this one.
+//! Task management (RFC 7143, section 11.5), and a session's reaction to resets by other sessions and to timer ticks.
 //!
 //! An aborted task is forgotten at once, but its writes in flight cannot be recalled. So the response waits for a read of the
 //! reservations, which the gateway orders behind all earlier writes. After the response, no aborted write changes the volume.
@@ -41,7 +41,7 @@ impl Session {
         if barriers.count() >= COMMANDS_MAX as usize {
             return self.answer(request, Response::Rejected);
         }
-        let mut response: Response = Response::Complete;
+        let mut response = Response::Complete;
         match request.flags() & 0x7f {
             ABORT_TASK..=LOGICAL_UNIT_RESET if !request.is_for_the_disk() => {
                 return self.answer(request, Response::NoSuchLun);
@@ -77,7 +77,7 @@ impl Session {
         (self.solicited_bytes, self.ordered_tasks) = (0, 0);
     }
 
-    /// The writes before a request have ended.
+    /// Answers a task management request, once all earlier writes have ended.
     pub(super) fn managed(&mut self, request: &Header, response: Response) {
         self.answer(request, response);
         if request.flags() & 0x7f == TARGET_COLD_RESET {
@@ -86,7 +86,7 @@ impl Session {
     }
 
     fn answer(&mut self, request: &Header, response: Response) {
-        let header: Header = Header::new(opcode::TASK_RESPONSE, FINAL, request.tag());
+        let header = Header::new(opcode::TASK_RESPONSE, FINAL, request.tag());
         self.writer.open_window(self.tasks.len());
         self.writer
             .respond(header.with_bytes(2, &[response as u8]), Bytes::new());
@@ -99,7 +99,7 @@ impl Session {
         }
         let mut state = self.unit.state();
         self.export = Arc::clone(&state.export);
-        // Several ticks count as one: a thread that did not run has not listened either.
+        // Several ticks count as one: while this thread did not run, it could not have heard from the initiator either.
         let has_ticked: bool = std::mem::replace(&mut self.ticks, state.ticks) != state.ticks;
         if std::mem::take(&mut self.has_reply) {
             state.replied_at = state.ticks;
@@ -122,7 +122,7 @@ impl Session {
         }
     }
 
-    /// Each task ends with TASK ABORTED once its data and its operations in flight have.
+    /// Marks all tasks as aborted. Each ends with TASK ABORTED once its data transfer and its operations have finished.
     fn abort_unfinished(&mut self) {
         self.tasks.values_mut().for_each(|task| task.outcome = Outcome::Aborted);
     }

@@ -35,7 +35,7 @@ use execute::InFlight;
 use lease::Lease;
 use pipeline::Pipeline;
 
-/// Flags of a command.
+/// The R bit in the flags of a SCSI Command PDU. The W bit and the ORDERED task attribute follow.
 const READS: u8 = 0x40;
 const WRITES: u8 = 0x20;
 const ORDERED: u8 = 2;
@@ -44,7 +44,7 @@ const ORDERED: u8 = 2;
 #[derive(Clone, Copy, Debug)]
 struct TaskId {
     tag: u32,
-    /// Rises in order of arrival.
+    /// A serial number that increases in order of arrival.
     serial: u64,
 }
 
@@ -54,9 +54,9 @@ struct Task {
     serial: u64,
     class: Class,
     data: DataOut,
-    /// Its steps in the queue or in flight.
+    /// The number of the task's steps that are queued or in flight.
     steps: usize,
-    /// The first failure, or else the last success.
+    /// The result of the task's first failed step, or else that of its last step.
     outcome: Outcome,
 }
 
@@ -70,10 +70,10 @@ impl Task {
     }
 }
 
-/// See the module.
+/// One iSCSI session in its full feature phase.
 pub struct Session {
     unit: Arc<Unit>,
-    /// Its number in the unit.
+    /// The session's key among the members of the logical unit.
     number: u64,
     nexus: Nexus,
     login: Established,
@@ -82,47 +82,48 @@ pub struct Session {
     reader: Reader,
     writer: Writer,
     housekeeping: Housekeeping,
-    /// By the initiator's tag.
+    /// Unanswered commands, by the initiator's task tag.
     tasks: BTreeMap<u32, Task>,
-    /// Those that wait for their turn to be asked for data, the oldest first.
+    /// Tasks that are not yet eligible for R2Ts, the oldest first.
     unsolicited: VecDeque<TaskId>,
-    /// What the others count against [`crate::limits::SOLICITED_BYTES_MAX`].
+    /// The data of the eligible tasks, which counts against [`crate::limits::SOLICITED_BYTES_MAX`].
     solicited_bytes: usize,
-    /// Those that have their turn, and wait for their next R2T: the tag, by the serial number.
+    /// The tags of the tasks that wait for their next R2T, by serial number.
     due: BTreeMap<u64, u32>,
     backlog: Backlog,
     ordered_tasks: usize,
-    /// Numbers tasks and operations.
+    /// The last serial number given to a task or an operation.
     serial_last: u64,
-    /// Those of the oldest task first, so that tasks end one after the other under a QoS limit.
+    /// Steps that wait to run, those of the oldest task first, so that tasks finish one after another under a QoS
+    /// limit.
     queue: VecDeque<(TaskId, Step)>,
     requests: Vec<(Tag, BlockOp)>,
     pending: BTreeMap<Tag, InFlight>,
     reads: Pipeline,
     writes: Pipeline,
-    /// The tick at which its output was last taken.
+    /// The tick at which the driver last took the session's output.
     sent_at: u64,
     lease: Lease,
-    /// The unit's version and ticks, when it was last looked at.
+    /// The logical unit's version and tick count, as this session last read them.
     version: u64,
     ticks: u64,
-    /// Ticks since the initiator was heard, and since the volume was.
+    /// Ticks since the last PDU from the initiator, and since the last reply from the volume.
     silent_ticks: u64,
     stalled_ticks: u64,
-    /// Whether the volume has replied since the unit was last told.
+    /// Whether the volume has replied since the session last updated the unit's `replied_at`.
     has_reply: bool,
     is_closed: bool,
 }
 
 impl Session {
-    /// `None` if the unit has too many sessions, or is retired.
+    /// Starts a session after a login. `None` if the unit has too many sessions, or is retired.
     pub fn new(unit: &Arc<Unit>, login: &Established, size_bytes: u64) -> Option<Self> {
-        let nexus: Nexus = Nexus::new(&login.initiator, login.isid, login.port);
+        let nexus = Nexus::new(&login.initiator, login.isid, login.port);
         let number: u64 = unit.join(login, nexus)?;
         let export: Arc<Export> = Arc::clone(&unit.state().export);
         let ticks: u64 = unit.state().ticks;
         let writer: Writer = login.writer();
-        let own: ListedTarget = ListedTarget {
+        let own = ListedTarget {
             name: export.target.clone(),
             portals: export
                 .portals
@@ -217,11 +218,11 @@ impl Session {
             return Err("two commands have the same task tag");
         }
         self.serial_last += 1;
-        let id: TaskId = TaskId {
+        let id = TaskId {
             tag: header.tag(),
             serial: self.serial_last,
         };
-        let mut task: Task = Task {
+        let mut task = Task {
             command: header,
             serial: id.serial,
             class: Class::Always,
@@ -262,7 +263,7 @@ impl Session {
             Err(sense) => task.outcome = sense.into(),
         }
         if task.data.missing() as usize > data.len() {
-            // Aborted tasks must not pile up here.
+            // Remove aborted tasks from the waiting list, so that it stays bounded.
             let tasks: &BTreeMap<u32, Task> = &self.tasks;
             self.unsolicited
                 .retain(|own| tasks.get(&own.tag).is_some_and(|task| task.serial == own.serial));
@@ -332,7 +333,7 @@ impl FrontendSession for Session {
 
     fn take_requests(&mut self, requests: &mut Vec<(Tag, BlockOp)>) {
         self.follow_unit();
-        // Before a ping is considered, and after tasks have ended.
+        // Send R2Ts first, since expected data makes a lease ping unnecessary, and again after tasks have ended.
         self.solicit();
         self.run_queue();
         self.solicit();
@@ -357,7 +358,8 @@ impl FrontendSession for Session {
     }
 
     fn take_output(&mut self, output: &mut Vec<Bytes>) {
-        // Much data is taken only once the initiator has read what came before. It is not listened to meanwhile.
+        // A large output is taken only after the initiator has read the previous one, and nothing is received from it
+        // meanwhile. So this counts as a sign of life.
         if self.writer.unsent_bytes() >= SEGMENT_BYTES_MAX as usize {
             self.silent_ticks = 0;
         }

@@ -14,7 +14,7 @@ const UNDERFLOW: u8 = 0x02;
 const HAS_STATUS: u8 = 0x01;
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
-/// The flag and the count.
+/// Returns the overflow or underflow flag, and the residual count.
 fn residual(needed: u32, expected: u32) -> (u8, u32) {
     match needed.cmp(&expected) {
         Ordering::Greater => (OVERFLOW, needed - expected),
@@ -23,7 +23,7 @@ fn residual(needed: u32, expected: u32) -> (u8, u32) {
     }
 }
 
-/// Removes so many bytes from the front of the pieces.
+/// Removes `length` bytes from the front of the pieces, and returns them.
 fn split_off(pieces: &mut std::collections::VecDeque<ReadPiece>, mut length: usize) -> Vec<Bytes> {
     let mut segment: Vec<Bytes> = Vec::new();
     while let Some(piece) = pieces.front_mut().filter(|_| length > 0) {
@@ -70,11 +70,11 @@ impl Session {
             Outcome::TaskSetFull => (0x28, nothing, Vec::new()),
             Outcome::Aborted => (0x40, nothing, Vec::new()),
         };
-        let header: Header = Header::new(opcode::RESPONSE, FINAL | flag, tag).with_bytes(3, &[status]);
+        let header = Header::new(opcode::RESPONSE, FINAL | flag, tag).with_bytes(3, &[status]);
         self.writer.respond(header.with(at::RESIDUAL, count), sense.into());
     }
 
-    /// The last PDU carries the status GOOD.
+    /// Sends read data as Data-In PDUs. The last one carries the status GOOD.
     fn data_in(&mut self, tag: u32, pieces: Vec<ReadPiece>, length: u32, (flag, count): (u8, u32)) {
         let mut pieces: std::collections::VecDeque<ReadPiece> = pieces.into();
         let (mut offset, mut data_sn): (u32, u32) = (0, 0);

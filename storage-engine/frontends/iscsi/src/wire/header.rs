@@ -1,6 +1,6 @@
 //! The basic header segment, with which every PDU begins.
 
-/// Its length.
+/// The length of the basic header segment.
 pub const HEADER_BYTES: usize = 48;
 /// The task tag that names no task.
 pub const NO_TAG: u32 = u32::MAX;
@@ -28,7 +28,7 @@ pub mod opcode {
     pub const REJECT: u8 = 0x3f;
 }
 
-/// The offsets of 32-bit fields. Which of them a PDU has depends on its kind.
+/// The offsets of the header's 32-bit fields. Which of them a PDU has depends on its opcode.
 #[allow(missing_docs, reason = "named as in RFC 7143, section 11")]
 pub mod at {
     pub const TASK_TAG: usize = 16;
@@ -47,7 +47,7 @@ pub mod at {
     pub const DESIRED_LENGTH: usize = 44;
 }
 
-/// See the module.
+/// The 48-byte basic header segment (BHS) of a PDU.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header(pub [u8; HEADER_BYTES]);
 
@@ -59,7 +59,7 @@ impl Header {
             .with(at::TASK_TAG, tag)
     }
 
-    /// One of [`opcode`].
+    /// The PDU's opcode: one of the constants in [`opcode`].
     pub const fn opcode(&self) -> u8 {
         self.0[0] & 0x3f
     }
@@ -69,7 +69,7 @@ impl Header {
         self.0[0] & 0x40 != 0
     }
 
-    /// The second byte.
+    /// The opcode-specific flags, which are the header's second byte.
     pub const fn flags(&self) -> u8 {
         self.0[1]
     }
@@ -84,28 +84,28 @@ impl Header {
         self.get(at::TASK_TAG)
     }
 
-    /// Whether it addresses LUN 0, in peripheral or flat addressing.
+    /// Whether the PDU addresses LUN 0, the only one, in peripheral or flat addressing.
     pub fn is_for_the_disk(&self) -> bool {
         matches!(self.bytes(8), [0 | 0x40, 0, 0, 0, 0, 0, 0, 0])
     }
 
-    /// A field of [`at`].
+    /// Reads the big-endian 32-bit field at an offset from [`at`].
     pub fn get(&self, offset: usize) -> u32 {
         u32::from_be_bytes(self.bytes(offset))
     }
 
-    /// The bytes from this offset on.
+    /// Reads `N` bytes of the header, starting at `offset`.
     pub fn bytes<const N: usize>(&self, offset: usize) -> [u8; N] {
         std::array::from_fn(|index| self.0[offset + index])
     }
 
-    /// Sets a field of [`at`].
+    /// Sets the big-endian 32-bit field at an offset from [`at`].
     #[must_use]
     pub fn with(self, offset: usize, value: u32) -> Self {
         self.with_bytes(offset, &value.to_be_bytes())
     }
 
-    /// Sets bytes.
+    /// Overwrites the header's bytes, starting at `offset`.
     #[must_use]
     pub fn with_bytes(mut self, offset: usize, bytes: &[u8]) -> Self {
         self.0[offset..offset + bytes.len()].copy_from_slice(bytes);

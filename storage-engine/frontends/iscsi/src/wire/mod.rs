@@ -1,4 +1,4 @@
-//! The bytes of a connection (RFC 7143, section 11).
+//! The iSCSI wire format: PDU headers, digests and text keys (RFC 7143, section 11).
 
 mod header;
 mod reader;

@@ -9,9 +9,9 @@ use super::{HEADER_BYTES, Header};
 /// Which CRC32C digests a connection has negotiated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Digests {
-    /// After each header.
+    /// Whether a digest follows each header.
     pub header: bool,
-    /// After each data segment.
+    /// Whether a digest follows each data segment.
     pub data: bool,
 }
 
@@ -32,7 +32,7 @@ enum Expecting {
     Trailer(Pdu),
 }
 
-/// See the module. After an error the connection must be closed.
+/// Splits a connection's bytes into PDUs. After an error the connection must be closed.
 #[derive(Debug)]
 pub struct Reader {
     digests: Digests,
@@ -43,7 +43,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// For data segments of at most so many bytes.
+    /// Creates a reader that rejects data segments longer than `segment_bytes_max`.
     pub const fn new(digests: Digests, segment_bytes_max: u32) -> Self {
         Self {
             digests,
@@ -69,7 +69,7 @@ impl Reader {
         Want::Bytes(whole.saturating_sub(self.partial.len()))
     }
 
-    /// Takes at most as many bytes as were wanted.
+    /// Consumes at most as many bytes as [`Self::want`] asked for. Returns a PDU once it is complete.
     pub fn received(&mut self, bytes: &[u8]) -> Result<Option<Pdu>, &'static str> {
         self.partial.extend_from_slice(bytes);
         if self.want() != Want::Bytes(0) {
@@ -86,7 +86,7 @@ impl Reader {
         result
     }
 
-    /// Takes the payload that was wanted.
+    /// Consumes the data segment that [`Self::want`] asked for. Returns the PDU unless padding or a digest follows.
     pub fn received_payload(&mut self, data: Bytes) -> Result<Option<Pdu>, &'static str> {
         let Expecting::Data(header) = self.expecting else {
             return Err("a payload came that was not asked for");
@@ -99,7 +99,7 @@ impl Reader {
         if self.digests.header && !self.has_digest(0) {
             return Err("a header digest is wrong");
         }
-        let header: Header = Header(*self.partial.first_chunk().ok_or("a header is incomplete")?);
+        let header = Header(*self.partial.first_chunk().ok_or("a header is incomplete")?);
         match header.data_bytes() {
             0 => Ok(Some(Pdu {
                 header,
@@ -113,7 +113,7 @@ impl Reader {
         }
     }
 
-    /// Whether the bytes end with their digest, continued from `before`.
+    /// Whether the buffered bytes end with a correct CRC32C. `before` is the CRC of the data that precedes them.
     fn has_digest(&self, before: u32) -> bool {
         let parts: Option<(&[u8], &[u8; 4])> = self.partial.split_last_chunk();
         parts.is_some_and(|(covered, digest)| crc32c_append(before, covered) == u32::from_le_bytes(*digest))

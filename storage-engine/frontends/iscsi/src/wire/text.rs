@@ -5,7 +5,7 @@ use std::fmt::Display;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-/// Pairs in their order.
+/// A list of `key=value` pairs, in the order of their transmission.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Text(pub Vec<(String, String)>);
 
@@ -36,7 +36,7 @@ impl Text {
         self.0.push((key.to_owned(), value.to_string()));
     }
 
-    /// As a data segment.
+    /// Encodes the pairs as a PDU's data segment.
     pub fn encode(&self) -> bytes::Bytes {
         self.0
             .iter()
@@ -46,7 +46,7 @@ impl Text {
     }
 }
 
-/// A decimal or hexadecimal number.
+/// Parses a decimal or hexadecimal number.
 pub fn number(value: &str) -> Option<u32> {
     match value.split_at_checked(2) {
         Some(("0x" | "0X", digits)) => u32::from_str_radix(digits, 16).ok(),
@@ -54,7 +54,7 @@ pub fn number(value: &str) -> Option<u32> {
     }
 }
 
-/// A hexadecimal or Base64 binary value.
+/// Parses a binary value in hexadecimal (`0x`) or Base64 (`0b`).
 pub fn binary(value: &str) -> Option<Vec<u8>> {
     match value.split_at_checked(2)? {
         ("0b" | "0B", digits) => STANDARD_NO_PAD.decode(digits.trim_end_matches('=')).ok(),

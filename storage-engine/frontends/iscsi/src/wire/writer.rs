@@ -6,7 +6,7 @@ use crc32c::{crc32c, crc32c_append};
 use super::{Digests, FINAL, Header, NO_TAG, at, opcode};
 use crate::limits::COMMANDS_MAX;
 
-/// See the module.
+/// Numbers and encodes the PDUs that the target sends on one connection.
 #[derive(Debug, Default)]
 pub struct Writer {
     digests: Digests,
@@ -16,12 +16,12 @@ pub struct Writer {
     window: u32,
     small: BytesMut,
     output: Vec<Bytes>,
-    /// The data segments in `output`.
+    /// The total length of the data segments in `output`.
     unsent_bytes: usize,
 }
 
 impl Writer {
-    /// With the numbers of the next status and the next command.
+    /// Creates a writer that starts at this StatSN, and expects this CmdSN next.
     pub fn new(digests: Digests, stat_sn: u32, exp_cmd_sn: u32) -> Self {
         Self {
             digests,
@@ -40,7 +40,7 @@ impl Writer {
         self.unsent_bytes
     }
 
-    /// Counts a request. False if it is outside the command window, and must be ignored.
+    /// Advances the command window for a request. False if the request is outside the window, and must be ignored.
     pub(crate) fn admit(&mut self, request: &Header) -> bool {
         let ahead: u32 = request.get(at::CMD_SN).wrapping_sub(self.exp_cmd_sn);
         if request.is_immediate() || ahead >= self.window {
@@ -51,7 +51,7 @@ impl Writer {
         true
     }
 
-    /// Opens the window as far as so many unfinished commands allow. Its end never moves back.
+    /// Reopens the command window as far as the number of unfinished commands allows. MaxCmdSN never moves back.
     pub(crate) fn open_window(&mut self, unfinished: usize) {
         let free: u32 = COMMANDS_MAX.saturating_sub(u32::try_from(unfinished).unwrap_or(u32::MAX));
         self.window = self.window.max(free);
@@ -64,7 +64,7 @@ impl Writer {
 
     /// Rejects a PDU as "command not supported".
     pub(crate) fn reject(&mut self, request: &Header) {
-        let header: Header = Header::new(opcode::REJECT, FINAL, NO_TAG).with_bytes(2, &[0x05]);
+        let header = Header::new(opcode::REJECT, FINAL, NO_TAG).with_bytes(2, &[0x05]);
         self.respond(header, Bytes::copy_from_slice(&request.0));
     }
 
@@ -80,7 +80,7 @@ impl Writer {
         self.encode(numbered, data.as_ref());
     }
 
-    /// Appends a PDU as it is, with its length, padding and digests.
+    /// Appends a PDU with its length, padding and digests, and leaves its sequence numbers as they are.
     pub fn encode(&mut self, header: Header, data: &[Bytes]) {
         let length: usize = data.iter().map(Bytes::len).sum();
         let header: Header = header.with_bytes(5, &(length as u64).to_be_bytes()[5..]);

@@ -85,7 +85,7 @@ pub(crate) struct Initiator {
 }
 
 impl Initiator {
-    /// Logs in with further keys, and clears the first unit attention. `None` if the unit has no room.
+    /// Logs in with further keys, and clears the first unit attention. `None` if the unit is full or retired.
     pub(crate) fn new(unit: &Arc<Unit>, name: &str, keys: &str) -> Option<Self> {
         let mut login: Login = Login::new([0; 17]);
         login.receive(&login_request(

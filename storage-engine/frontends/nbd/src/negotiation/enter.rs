@@ -13,10 +13,11 @@ use crate::wire::{
     encode_info_export, encode_info_text, info, reply_code, transmission_flag,
 };
 
-/// "Size constraints": these are the document's defaults, so a client that does not ask for them is served as well.
+/// The minimum, preferred and maximum request size. These are the protocol's defaults ("Size constraints"), so they
+/// also suit a client that does not ask for them.
 const BLOCK_SIZE_CONSTRAINTS: [u32; 3] = [1, BLOCK_SIZE, PAYLOAD_BYTES_MAX];
 
-/// "Transmission flags" of an export in a dialect; `allocation` says whether block status can be asked for.
+/// The transmission flags to advertise for an export. `allocation` says whether the client may ask for block status.
 pub(super) fn transmission_flags(export: &DeviceInfo, dialect: Dialect, allocation: bool) -> u16 {
     use transmission_flag as flag;
     // Every acknowledged write is durable and seen by every connection, which is what CAN_MULTI_CONN promises.

@@ -16,31 +16,31 @@ use crate::wire::{
     option_code, reply_code,
 };
 
-/// What the negotiation must know to go on. The catalogue of volumes is the driver's.
+/// A query about the exports, which the server's caller must answer before the negotiation can continue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Question {
-    /// Which exports there are; answered by [`crate::Session::answer_list`].
+    /// List the exports; answered by [`crate::Session::answer_list`].
     List,
-    /// What the export of this name is (empty: the default export); answered by [`crate::Session::answer_lookup`].
+    /// Look up the export of this name (empty: the default export); answered by [`crate::Session::answer_lookup`].
     Lookup(String),
 }
 
-/// One line of the answer to [`Question::List`].
+/// One export in the answer to [`Question::List`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedExport {
-    /// The name to ask for it by.
+    /// The name by which clients select the export.
     pub name: String,
-    /// A text for people.
+    /// A human-readable description.
     pub description: String,
 }
 
-/// Why [`Question::Lookup`] has no export for an answer.
+/// Why the export named in a [`Question::Lookup`] is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LookupRefusal {
     /// There is no export of this name: `NBD_REP_ERR_UNKNOWN`.
     #[error("there is no export of this name")]
     Unknown,
-    /// There is, but it cannot be had now, or not by this client: `NBD_REP_ERR_POLICY` with this text.
+    /// The export exists, but is unavailable at present or to this client: `NBD_REP_ERR_POLICY` with this text.
     #[error("{0}")]
     Refused(String),
     /// The server is going down: `NBD_REP_ERR_SHUTDOWN`.
@@ -48,21 +48,21 @@ pub enum LookupRefusal {
     ShuttingDown,
 }
 
-/// How TLS stands on this connection.
+/// The state of TLS on a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TlsState {
-    /// Not offered.
+    /// The server does not offer TLS.
     Off,
-    /// Offered and not started.
+    /// The server offers TLS, and the client has not started it.
     Offered {
-        /// Whether nothing else is allowed before it is started ("FORCEDTLS mode").
+        /// Whether the client must start TLS before any other option ("FORCEDTLS mode").
         required: bool,
     },
-    /// Started.
+    /// The client has started TLS.
     Active,
 }
 
-/// What the transmission phase begins with.
+/// The result of a negotiation, with which the transmission phase begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Entry {
     pub(crate) export: DeviceInfo,
@@ -71,12 +71,12 @@ pub(crate) struct Entry {
     pub(crate) allocation: bool,
 }
 
-/// What a message led to beyond its reply.
+/// What the connection does after the reply to a negotiation message.
 #[derive(Debug)]
 pub(crate) enum Step {
     /// The negotiation goes on.
     Continue,
-    /// Everything after the output so far is TLS.
+    /// TLS begins after the output that is queued so far.
     StartTls,
     /// The transmission phase begins.
     Enter(Entry),
@@ -84,7 +84,7 @@ pub(crate) enum Step {
     Close(CloseReason),
 }
 
-/// What an outstanding question is for.
+/// The option for which a [`Question`] was asked, with its parameters.
 #[derive(Debug)]
 enum Purpose {
     List,
@@ -97,20 +97,20 @@ enum Purpose {
 
 #[derive(Debug)]
 enum Stage {
-    /// The client's answer to the greeting is wanted.
+    /// Waiting for the client's answer to the greeting.
     Flags,
-    /// An option's header is wanted.
+    /// Waiting for an option's header.
     Header,
-    /// An option's data is wanted.
+    /// Waiting for an option's data.
     Data(OptionHeader),
-    /// Data that nobody will look at is being read; the reply follows it.
+    /// Discarding an option's data. The reply is sent afterwards.
     Skip {
         option: u32,
         remaining: u32,
         error: u32,
         message: &'static str,
     },
-    /// The driver has been asked.
+    /// Waiting for the answer to a [`Question`].
     Asking {
         option: u32,
         question: Question,
@@ -121,7 +121,7 @@ enum Stage {
 #[derive(Debug)]
 pub(crate) struct Negotiation {
     stage: Stage,
-    /// The part of the wanted message that has arrived.
+    /// The bytes received so far of the current message.
     buffer: Vec<u8>,
     client: ClientFlags,
     tls: TlsState,
@@ -162,7 +162,7 @@ impl Negotiation {
         }
     }
 
-    /// Whether a message has begun and not ended.
+    /// Whether a message has been received only in part, or is still unanswered.
     pub(crate) fn is_inside_message(&self) -> bool {
         !matches!(self.stage, Stage::Flags | Stage::Header) || !self.buffer.is_empty()
     }
@@ -178,7 +178,7 @@ impl Negotiation {
         {
             let count = bytes.len().min(*remaining as usize);
             *bytes = &bytes[count..];
-            // At most `remaining`, which is 32 bits.
+            // The count is at most `remaining`, so it fits 32 bits.
             *remaining -= u32::try_from(count).unwrap_or(u32::MAX);
             if *remaining == 0 {
                 let (option, error, message) = (*option, *error, *message);
@@ -201,7 +201,7 @@ impl Negotiation {
         step
     }
 
-    /// Length of the message that is wanted now.
+    /// The length of the message that is expected next.
     const fn message_bytes(&self) -> usize {
         match &self.stage {
             Stage::Flags => ClientFlags::BYTES,
@@ -211,7 +211,7 @@ impl Negotiation {
         }
     }
 
-    /// A whole message has arrived.
+    /// Handles a completely received message.
     fn message(&mut self, message: &[u8], output: &mut Output) -> Step {
         match self.stage {
             Stage::Flags => self.client_flags(message),
@@ -232,7 +232,8 @@ impl Negotiation {
             Ok(client) => self.client = client,
             Err(word) => return Step::Close(CloseReason::ClientFlags { word }),
         }
-        // "TLS support": without fixed newstyle the server is bound to plain text, which the policy may forbid.
+        // The protocol allows TLS only with fixed newstyle, so a client without it can never satisfy a server that
+        // requires TLS.
         if self.tls == (TlsState::Offered { required: true }) && !self.client.fixed_newstyle {
             return Step::Close(CloseReason::TlsRequired);
         }
@@ -286,7 +287,7 @@ impl Negotiation {
         Step::Continue
     }
 
-    /// Whether the option is answered with an error whatever its data is, so that the data need not be kept.
+    /// Returns the reply to an option whose header alone decides it, so that the data need not be buffered.
     fn refuse_unseen(&self, header: OptionHeader) -> Option<(u32, &'static str)> {
         let OptionHeader { option, length } = header;
         if let TlsState::Offered { required: true } = self.tls
@@ -298,7 +299,7 @@ impl Negotiation {
             return Some((reply_code::ERR_UNSUP, "this server does not know the option"));
         }
         if option == option_code::ABORT {
-            // "a server SHOULD ignore any data": it is no error, but it need not be kept either.
+            // The protocol says that a server should ignore the data of `NBD_OPT_ABORT`: discard it, and acknowledge.
             return (length > 0).then_some((reply_code::ACK, ""));
         }
         (length > OPTION_DATA_BYTES_MAX).then_some((reply_code::ERR_TOO_BIG, "the option's data is longer than 64 KiB"))
@@ -329,7 +330,7 @@ impl Negotiation {
         Step::Continue
     }
 
-    /// The headers of the transmission phase as negotiated so far.
+    /// The header format for the transmission phase, as negotiated so far.
     const fn dialect(&self) -> Dialect {
         match (self.extended, self.structured) {
             (true, _) => Dialect::Extended,

@@ -1,4 +1,4 @@
-//! Each option's own rules ("Option types").
+//! Handles each NBD negotiation option (the protocol's section "Option types").
 
 use super::{ListedExport, Negotiation, Purpose, Question, Stage, Step, TlsState};
 use crate::CloseReason;
@@ -25,7 +25,7 @@ pub(super) const fn is_known(option: u32) -> bool {
     )
 }
 
-/// The reply for data that was refused.
+/// The error reply code for invalid option data.
 const fn reply_kind(error: OptionDataError) -> u32 {
     match error {
         OptionDataError::Invalid(_) => reply_code::ERR_INVALID,

@@ -1,4 +1,4 @@
-//! TLS records in, plaintext to the protocol; the protocol's output to TLS records.
+//! The TLS layer of a connection: decrypts input for the NBD state machine, and encrypts its output.
 
 use std::io::{BufRead, IoSlice, Write};
 
@@ -18,7 +18,7 @@ const PIECES_PER_WRITE: usize = 64;
 #[derive(Debug)]
 pub(crate) struct TlsChannel {
     connection: ServerConnection,
-    /// Raw bytes that wait until the protocol wants something; never more than one receive.
+    /// Ciphertext that waits until the protocol accepts more input. It is never more than one socket read.
     raw: Vec<u8>,
     /// A write's payload of which a part has arrived.
     payload: Option<AlignedBuffer>,
@@ -29,7 +29,7 @@ pub(crate) struct TlsChannel {
 impl TlsChannel {
     pub(crate) fn new(server: &TlsServer) -> Result<Self, rustls::Error> {
         let mut connection = ServerConnection::new(server.config())?;
-        // What is written is encrypted and taken at once; the session bounds what there can be of it.
+        // No limit is needed in rustls: output is encrypted and taken at once, and the session bounds its amount.
         connection.set_buffer_limit(None);
         Ok(Self {
             connection,
@@ -40,17 +40,17 @@ impl TlsChannel {
         })
     }
 
-    /// What the client has proved itself with, if it had to or wanted to.
+    /// The certificate with which the client has authenticated, if any.
     pub(crate) fn client_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.connection.peer_certificates()?.first()
     }
 
-    /// Whether raw bytes are left that the protocol must want first.
+    /// Whether nothing more should be received: TLS has failed, or ciphertext is still buffered.
     pub(crate) const fn is_blocked(&self) -> bool {
         self.failed || !self.raw.is_empty()
     }
 
-    /// Raw bytes have arrived.
+    /// Processes ciphertext from the socket.
     pub(crate) fn received(&mut self, bytes: &[u8], protocol: &mut Protocol) {
         self.raw.extend_from_slice(bytes);
         self.advance(protocol);
@@ -79,7 +79,8 @@ impl TlsChannel {
         }
     }
 
-    /// Feeds raw bytes from `start` on to the connection: says how many, and whether the peer has closed its side.
+    /// Feeds buffered ciphertext from `start` on to rustls. Returns the bytes consumed, and whether the peer has closed
+    /// TLS.
     fn decrypt(&mut self, start: usize) -> Result<(usize, bool), CloseReason> {
         let mut raw = &self.raw[start..];
         let general = |error: std::io::Error| CloseReason::Tls(rustls::Error::General(error.to_string()));
@@ -93,7 +94,7 @@ impl TlsChannel {
         Ok((count, state.peer_has_closed()))
     }
 
-    /// Hands decrypted bytes to the protocol. Says whether it has taken all there were and may want more.
+    /// Passes plaintext to the protocol. Returns whether the protocol has consumed all of it and accepts more.
     fn pump(&mut self, protocol: &mut Protocol) -> bool {
         loop {
             let want = protocol.want();
@@ -153,14 +154,14 @@ impl TlsChannel {
     fn encrypt(&mut self, pieces: &[Bytes]) {
         let slices: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
         let total: usize = pieces.iter().map(Bytes::len).sum();
-        // Without a buffer limit everything is taken, so a short count is a connection that cannot go on.
+        // Without a buffer limit rustls accepts everything, so a short write means that the connection has failed.
         match self.connection.writer().write_vectored(&slices) {
             Ok(count) if count == total => {}
             _ => self.failed = true,
         }
     }
 
-    /// Whether something is to be sent that was not taken.
+    /// Whether TLS records, including the final close_notify, still have to be sent.
     pub(crate) fn has_output(&self, protocol: &Protocol) -> bool {
         self.connection.wants_write() || (protocol.is_finished() && !self.close_sent)
     }

@@ -7,18 +7,18 @@ use cairn_tls::pem::{self, PemError};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 
-/// Where the server's identity lies.
+/// The paths of the server's TLS certificate and key, and of the CAs for clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
-    /// PEM with the server's certificate first, then the authorities between it and the root.
+    /// PEM with the server's certificate first, then any intermediate CAs.
     pub certificate: PathBuf,
     /// PEM with the certificate's private key (PKCS#8, PKCS#1 or SEC1).
     pub key: PathBuf,
-    /// PEM with the authorities whose clients are let in; without it a client needs no certificate.
+    /// PEM with the CAs that client certificates must chain to. Without it, a client needs no certificate.
     pub client_ca: Option<PathBuf>,
 }
 
-/// Why the server's identity could not be used. Each names the file and what to do.
+/// Why the server's TLS files cannot be used. Each message names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsConfigError {
     /// A file cannot be used.
@@ -31,28 +31,25 @@ pub enum TlsConfigError {
         certificate: PathBuf,
         /// The key's file.
         key: PathBuf,
-        /// Why not.
+        /// The error from rustls.
         source: rustls::Error,
     },
-    /// The client authorities cannot be used.
+    /// The CAs for client certificates cannot be used.
     #[error("{} cannot be used to check clients: {reason}", file.display())]
     ClientAuthorities {
-        /// The file.
+        /// The file with the CA certificates.
         file: PathBuf,
-        /// Why not.
+        /// Why the certificates were rejected.
         reason: String,
     },
 }
 
-/// The server's identity, ready for use and cheap to clone.
+/// The server's TLS configuration, which is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct TlsServer(Arc<ServerConfig>);
 
 impl TlsServer {
     /// Reads and checks the files.
-    ///
-    /// # Errors
-    /// Which file cannot be used, and why.
     pub fn load(files: &TlsFiles) -> Result<Self, TlsConfigError> {
         let chain = pem::certificates(&files.certificate)?;
         let key = pem::private_key(&files.key)?;

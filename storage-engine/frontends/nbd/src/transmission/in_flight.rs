@@ -6,15 +6,16 @@ use cairn_api::block::{BlockOp, Tag};
 use crate::limits::{Limits, PAYLOAD_BYTES_MAX, STATUS_EXTENTS_MAX};
 use crate::wire::{Request, command, command_flag};
 
-/// Bits of a tag that name the slot; the rest is a counter, which tells a late completion from the slot's next request.
+/// The low bits of a tag are the slot's index. The rest is a counter, which tells a late completion from one for the
+/// slot's next request.
 const SLOT_BITS: u32 = 16;
 
 /// A request that the device is to carry out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct InFlight {
-    /// The request as it came.
+    /// The request's header, as it was received.
     pub(crate) request: Request,
-    /// Bytes of the export that it is about: its length, or that in its payload.
+    /// The length of the range that the request affects: from the header, or from a block status request's payload.
     pub(crate) effect_bytes: u64,
 }
 
@@ -28,7 +29,7 @@ impl InFlight {
         self.has(command_flag::DF)
     }
 
-    /// The effect of reads and writes, which was found to be at most [`PAYLOAD_BYTES_MAX`].
+    /// The length of a read or write, which validation has limited to [`PAYLOAD_BYTES_MAX`].
     fn payload_bytes(&self) -> u32 {
         u32::try_from(self.effect_bytes).unwrap_or(PAYLOAD_BYTES_MAX)
     }
@@ -38,7 +39,7 @@ impl InFlight {
         self.payload_bytes() as usize
     }
 
-    /// The extents that a block status reply may have.
+    /// The most extents that the block status reply may have.
     pub(crate) const fn extents_max(&self) -> u32 {
         if self.has(command_flag::REQ_ONE) {
             1
@@ -56,7 +57,7 @@ impl InFlight {
         }
     }
 
-    /// The request in the device's terms. FUA asks for nothing: every acknowledged write is durable.
+    /// Converts the request to a block operation. FUA is ignored, because every acknowledged write is durable.
     pub(crate) fn operation(&self, payload: Bytes) -> BlockOp {
         let (offset, length) = (self.request.offset, self.effect_bytes);
         match self.request.command {
@@ -76,7 +77,7 @@ impl InFlight {
                 length,
                 extents_max: self.extents_max(),
             },
-            // The only other command that is ever let through; an unknown one is refused when it is judged.
+            // FLUSH is the only other command that passes validation.
             _ => BlockOp::Flush,
         }
     }
@@ -86,7 +87,7 @@ impl InFlight {
 pub(super) struct Slots {
     slots: Vec<Option<(Tag, InFlight)>>,
     free: Vec<u16>,
-    /// Requests so far.
+    /// The number of requests so far, which makes tags unique.
     counter: u64,
     /// The sum of [`InFlight::cost`].
     cost: u64,
@@ -97,7 +98,7 @@ impl Slots {
         self.slots.len() - self.free.len()
     }
 
-    /// Whether a request of this cost may go in flight. One that is alone always may.
+    /// Whether a request with `cost` bytes of payload fits the in-flight limits. A single request always fits.
     pub(super) fn has_room(&self, limits: &Limits, cost: u64) -> bool {
         let bytes_max = limits.bytes_max.max(PAYLOAD_BYTES_MAX.into());
         let requests_max = usize::from(limits.requests_max.max(1));
@@ -107,7 +108,7 @@ impl Slots {
     pub(super) fn insert(&mut self, work: InFlight) -> Tag {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
-            // At most `Limits::requests_max`, which is 16 bits, are in flight.
+            // At most `Limits::requests_max` requests are in flight, so the index fits 16 bits.
             u16::try_from(self.slots.len() - 1).unwrap_or(u16::MAX)
         });
         self.counter += 1;

@@ -8,7 +8,7 @@ use crate::CloseReason;
 use crate::limits::{DISCARD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::wire::{Dialect, ErrorCode, Request, allocation, command, command_flag as flag};
 
-/// What was agreed on when the export was entered.
+/// The export's properties and the negotiated options, against which requests are validated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Terms {
     pub(super) size_bytes: u64,
@@ -42,20 +42,20 @@ impl Refusal {
 pub(super) enum RequestStep {
     /// The device carries it out, after its payload has arrived if it is a write.
     Start(InFlight),
-    /// A block status request's payload says what it is about.
+    /// Receive the payload of a block status request, which holds its length and context.
     ReceiveFilter,
-    /// There is nothing to do.
+    /// Reply with success at once, since the device has nothing to do.
     Done,
-    /// An error reply, after so many bytes of payload were thrown away.
+    /// Read and drop `discard` bytes of payload, and then reply with an error.
     Refuse { refusal: Refusal, discard: u64 },
-    /// The client leaves.
+    /// The client has sent `NBD_CMD_DISC`.
     Disconnect,
 }
 
-/// Judges a request by its header.
+/// Validates a request by its header. An error closes the connection.
 pub(super) fn judge(request: &Request, terms: &Terms) -> Result<RequestStep, CloseReason> {
     let payload = request.payload_bytes(terms.dialect);
-    // With extended headers the document asks for the connection to be dropped at once ("Request message").
+    // With extended headers, the protocol demands that an oversized payload closes the connection ("Request message").
     let limit = if terms.dialect == Dialect::Extended {
         PAYLOAD_BYTES_MAX.into()
     } else {
@@ -82,9 +82,9 @@ pub(super) fn judge(request: &Request, terms: &Terms) -> Result<RequestStep, Clo
     })
 }
 
-/// The flags that each command may carry; nothing for unknown commands.
+/// The flags that each command may carry; `None` for an unknown command.
 const fn allowed_flags(request: &Request, terms: &Terms) -> Option<u16> {
-    // FUA is accepted with every command, as the document demands once it is advertised.
+    // The protocol demands that FUA is accepted with every command once it is advertised.
     Some(match (request.command, terms.dialect) {
         (command::READ, Dialect::Simple) => flag::FUA,
         (command::READ, _) => flag::FUA | flag::DF,
@@ -125,7 +125,7 @@ fn check_range(request: &Request, length: u64, terms: &Terms) -> Result<(), Refu
     Err(Refusal::new(error, text))
 }
 
-/// Work for the device, or nothing if there is nothing to do.
+/// Checks a request's flags and range. Returns `None` for a valid request that needs no work from the device.
 fn check(request: &Request, terms: &Terms) -> Result<Option<InFlight>, Refusal> {
     check_flags(request, terms)?;
     let length = request.length;
@@ -155,7 +155,7 @@ fn check(request: &Request, terms: &Terms) -> Result<Option<InFlight>, Refusal> 
         command::READ if length > PAYLOAD_BYTES_MAX.into() => Err(Refusal::new(ErrorCode::Overflow, too_long(length))),
         command::BLOCK_STATUS if length == 0 => Err(Refusal::invalid("the status of no bytes was asked for")),
         command::CACHE => Ok(None),
-        // A read of nothing has a reply of its own form, but no work either.
+        // A request of length zero succeeds without reaching the device.
         _ if length == 0 => Ok(None),
         _ => Ok(work),
     }
@@ -184,7 +184,7 @@ fn judge_filtered_status(request: &Request, terms: &Terms, payload: u64) -> Requ
     RequestStep::ReceiveFilter
 }
 
-/// Judges a block status request by its payload of [`STATUS_FILTER_BYTES`].
+/// Validates a block status request by its payload, which is [`STATUS_FILTER_BYTES`] long.
 pub(super) fn judge_status_filter(request: &Request, terms: &Terms, filter: &[u8]) -> Result<InFlight, Refusal> {
     let (length, id) = match filter.split_first_chunk::<8>() {
         Some((length, id)) => (u64::from_be_bytes(*length), id),

@@ -1,8 +1,9 @@
 //! The transmission phase: receives requests and sends replies ("Transmission").
 //!
-//! A request is validated as soon as its header is complete ([`judge`]), and waits if the in-flight limits are reached (backpressure). Its
-//! payload, if any, is then received, and it goes to the device under a tag that the server assigns. Replies ([`reply`]) are sent in the
-//! order of completion. The client's cookie is only echoed, so a client that reuses one cannot confuse the server.
+//! A request is validated as soon as its header is complete ([`validate`]), and waits if the in-flight limits are
+//! reached (backpressure). Its payload, if any, is then received, and it goes to the device under a tag that the server
+//! assigns. Replies ([`reply`]) are sent in the order of completion. The client's cookie is only echoed, so a client
+//! that reuses one cannot confuse the server.
 
 mod error;
 mod in_flight;
@@ -30,7 +31,7 @@ const STATUS_FILTER_BYTES: usize = 12;
 enum Receiving {
     /// A request header.
     Header,
-    /// Nothing: this request waits until less is in flight.
+    /// Receiving is paused: this request waits until less is in flight.
     Held(InFlight),
     /// The payload of this write; `head` is set if its first part came together with the header.
     Payload {
@@ -45,7 +46,7 @@ enum Receiving {
     },
     /// The payload of a block status request.
     StatusFilter { request: Request },
-    /// Nothing, for good.
+    /// Nothing more is received on this connection.
     Ended,
 }
 
@@ -58,12 +59,12 @@ pub(crate) struct Transmission {
     /// The part of a header or of a status filter that has arrived.
     partial: [u8; REQUEST_HEADER_BYTES_MAX],
     partial_bytes: usize,
-    /// Headers that arrived behind a request which is held.
+    /// Bytes that arrived behind a request that waits for the in-flight limits.
     backlog: Vec<u8>,
-    /// Requests without payload since the last one with payload.
+    /// The number of requests since the last write, which decides whether headers are read in batches.
     run_without_payload: u32,
     in_flight: Slots,
-    /// For the device, not taken yet.
+    /// Operations for the device that the driver has not taken yet.
     requests: Vec<(Tag, BlockOp)>,
     /// Whether a write was refused because of another writer. That is logged once for each connection.
     was_busy: bool,
@@ -143,10 +144,7 @@ impl Transmission {
         }
     }
 
-    /// Takes all of `bytes`.
-    ///
-    /// # Errors
-    /// Why the connection must be closed.
+    /// Consumes all of `bytes`. An error closes the connection.
     pub(crate) fn received(&mut self, mut bytes: &[u8], output: &mut Output) -> Result<(), CloseReason> {
         while !bytes.is_empty() {
             match &mut self.receiving {
@@ -193,7 +191,7 @@ impl Transmission {
         Ok(())
     }
 
-    /// Takes bytes until `whole` have arrived, and says whether they have.
+    /// Appends input to the partial message. Returns true once that is `whole` bytes long.
     fn take_partial(&mut self, bytes: &mut &[u8], whole: usize) -> bool {
         let (head, rest) = bytes.split_at((whole - self.partial_bytes).min(bytes.len()));
         self.partial[self.partial_bytes..][..head.len()].copy_from_slice(head);
@@ -241,7 +239,7 @@ impl Transmission {
         }
     }
 
-    /// Lets a request go on to its payload or to the device, or holds it until there is room.
+    /// Starts a request or the receipt of its payload, or holds the request back if the in-flight limits are reached.
     fn admit(&mut self, work: InFlight) {
         if !self.in_flight.has_room(&self.limits, work.cost()) {
             self.receiving = Receiving::Held(work);
@@ -263,10 +261,8 @@ impl Transmission {
         self.requests.push((tag, op));
     }
 
-    /// The rest of a write's payload has arrived; empty if all of it came behind the header.
-    ///
-    /// # Errors
-    /// If no payload of this length was wanted.
+    /// Takes the rest of a write's payload, which is empty if all of it arrived with the header. Fails if no payload of
+    /// this length was expected.
     pub(crate) fn received_payload(&mut self, payload: Bytes) -> Result<(), CloseReason> {
         let driver = Err(CloseReason::Driver { what: "a payload" });
         let (write, payload) = match std::mem::replace(&mut self.receiving, Receiving::Header) {
@@ -294,10 +290,8 @@ impl Transmission {
         requests.append(&mut self.requests);
     }
 
-    /// The device has completed a request. Answers it, and lets a request that was held go on.
-    ///
-    /// # Errors
-    /// Why the connection must be closed, if what was received behind the held request says so.
+    /// Replies to a request that the device has completed, and resumes a request that was held back. Fails if the input
+    /// buffered behind that request is invalid.
     pub(crate) fn complete(
         &mut self,
         tag: Tag,
@@ -334,7 +328,8 @@ impl Transmission {
         }
     }
 
-    /// The bytes of a request that has begun, if they are all that this knows beyond a new transmission with its agreement.
+    /// The bytes of a partly received request, for handing the connection over to another process. `None` if there is
+    /// other state, which those bytes could not restore.
     pub(crate) fn unfinished_request(&self) -> Option<Vec<u8>> {
         match &self.receiving {
             _ if !self.is_idle() => None,
@@ -349,17 +344,17 @@ impl Transmission {
         }
     }
 
-    /// Whether a message has begun and not ended.
+    /// Whether a request has been received only in part, or is held back.
     pub(crate) const fn is_inside_message(&self) -> bool {
         self.partial_bytes > 0 || !matches!(self.receiving, Receiving::Header | Receiving::Ended)
     }
 
-    /// Whether the client has said that nothing more will come.
+    /// Whether receiving has ended, as it does after `NBD_CMD_DISC`.
     pub(crate) const fn is_ended(&self) -> bool {
         matches!(self.receiving, Receiving::Ended)
     }
 
-    /// Receives nothing more; what is in flight is still answered.
+    /// Stops receiving. Requests in flight are still answered.
     pub(crate) fn end(&mut self) {
         self.receiving = Receiving::Ended;
         self.backlog = Vec::new();

@@ -21,7 +21,7 @@ const fn chunk(dialect: Dialect, request: &Request, done: bool) -> Chunk {
     }
 }
 
-/// Success without anything to say.
+/// Sends a success reply without data.
 pub(super) fn done(output: &mut Output, dialect: Dialect, request: &Request) {
     // With structured replies a simple one may still be used for success, except for reads; it is the shorter one.
     let simple = match dialect {
@@ -38,7 +38,7 @@ pub(super) fn done(output: &mut Output, dialect: Dialect, request: &Request) {
     });
 }
 
-/// An error, with its text where the dialect has room for one.
+/// Sends an error reply. Only structured and extended replies carry the error's text.
 pub(super) fn refused(output: &mut Output, dialect: Dialect, request: &Request, refusal: &Refusal) {
     output.encode(|buffer| match dialect {
         Dialect::Simple => encode_simple_reply(buffer, refusal.error.number(), request.cookie),
@@ -48,7 +48,7 @@ pub(super) fn refused(output: &mut Output, dialect: Dialect, request: &Request, 
     });
 }
 
-/// What the device made of a request.
+/// Sends the reply to a request that the device has completed.
 pub(super) fn completed(
     output: &mut Output,
     dialect: Dialect,
@@ -97,7 +97,7 @@ fn read(output: &mut Output, dialect: Dialect, work: &InFlight, mut pieces: Vec<
         return;
     }
     if let [ReadPiece::Data(data)] = &mut pieces[..] {
-        // By far the most common answer: no runs to find, nothing to allocate.
+        // Fast path for the most common answer, one piece of data: it needs no allocation.
         let header = chunk(dialect, request, true);
         output.encode(|buffer| encode_offset_data_header(buffer, header, request.offset, work.effect_bytes));
         output.push(std::mem::take(data));
@@ -171,8 +171,8 @@ const fn status_flags(kind: Allocation) -> u32 {
     }
 }
 
-/// The extents as the document wants them: none empty, neighbours different, none beyond what was asked for, not too
-/// many of them.
+/// Normalizes extents as the protocol requires: drops empty ones, merges equal neighbours, and limits their total
+/// length and their number.
 fn tidy(extents: &[StatusExtent], work: &InFlight) -> Vec<(u64, u32)> {
     let mut left = work.effect_bytes;
     let mut descriptors: Vec<(u64, u32)> = Vec::with_capacity(extents.len());
@@ -192,7 +192,7 @@ fn tidy(extents: &[StatusExtent], work: &InFlight) -> Vec<(u64, u32)> {
 
 fn status(output: &mut Output, dialect: Dialect, work: &InFlight, extents: &[StatusExtent]) {
     let descriptors = tidy(extents, work);
-    // At most `STATUS_EXTENTS_MAX`.
+    // There are at most `STATUS_EXTENTS_MAX` descriptors, so the count fits.
     let count = u32::try_from(descriptors.len()).unwrap_or(u32::MAX);
     let header = chunk(dialect, &work.request, true);
     let mut buffer = bytes::BytesMut::with_capacity(64 + 16 * descriptors.len());

@@ -1,4 +1,4 @@
-//! The numbers of section "Values" and of the extended headers extension.
+//! The NBD protocol's constants, from its section "Values" and from the extended headers extension.
 
 /// First word of the greeting, `NBDMAGIC` in ASCII ("Newstyle negotiation").
 pub const GREETING_MAGIC: u64 = 0x4e42_444d_4147_4943;
@@ -17,7 +17,7 @@ pub const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
 /// Extended reply chunk ("Extended reply chunk message").
 pub const EXTENDED_REPLY_MAGIC: u32 = 0x6e8a_278c;
 
-/// "Handshake flags".
+/// The flags in the server's greeting.
 pub mod handshake_flag {
     /// The server speaks fixed newstyle.
     pub const FIXED_NEWSTYLE: u16 = 1 << 0;
@@ -25,17 +25,17 @@ pub mod handshake_flag {
     pub const NO_ZEROES: u16 = 1 << 1;
 }
 
-/// "Client flags".
+/// The flags with which the client answers the greeting.
 pub mod client_flag {
     /// The client speaks fixed newstyle.
     pub const FIXED_NEWSTYLE: u32 = 1 << 0;
-    /// The client does not want the 124 zeros.
+    /// The client does not want the 124 bytes of padding after `NBD_OPT_EXPORT_NAME`.
     pub const NO_ZEROES: u32 = 1 << 1;
 }
 
-/// "Transmission flags".
+/// The flags that advertise an export's capabilities.
 pub mod transmission_flag {
-    /// Always set.
+    /// The flags field is valid. The protocol requires this bit to be set.
     pub const HAS_FLAGS: u16 = 1 << 0;
     /// Writes are refused.
     pub const READ_ONLY: u16 = 1 << 1;
@@ -59,7 +59,7 @@ pub mod transmission_flag {
     pub const BLOCK_STATUS_PAYLOAD: u16 = 1 << 12;
 }
 
-/// "Option types".
+/// The codes of negotiation options.
 pub mod option_code {
     /// `NBD_OPT_EXPORT_NAME`.
     pub const EXPORT_NAME: u32 = 1;
@@ -83,7 +83,7 @@ pub mod option_code {
     pub const EXTENDED_HEADERS: u32 = 11;
 }
 
-/// "Option reply types".
+/// The types of replies to negotiation options.
 pub mod reply_code {
     /// `NBD_REP_ACK`.
     pub const ACK: u32 = 1;
@@ -93,7 +93,7 @@ pub mod reply_code {
     pub const INFO: u32 = 3;
     /// `NBD_REP_META_CONTEXT`.
     pub const META_CONTEXT: u32 = 4;
-    /// The bit that every error has.
+    /// The bit that is set in every error reply type.
     pub const ERROR: u32 = 1 << 31;
     /// `NBD_REP_ERR_UNSUP`.
     pub const ERR_UNSUP: u32 = ERROR + 1;
@@ -119,13 +119,13 @@ pub mod info {
     pub const EXPORT: u16 = 0;
     /// `NBD_INFO_NAME`: the canonical name.
     pub const NAME: u16 = 1;
-    /// `NBD_INFO_DESCRIPTION`: a text for people.
+    /// `NBD_INFO_DESCRIPTION`: a human-readable description.
     pub const DESCRIPTION: u16 = 2;
     /// `NBD_INFO_BLOCK_SIZE`: the size constraints.
     pub const BLOCK_SIZE: u16 = 3;
 }
 
-/// "Request types".
+/// The commands of the transmission phase.
 pub mod command {
     /// `NBD_CMD_READ`.
     pub const READ: u16 = 0;
@@ -145,9 +145,9 @@ pub mod command {
     pub const BLOCK_STATUS: u16 = 7;
 }
 
-/// "Command flags".
+/// The flags of a request.
 pub mod command_flag {
-    /// Durable before the reply.
+    /// Force unit access: the write must be durable before the reply.
     pub const FUA: u16 = 1 << 0;
     /// Keep zeroed blocks allocated.
     pub const NO_HOLE: u16 = 1 << 1;
@@ -155,7 +155,7 @@ pub mod command_flag {
     pub const DF: u16 = 1 << 2;
     /// Answer a block status with one extent.
     pub const REQ_ONE: u16 = 1 << 3;
-    /// Zero fast or fail.
+    /// Fail the request unless zeroing is faster than writing.
     pub const FAST_ZERO: u16 = 1 << 4;
     /// The length is that of a payload (extended headers).
     pub const PAYLOAD_LEN: u16 = 1 << 5;
@@ -164,7 +164,7 @@ pub mod command_flag {
 /// "Structured reply flags": this chunk is the reply's last.
 pub const REPLY_FLAG_DONE: u16 = 1 << 0;
 
-/// "Structured reply types".
+/// The types of chunks in a structured reply.
 pub mod chunk_type {
     /// `NBD_REPLY_TYPE_NONE`.
     pub const NONE: u16 = 0;
@@ -180,13 +180,14 @@ pub mod chunk_type {
     pub const ERROR: u16 = (1 << 15) + 1;
 }
 
-/// "`base:allocation` metadata context".
+/// The `base:allocation` metadata context, with which block status reports holes and zeros.
 pub mod allocation {
     /// The context's name.
     pub const NAME: &str = "base:allocation";
     /// The query that lists every context of its namespace.
     pub const WILDCARD: &str = "base:";
-    /// The id that this server gives the context. Clients treat it as opaque; not 0, which stands for none in lists.
+    /// The id that this server gives the context. Clients treat it as opaque. It is not 0, which lists use as a
+    /// placeholder.
     pub const ID: u32 = 1;
     /// `NBD_STATE_HOLE`.
     pub const HOLE: u32 = 1 << 0;
@@ -194,7 +195,7 @@ pub mod allocation {
     pub const ZERO: u32 = 1 << 1;
 }
 
-/// "Error values".
+/// The error numbers in NBD replies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum ErrorCode {

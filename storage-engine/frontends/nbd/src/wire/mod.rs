@@ -29,6 +29,6 @@ pub use request::{Agreement, Dialect, REQUEST_HEADER_BYTES_MAX, Request};
 pub struct BadMagic {
     /// The number that begins this kind of message.
     pub expected: u64,
-    /// The number that came.
+    /// The number that was received instead.
     pub found: u64,
 }

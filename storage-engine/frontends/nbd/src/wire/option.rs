@@ -17,10 +17,8 @@ impl ClientFlags {
     /// Length of the message in bytes.
     pub const BYTES: usize = 4;
 
-    /// Decodes the flags.
-    ///
-    /// # Errors
-    /// The word itself, if it has a flag that was not offered: the connection must then be dropped.
+    /// Decodes the flags. Returns the raw word as an error if it has a flag that was not offered; the connection must
+    /// then be dropped.
     pub const fn decode(bytes: [u8; Self::BYTES]) -> Result<Self, u32> {
         let word = u32::from_be_bytes(bytes);
         if word & !(client_flag::FIXED_NEWSTYLE | client_flag::NO_ZEROES) != 0 {
@@ -33,10 +31,10 @@ impl ClientFlags {
     }
 }
 
-/// What precedes an option's data ("Newstyle negotiation").
+/// The header of a negotiation option.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OptionHeader {
-    /// The option's number, known or not.
+    /// The option's code, which may be unknown to this server.
     pub option: u32,
     /// Bytes of data that follow.
     pub length: u32,
@@ -46,10 +44,7 @@ impl OptionHeader {
     /// Length of the header in bytes.
     pub const BYTES: usize = 16;
 
-    /// Decodes a header.
-    ///
-    /// # Errors
-    /// If it does not begin with [`OPTION_MAGIC`].
+    /// Decodes a header. Fails if it does not begin with [`OPTION_MAGIC`].
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Result<Self, BadMagic> {
         let [m0, m1, m2, m3, m4, m5, m6, m7, o0, o1, o2, o3, l0, l1, l2, l3] = *bytes;
         let found = u64::from_be_bytes([m0, m1, m2, m3, m4, m5, m6, m7]);
@@ -72,7 +67,7 @@ pub enum OptionDataError {
     /// The data does not have the option's form: `NBD_REP_ERR_INVALID`.
     #[error("{0}")]
     Invalid(&'static str),
-    /// A string is longer than the document allows: `NBD_REP_ERR_TOO_BIG`.
+    /// A string is longer than the protocol allows: `NBD_REP_ERR_TOO_BIG`.
     #[error("{0}")]
     TooBig(&'static str),
 }
@@ -101,10 +96,7 @@ pub struct ExportRequest {
 }
 
 impl ExportRequest {
-    /// Decodes an option's data.
-    ///
-    /// # Errors
-    /// If the lengths in it do not add up, or the name is not a string of the protocol.
+    /// Decodes an option's data. Fails if its lengths do not add up, or the name is not a valid protocol string.
     pub fn decode(data: &[u8]) -> Result<Self, OptionDataError> {
         let mut reader = Reader(data);
         let name = counted_string(&mut reader, NAME_CUT)?;
@@ -128,19 +120,19 @@ impl ExportRequest {
     }
 }
 
-/// What the queries of a metadata context option come to, given the contexts that this server has.
+/// The queries of a metadata context option, reduced to what matters for this server's only context.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ContextQueries {
-    /// Queries given.
+    /// The number of queries that the client sent.
     pub count: u32,
-    /// Whether `base:` is among them.
+    /// Whether one query is the wildcard `base:`.
     pub wildcard: bool,
-    /// Whether `base:allocation` is among them.
+    /// Whether one query is `base:allocation`.
     pub allocation: bool,
 }
 
 impl ContextQueries {
-    /// Whether `NBD_OPT_LIST_META_CONTEXT` lists `base:allocation`: no query asks for everything.
+    /// Whether `NBD_OPT_LIST_META_CONTEXT` lists `base:allocation`. An empty list of queries matches every context.
     pub const fn lists_allocation(self) -> bool {
         self.count == 0 || self.wildcard || self.allocation
     }
@@ -151,15 +143,13 @@ impl ContextQueries {
 pub struct ContextRequest {
     /// The export's name.
     pub name: String,
-    /// The queries, matched already.
+    /// The contexts that the client asks for.
     pub queries: ContextQueries,
 }
 
 impl ContextRequest {
-    /// Decodes an option's data.
-    ///
-    /// # Errors
-    /// If the lengths in it do not add up, a string is not one of the protocol, or a query lacks its namespace.
+    /// Decodes an option's data. Fails if its lengths do not add up, a string is invalid, or a query lacks its
+    /// namespace.
     pub fn decode(data: &[u8]) -> Result<Self, OptionDataError> {
         let mut reader = Reader(data);
         let name = counted_string(&mut reader, NAME_CUT)?;
@@ -190,7 +180,7 @@ impl ContextRequest {
     }
 }
 
-/// A string behind its 32-bit length.
+/// Reads a string with a 32-bit length prefix.
 fn counted_string(reader: &mut Reader<'_>, cut: OptionDataError) -> Result<String, OptionDataError> {
     let length = reader.u32().ok_or(cut)?;
     string(reader.bytes(length).ok_or(cut)?).map(str::to_owned)

@@ -5,14 +5,14 @@ use bytes::{BufMut, BytesMut};
 use super::{EXPORT_NAME_ZEROES, GREETING_MAGIC, OPTION_MAGIC, OPTION_REPLY_MAGIC, handshake_flag, info, reply_code};
 use crate::limits::STRING_BYTES_MAX;
 
-/// The server's first words ("Newstyle negotiation").
+/// Encodes the greeting with which the server opens a connection ("Newstyle negotiation").
 pub fn encode_greeting(buffer: &mut BytesMut) {
     buffer.put_u64(GREETING_MAGIC);
     buffer.put_u64(OPTION_MAGIC);
     buffer.put_u16(handshake_flag::FIXED_NEWSTYLE | handshake_flag::NO_ZEROES);
 }
 
-/// An option reply with `data` ("Fixed newstyle negotiation"); data beyond what fits a string message is cut.
+/// Encodes an option reply ("Fixed newstyle negotiation"). `data` is truncated to the length of three protocol strings.
 pub fn encode_option_reply(buffer: &mut BytesMut, option: u32, kind: u32, data: &[u8]) {
     let data = &data[..data.len().min(3 * STRING_BYTES_MAX)];
     buffer.put_u64(OPTION_REPLY_MAGIC);

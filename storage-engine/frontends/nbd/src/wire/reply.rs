@@ -1,4 +1,4 @@
-//! Replies of the transmission phase. Payload is never here: a header is encoded, and the payload follows it as it is.
+//! Encodes the reply headers of the transmission phase. Read data is sent after its header, without being copied.
 
 use bytes::{BufMut, BytesMut};
 
@@ -7,7 +7,7 @@ use super::{
     Dialect, EXTENDED_REPLY_MAGIC, ErrorCode, REPLY_FLAG_DONE, SIMPLE_REPLY_MAGIC, STRUCTURED_REPLY_MAGIC, chunk_type,
 };
 
-/// "Simple reply message"; `error` is 0 for success.
+/// Encodes a simple reply. `error` is 0 for success.
 pub fn encode_simple_reply(buffer: &mut BytesMut, error: u32, cookie: u64) {
     buffer.put_u32(SIMPLE_REPLY_MAGIC);
     buffer.put_u32(error);
@@ -27,7 +27,7 @@ pub struct Chunk {
     pub done: bool,
 }
 
-/// "Structured reply chunk message" and "Extended reply chunk message".
+/// Encodes the header of a structured or extended reply chunk.
 pub fn encode_chunk_header(buffer: &mut BytesMut, chunk: Chunk, kind: u16, payload_bytes: u64) {
     let extended = chunk.dialect == Dialect::Extended;
     buffer.put_u32(if extended {
@@ -64,7 +64,7 @@ pub fn encode_hole_chunk(buffer: &mut BytesMut, chunk: Chunk, offset: u64, hole_
     buffer.put_u32(hole_bytes);
 }
 
-/// `NBD_REPLY_TYPE_ERROR`, with a message for people.
+/// Encodes an `NBD_REPLY_TYPE_ERROR` chunk with a human-readable message.
 pub fn encode_error_chunk(buffer: &mut BytesMut, chunk: Chunk, error: ErrorCode, message: &str) {
     let message = cut(message);
     let length = u16::try_from(message.len()).unwrap_or(u16::MAX);

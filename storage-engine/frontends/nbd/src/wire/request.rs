@@ -20,7 +20,7 @@ pub enum Dialect {
 /// All that a negotiation settles about the transmission, apart from the export and TLS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Agreement {
-    /// The headers.
+    /// The format of request and reply headers.
     pub dialect: Dialect,
     /// Whether `base:allocation` was selected.
     pub allocation: bool,
@@ -44,21 +44,18 @@ impl Dialect {
 pub struct Request {
     /// Command flags.
     pub flags: u16,
-    /// The command, known or not.
+    /// The command's code, which may be unknown to this server.
     pub command: u16,
-    /// The client's name for the request, repeated in the reply.
+    /// The client's identifier for the request, which the reply echoes.
     pub cookie: u64,
-    /// First byte.
+    /// The byte offset in the export.
     pub offset: u64,
-    /// Bytes of the effect or of the payload.
+    /// The length of the affected range, or of the payload if the request has one.
     pub length: u64,
 }
 
 impl Request {
-    /// Decodes a header of the dialect's length.
-    ///
-    /// # Errors
-    /// If it does not begin with the dialect's magic.
+    /// Decodes a request header in this dialect. Fails if it does not begin with the dialect's magic.
     pub fn decode(header: &[u8], dialect: Dialect) -> Result<Self, BadMagic> {
         let mut reader = Reader(header);
         let mut decode = || {
@@ -99,7 +96,7 @@ impl Request {
         Ok(request)
     }
 
-    /// Bytes that follow the header.
+    /// The length of the payload that follows the header.
     pub const fn payload_bytes(&self, dialect: Dialect) -> u64 {
         let has_payload: bool = match dialect {
             Dialect::Extended => self.flags & command_flag::PAYLOAD_LEN != 0,
@@ -108,7 +105,7 @@ impl Request {
         if has_payload { self.length } else { 0 }
     }
 
-    /// Encodes the header as a client does. A compact header has room for the low 32 bits of the length only.
+    /// Encodes the header as a client does. A compact header holds only the low 32 bits of the length.
     pub fn encode(&self, dialect: Dialect, buffer: &mut BytesMut) {
         let extended = dialect == Dialect::Extended;
         buffer.put_u32(if extended {

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-/// A link that is made anew after so many bytes.
+/// A link that reconnects after this many bytes.
 pub struct Short(pub Arc<dyn LinkTls>, pub u64);
 
 pub struct Certified {

@@ -1,4 +1,4 @@
-//! PERSISTENT RESERVE OUT: what each service action does to the table, and who is told.
+//! PERSISTENT RESERVE OUT: how each service action changes the reservation table, and which sessions are notified.
 
 use super::table::{Kind, Nexus, Table};
 use crate::limits::REGISTRATIONS_MAX;
@@ -12,7 +12,7 @@ const CLEAR: u8 = 3;
 const PREEMPT_AND_ABORT: u8 = 5;
 const REGISTER_IGNORING_KEY: u8 = 6;
 
-/// The command's parameters.
+/// The parameters of a PERSISTENT RESERVE OUT command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change {
     action: u8,
@@ -26,7 +26,7 @@ pub(crate) struct Change {
 pub(crate) struct Notice {
     pub(crate) nexus: Nexus,
     pub(crate) sense: Sense,
-    /// Its tasks are aborted, too.
+    /// Whether that session's tasks are aborted too (PREEMPT AND ABORT).
     pub(crate) aborts: bool,
 }
 
@@ -55,7 +55,7 @@ pub(in crate::scsi) fn change(request: &Request<'_>) -> Result<Step, Sense> {
 }
 
 impl Change {
-    /// The table after the command of `nexus`, and the notices that are due once it is stored.
+    /// Applies the command from `nexus`. Returns the new table, and the unit attentions to raise once it is stored.
     pub(crate) fn apply(self, before: &Table, nexus: Nexus) -> Result<(Table, Vec<Notice>), Outcome> {
         let has_key: bool = match self.action {
             REGISTER_IGNORING_KEY => true,

@@ -20,7 +20,7 @@ pub(in crate::scsi) fn report(request: &Request<'_>) -> Result<Step, Sense> {
     }
     let names: Vec<String> = [request.export.initiators.clone(), (request.initiators)()].concat();
     Ok(Step::io(BlockOp::Reservations { replace: None }, move |reply| {
-        let table: Table = Table::decode(&bytes_of(&reply), export).ok_or(Sense::INTERNAL_FAILURE)?;
+        let table = Table::decode(&bytes_of(&reply), export).ok_or(Sense::INTERNAL_FAILURE)?;
         let registrations = table.registrations.iter();
         let body: Vec<u8> = match action {
             READ_KEYS => registrations.flat_map(|(_, key)| key.to_be_bytes()).collect(),
@@ -39,7 +39,8 @@ pub(in crate::scsi) fn report(request: &Request<'_>) -> Result<Step, Sense> {
     }))
 }
 
-/// The table has only a digest of each name. One that is neither in the export nor logged in is reported by that digest.
+/// One descriptor of READ FULL STATUS. The table stores only a hash of each initiator's name. An initiator that is
+/// neither listed in the export nor logged in is reported by that hash.
 fn full_status(nexus: Nexus, key: u64, held: Option<Kind>, names: &[String]) -> Vec<u8> {
     let known: Option<&String> = names
         .iter()

@@ -51,12 +51,12 @@ impl Kind {
     }
 }
 
-/// See the module.
+/// The persistent reservation state of a volume: its registrants with their keys, and the current reservation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Table {
     pub(super) generation: u32,
     pub(super) registrations: Vec<(Nexus, u64)>,
-    /// The nexus does not matter if all registrants hold it.
+    /// The reservation's type and holder. The holder is ignored for the all-registrants types.
     pub(super) reservation: Option<(Kind, Nexus)>,
 }
 
@@ -117,7 +117,8 @@ impl Table {
         bytes
     }
 
-    /// The table of another export is empty for this one. `None` if the bytes are not understood.
+    /// Decodes a stored table. One that was stored for another export counts as empty. `None` if the bytes are not
+    /// understood.
     pub(crate) fn decode(bytes: &[u8], export: u64) -> Option<Self> {
         let Some((mut head, rest)) = bytes.split_at_checked(HEAD_BYTES) else {
             return bytes.is_empty().then(Self::default);
