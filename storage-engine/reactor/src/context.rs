@@ -1,5 +1,5 @@
-//! State that the parts of a reactor share during a turn: the `io_uring`, the buffer pool, the time and the pending
-//! events.
+//! State that the parts of a reactor share during a loop iteration: the `io_uring`, the buffer pool, the time and the
+//! pending events.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -40,10 +40,10 @@ struct Pool {
 impl Decryptors {
     /// Creates a pool that posts its results to `mailbox`. No thread is started yet.
     pub(crate) fn new(mailbox: Arc<Mailbox>) -> Self {
-        let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
             mailbox,
-            threads_max: (processors - 1).min(THREADS_MAX),
+            threads_max: (cpus - 1).min(THREADS_MAX),
             pool: None,
         }
     }

@@ -174,7 +174,7 @@ fn format_locked(
     let created_unix_s: u64 = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
     let regions: u8 = options.regions.unwrap_or_else(|| {
         if is_device {
-            regions::suiting(&file, size_bytes)
+            regions::default_count(&file, size_bytes)
         } else {
             1
         }

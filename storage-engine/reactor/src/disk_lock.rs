@@ -22,7 +22,7 @@ const LOCK_PERIOD: Duration = Duration::from_millis(10);
 /// which fails if it is mounted or part of an array.
 pub(crate) fn open_exclusively(path: &Path, create: bool) -> Result<File, DiskError> {
     let begun = Instant::now();
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         let holder = match try_open_exclusively(path, create) {
             Err(DiskError::InUse { holder, .. }) => holder,
@@ -33,7 +33,7 @@ pub(crate) fn open_exclusively(path: &Path, create: bool) -> Result<File, DiskEr
                 let path = path.to_owned();
                 return Err(DiskError::InUse { path, holder });
             }
-            if !std::mem::replace(&mut is_told, true) {
+            if !std::mem::replace(&mut is_logged, true) {
                 tracing::info!(path = %path.display(), "waiting for the outstanding disk I/O of a process that has ended");
             }
         }

@@ -13,7 +13,7 @@ use cairn_format::peer::{self, FrameHeader, HEADER_BYTES};
 use crate::buffers::BufferPurpose;
 use crate::context::Context;
 use crate::counters::LinkCounters;
-use crate::operation::{Landing, Receiving, is_transient};
+use crate::operation::{Destination, Receiving, is_transient};
 
 /// Why an incoming link is closed.
 pub(crate) enum End {
@@ -34,7 +34,7 @@ pub(crate) struct Frames {
 impl Frames {
     /// Creates the parser of a new link, and sets up `receiving` for the first frame header.
     pub(crate) fn begin(from: DiskId, counters: Arc<LinkCounters>, receiving: &mut Receiving) -> Self {
-        receiving.landings.push(header_landing());
+        receiving.destinations.push(header_destination());
         Self {
             from,
             counters,
@@ -75,7 +75,7 @@ impl Frames {
         if receiving.filled < HEADER_BYTES {
             return Ok(());
         }
-        let Some(Landing::Heap(bytes)) = receiving.landings.pop() else {
+        let Some(Destination::Heap(bytes)) = receiving.destinations.pop() else {
             unreachable!("the last landing is always that of a header");
         };
         #[expect(clippy::expect_used, reason = "the landing of a header has the length of a header")]
@@ -92,39 +92,39 @@ impl Frames {
 
     /// Allocates the buffers for the frame's body and payload and for the next header. False if the pool has no memory.
     pub(crate) fn plan(&self, context: &Context, receiving: &mut Receiving) -> bool {
-        let Some(header) = self.header.as_ref().filter(|_| receiving.landings.is_empty()) else {
+        let Some(header) = self.header.as_ref().filter(|_| receiving.destinations.is_empty()) else {
             return true;
         };
         if header.payload_len > 0 {
             let Some(buffer) = context.pool.allocate(header.payload_len as usize, BufferPurpose::Peer) else {
                 return false;
             };
-            receiving.landings.push(Landing::Pooled(buffer));
+            receiving.destinations.push(Destination::Pooled(buffer));
         }
         if header.body_len > 0 {
             receiving
-                .landings
-                .insert(0, Landing::Heap(vec![0; header.body_len as usize]));
+                .destinations
+                .insert(0, Destination::Heap(vec![0; header.body_len as usize]));
         }
-        receiving.landings.push(header_landing());
+        receiving.destinations.push(header_destination());
         true
     }
 }
 
-fn header_landing() -> Landing {
-    Landing::Heap(vec![0; HEADER_BYTES])
+fn header_destination() -> Destination {
+    Destination::Heap(vec![0; HEADER_BYTES])
 }
 
 /// Decodes a completely received frame, and leaves only the buffer for the next header in `receiving`.
 fn take_frame(header: &FrameHeader, receiving: &mut Receiving) -> Result<Vec<peer::PeerMessage>, FormatError> {
-    let next_header = receiving.landings.pop();
-    let mut parts = std::mem::take(&mut receiving.landings).into_iter();
+    let next_header = receiving.destinations.pop();
+    let mut parts = std::mem::take(&mut receiving.destinations).into_iter();
     let mut part = |length: u32| match length {
         0 => Bytes::new(),
-        _ => parts.next().map(Landing::into_bytes).unwrap_or_default(),
+        _ => parts.next().map(Destination::into_bytes).unwrap_or_default(),
     };
     let body = part(header.body_len);
     let payload = part(header.payload_len);
-    receiving.landings.extend(next_header);
+    receiving.destinations.extend(next_header);
     peer::decode_body(header, &body, &payload)
 }

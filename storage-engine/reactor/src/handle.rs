@@ -16,11 +16,11 @@ use crate::buffers::BufferPool;
 use crate::counters::Counters;
 use crate::disk::Disk;
 use crate::error::{Failure, HandleError, StartError};
+use crate::event_loop::{EventLoop, Parts};
 use crate::links::{Dialling, Target};
 use crate::machine::Machine;
 use crate::mailbox::{Callback, Mailbox, Reply, Request};
 use crate::opening::Opening;
-use crate::reactor::{Parts, Turner};
 use crate::tls::LinkTls;
 use crate::uring::Ring;
 use crate::wake::Waker;
@@ -132,9 +132,9 @@ fn run<M: Machine>(
         }
     };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        let mut turner = Turner::new(parts, machine, &mut observer)?;
+        let mut event_loop = EventLoop::new(parts, machine, &mut observer)?;
         let _ = started.send(Ok(()));
-        turner.run()
+        event_loop.run()
     }));
     let outcome = outcome.unwrap_or_else(|panic| Err(Failure::Panic(panic_text(&*panic))));
     mailbox.close();

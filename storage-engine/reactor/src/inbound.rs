@@ -20,9 +20,9 @@ use rustls::ServerConnection;
 use crate::context::{Context, Serial, Tag};
 use crate::files::RingFile;
 use crate::frames::{End, Frames};
-use crate::operation::{Landing, Operation, Receiving, is_transient};
-use crate::records::Opener;
+use crate::operation::{Destination, Operation, Receiving, is_transient};
 use crate::socket;
+use crate::tls_records::Opener;
 
 /// The most receives on one link in one loop iteration, so that a busy peer does not keep others waiting.
 const RECEIVES_PER_TURN_MAX: usize = 32;
@@ -85,12 +85,12 @@ impl Inbounds {
         let serial = context.next_serial();
         let file = context.ring.adopt(descriptor);
         let ahead = if opener.is_some() { 0 } else { AHEAD_BYTES };
-        let mut receiving = Box::new(Receiving::with_room_ahead(Rc::clone(&file), ahead));
+        let mut receiving = Box::new(Receiving::with_read_ahead(Rc::clone(&file), ahead));
         let mut plain = Receiving::new(Rc::clone(&file));
         let first = if opener.is_some() { &mut plain } else { &mut *receiving };
         let frames = Frames::begin(from, context.counters.link(from), first);
         let tls = opener.map(|opener| {
-            receiving.landings.push(Landing::Heap(vec![0; ENCRYPTED_BYTES]));
+            receiving.destinations.push(Destination::Heap(vec![0; ENCRYPTED_BYTES]));
             Box::new(Decryption { opener, plain })
         });
         let link = Inbound {
@@ -120,7 +120,7 @@ impl Inbounds {
         };
         let heard = std::mem::replace(&mut link.heard, context.now);
         if context.now.since(heard) > SILENCE_MAX {
-            socket::acknowledge_late(&*link.file);
+            socket::delay_acks(&*link.file);
         }
         let mut receives = 0;
         loop {
@@ -162,7 +162,7 @@ impl Inbounds {
             let Some(mut receiving) = link.idle.take() else {
                 continue;
             };
-            match link.go_on(context, &mut receiving) {
+            match link.resume(context, &mut receiving) {
                 Ok(true) => context.ring.submit(Tag::Inbound(serial), Operation::Receive(receiving)),
                 Ok(false) => {
                     link.idle = Some(receiving);
@@ -232,7 +232,7 @@ impl Inbound {
     }
 
     /// Resumes a link that waited for memory. False if there is still none.
-    fn go_on(&mut self, context: &mut Context, receiving: &mut Receiving) -> Result<bool, End> {
+    fn resume(&mut self, context: &mut Context, receiving: &mut Receiving) -> Result<bool, End> {
         let Some(tls) = &mut self.tls else {
             return take_waiting(context, &mut self.frames, receiving);
         };
@@ -252,7 +252,7 @@ fn take_waiting(context: &mut Context, frames: &mut Frames, receiving: &mut Rece
         if receiving.waiting() == 0 {
             return Ok(true);
         }
-        let landed = receiving.land_waiting();
+        let landed = receiving.move_read_ahead();
         frames.take_in(context, receiving, Ok(landed))?;
     }
 }
@@ -260,7 +260,7 @@ fn take_waiting(context: &mut Context, frames: &mut Frames, receiving: &mut Rece
 impl Decryption {
     /// Decrypts and parses all complete TLS records. False if there is no memory for the next frame.
     fn decrypt(&mut self, context: &mut Context, frames: &mut Frames, receiving: &mut Receiving) -> Result<bool, End> {
-        let Some(Landing::Heap(received)) = receiving.landings.first_mut() else {
+        let Some(Destination::Heap(received)) = receiving.destinations.first_mut() else {
             return Ok(true);
         };
         let received = &mut received[..receiving.filled];

@@ -219,7 +219,7 @@ impl Sending {
         }
     }
 
-    fn aim(&mut self) {
+    fn set_iovecs(&mut self) {
         let (iovecs, count) = self.gather.remaining();
         self.message.msg_iov = iovecs;
         self.message.msg_iovlen = count as _;
@@ -230,7 +230,7 @@ impl Sending {
     pub(crate) fn send_now(&mut self) -> u64 {
         let before = self.gather.left();
         while self.gather.left() > 0 {
-            self.aim();
+            self.set_iovecs();
             let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
             // SAFETY: the header points at iovecs that `self` owns, and those at buffers that it keeps alive; the descriptor is open
             // because `self.file` owns it.
@@ -245,7 +245,7 @@ impl Sending {
 
     /// `MSG_WAITALL` lets the kernel go on after a short send without a completion for each piece.
     fn entry(&mut self) -> squeue::Entry {
-        self.aim();
+        self.set_iovecs();
         let message: *const libc::msghdr = &raw const self.message;
         let flags = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
         on_file!(self.file, |fd| opcode::SendMsg::new(fd, message).flags(flags).build())
@@ -253,14 +253,14 @@ impl Sending {
 }
 
 /// One destination buffer of a scattered receive.
-pub(crate) enum Landing {
+pub(crate) enum Destination {
     /// Heap memory, for headers and other protocol bytes.
     Heap(Vec<u8>),
     /// A page-aligned buffer from the pool, for a payload.
     Pooled(PooledBuf),
 }
 
-impl Landing {
+impl Destination {
     fn as_mut_slice(&mut self) -> &mut [u8] {
         match self {
             Self::Heap(bytes) => bytes,
@@ -285,7 +285,7 @@ impl Landing {
 }
 
 /// The most destination buffers of one receive: a body, a payload and the header that follows.
-pub(crate) const LANDINGS_MAX: usize = 3;
+pub(crate) const DESTINATIONS_MAX: usize = 3;
 
 /// A scattered receive from a socket, which fills several destination buffers in order.
 ///
@@ -293,7 +293,7 @@ pub(crate) const LANDINGS_MAX: usize = 3;
 /// is copied to its destination. A long one has its own buffer by the second call, and only its beginning is copied.
 pub(crate) struct Receiving {
     pub(crate) file: Rc<RingFile>,
-    pub(crate) landings: Vec<Landing>,
+    pub(crate) destinations: Vec<Destination>,
     /// The bytes received so far, over all destination buffers.
     pub(crate) filled: usize,
     /// Whether the socket was empty at the last receive, so that the kernel should poll it before trying to read.
@@ -301,7 +301,7 @@ pub(crate) struct Receiving {
     ahead: Box<[u8]>,
     /// The range of the read-ahead buffer that has not been moved to a destination yet.
     waiting: Range<usize>,
-    iovecs: [libc::iovec; LANDINGS_MAX + 1],
+    iovecs: [libc::iovec; DESTINATIONS_MAX + 1],
     message: libc::msghdr,
 }
 
@@ -313,18 +313,18 @@ impl Receiving {
         };
         Self {
             file,
-            landings: Vec::with_capacity(LANDINGS_MAX),
+            destinations: Vec::with_capacity(DESTINATIONS_MAX),
             filled: 0,
             poll_first: false,
             ahead: Box::default(),
             waiting: 0..0,
-            iovecs: [nothing; LANDINGS_MAX + 1],
+            iovecs: [nothing; DESTINATIONS_MAX + 1],
             message: empty_message(),
         }
     }
 
     /// Creates a receive with a read-ahead buffer of `bytes`, for the data that follows the destination buffers.
-    pub(crate) fn with_room_ahead(file: Rc<RingFile>, bytes: usize) -> Self {
+    pub(crate) fn with_read_ahead(file: Rc<RingFile>, bytes: usize) -> Self {
         Self {
             ahead: vec![0; bytes].into(),
             ..Self::new(file)
@@ -333,7 +333,7 @@ impl Receiving {
 
     /// The total size of the destination buffers.
     fn capacity(&self) -> usize {
-        self.landings.iter().map(Landing::len).sum()
+        self.destinations.iter().map(Destination::len).sum()
     }
 
     /// Whether a receive of `bytes` has filled all buffers, in which case the socket may hold more.
@@ -343,9 +343,9 @@ impl Receiving {
 
     /// Records a receive of `bytes`, and returns how many went to the destination buffers. The rest is read-ahead.
     pub(crate) fn landed(&mut self, bytes: u32) -> u32 {
-        let room = u32::try_from(self.capacity() - self.filled).unwrap_or(u32::MAX);
-        self.waiting = 0..bytes.saturating_sub(room) as usize;
-        bytes.min(room)
+        let free = u32::try_from(self.capacity() - self.filled).unwrap_or(u32::MAX);
+        self.waiting = 0..bytes.saturating_sub(free) as usize;
+        bytes.min(free)
     }
 
     /// The number of read-ahead bytes that have not been moved to a destination.
@@ -356,16 +356,16 @@ impl Receiving {
     /// Copies out all bytes that were received but not consumed, in order.
     pub(crate) fn unread(&mut self) -> Vec<u8> {
         let mut bytes: Vec<u8> = Vec::new();
-        for landing in &mut self.landings {
-            let length: usize = landing.len().min(self.filled - bytes.len());
-            bytes.extend_from_slice(&landing.as_mut_slice()[..length]);
+        for destination in &mut self.destinations {
+            let length: usize = destination.len().min(self.filled - bytes.len());
+            bytes.extend_from_slice(&destination.as_mut_slice()[..length]);
         }
         bytes.extend_from_slice(&self.ahead[self.waiting.clone()]);
         bytes
     }
 
     /// Moves read-ahead bytes into the current destination buffers, and returns how many fitted.
-    pub(crate) fn land_waiting(&mut self) -> u32 {
+    pub(crate) fn move_read_ahead(&mut self) -> u32 {
         let (ahead, mut waiting) = (std::mem::take(&mut self.ahead), self.waiting.clone());
         let moved = self.fill(|place| {
             let bytes = place.len().min(waiting.len());
@@ -380,13 +380,13 @@ impl Receiving {
     /// Calls `read` on the unfilled part of each destination buffer, until it returns a short count. Returns the total.
     pub(crate) fn fill(&mut self, mut read: impl FnMut(&mut [u8]) -> usize) -> usize {
         let (mut skip, mut total) = (self.filled, 0);
-        for landing in &mut self.landings {
-            let length = landing.len();
+        for destination in &mut self.destinations {
+            let length = destination.len();
             if skip >= length {
                 skip -= length;
                 continue;
             }
-            let rest = &mut landing.as_mut_slice()[std::mem::take(&mut skip)..];
+            let rest = &mut destination.as_mut_slice()[std::mem::take(&mut skip)..];
             let bytes = read(rest);
             total += bytes;
             if bytes < rest.len() {
@@ -397,17 +397,17 @@ impl Receiving {
     }
 
     /// Points the message header at the unfilled buffers. The read-ahead must be empty, or bytes would be reordered.
-    fn aim(&mut self) {
+    fn set_iovecs(&mut self) {
         debug_assert!(self.waiting.is_empty(), "received bytes are taken in order");
         let mut skip = self.filled;
         let mut count = 0;
-        for landing in &mut self.landings {
-            let length = landing.len();
+        for destination in &mut self.destinations {
+            let length = destination.len();
             if skip >= length {
                 skip -= length;
                 continue;
             }
-            let rest = &mut landing.as_mut_slice()[skip..];
+            let rest = &mut destination.as_mut_slice()[skip..];
             self.iovecs[count] = libc::iovec {
                 iov_base: rest.as_mut_ptr().cast(),
                 iov_len: rest.len(),
@@ -428,7 +428,7 @@ impl Receiving {
     }
 
     fn entry(&mut self, has_poll_first: bool) -> squeue::Entry {
-        self.aim();
+        self.set_iovecs();
         let message: *mut libc::msghdr = &raw mut self.message;
         let priority = if self.poll_first && has_poll_first {
             POLL_FIRST
@@ -442,8 +442,8 @@ impl Receiving {
 
     /// Receives what is there without waiting; `None` when nothing is.
     pub(crate) fn receive_now(&mut self) -> std::io::Result<Option<usize>> {
-        self.aim();
-        // SAFETY: the header points at `self.iovecs`, and those at landings that `self` owns; all stay put during the
+        self.set_iovecs();
+        // SAFETY: the header points at `self.iovecs`, and those at buffers that `self` owns; all stay put during the
         // call, and the descriptor is open because `self.file` owns it.
         let received = unsafe { libc::recvmsg(self.file.as_raw_fd(), &raw mut self.message, libc::MSG_DONTWAIT) };
         if let Ok(bytes) = usize::try_from(received) {
@@ -491,7 +491,7 @@ pub(crate) mod tests {
     /// A receive of a few bytes.
     pub(crate) fn receive(file: Rc<RingFile>, poll_first: bool) -> Operation {
         let mut receiving = Receiving::new(file);
-        receiving.landings.push(Landing::Heap(vec![0; 16]));
+        receiving.destinations.push(Destination::Heap(vec![0; 16]));
         receiving.poll_first = poll_first;
         Operation::Receive(Box::new(receiving))
     }

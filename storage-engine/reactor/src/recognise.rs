@@ -2,7 +2,7 @@
 //!
 //! Offsets and magic numbers come from each format's own on-disk specification.
 
-mod places;
+mod sampling;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -106,7 +106,7 @@ pub(crate) fn search(file: &File, size_bytes: u64) -> io::Result<Option<String>>
     if file.metadata()?.is_file() {
         search_file(file, size_bytes)
     } else {
-        search_device(file, size_bytes, places::few(size_bytes))
+        search_device(file, size_bytes, sampling::few(size_bytes))
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn search_thoroughly(device: &File, size_bytes: u64) -> io::Result<Op
         return Ok(None);
     }
     let is_rotational: bool = is_rotational(device.metadata()?.rdev());
-    search_device(device, size_bytes, places::many(size_bytes, is_rotational))
+    search_device(device, size_bytes, sampling::many(size_bytes, is_rotational))
 }
 
 /// Whether a device is a hard disk; true unless sysfs says otherwise. A partition uses the queue settings of its disk.
@@ -383,7 +383,7 @@ mod tests {
                     .unwrap()
                     .contains(&format!("offset {offset})"))
             );
-            let sampled = search_device(&file, SIZE, places::few(SIZE)).unwrap();
+            let sampled = search_device(&file, SIZE, sampling::few(SIZE)).unwrap();
             assert_eq!(sampled.is_some(), is_sampled, "{offset}");
         }
     }
@@ -394,7 +394,7 @@ mod tests {
         const OFFSET: u64 = 81_111_111;
         let file = tempfile::tempfile().unwrap();
         file.set_len(SIZE).unwrap();
-        let listed = || search_device(&file, SIZE, places::few(SIZE)).unwrap();
+        let listed = || search_device(&file, SIZE, sampling::few(SIZE)).unwrap();
         assert_eq!(listed(), None);
         file.write_all_at(b"x", OFFSET).unwrap();
         assert_eq!(listed(), None);

@@ -12,19 +12,19 @@ use crate::aligned::AlignedBuffer;
 /// The smallest automatic region, chosen so that the common devices of 3.84 and 7.68 TB get two and four.
 const REGION_BYTES_MIN: u64 = 1536 << 30;
 /// The CPUs that the machine needs for each region. A region uses one, and the rest are left to applications.
-const PROCESSORS_MIN: u64 = 4;
+const CPUS_MIN: u64 = 4;
 /// The highest read latency at which a device is split into regions. Local flash meets it; hard disks and network disks
 /// do not.
 const LATENCY_MAX: Duration = Duration::from_micros(120);
 const READS: u64 = 33;
 
-pub(crate) fn suiting(device: &File, size_bytes: u64) -> u8 {
-    let processors: usize = std::thread::available_parallelism().map_or(1, NonZero::get);
-    choose(size_bytes, processors as u64, || latency(device, size_bytes))
+pub(crate) fn default_count(device: &File, size_bytes: u64) -> u8 {
+    let cpus: usize = std::thread::available_parallelism().map_or(1, NonZero::get);
+    choose(size_bytes, cpus as u64, || latency(device, size_bytes))
 }
 
-fn choose(size_bytes: u64, processors: u64, latency: impl FnOnce() -> Duration) -> u8 {
-    match (size_bytes / REGION_BYTES_MIN).min(processors / PROCESSORS_MIN) {
+fn choose(size_bytes: u64, cpus: u64, latency: impl FnOnce() -> Duration) -> u8 {
+    match (size_bytes / REGION_BYTES_MIN).min(cpus / CPUS_MIN) {
         count @ 2.. if latency() <= LATENCY_MAX => count.min(4) as u8,
         _ => 1,
     }
@@ -52,8 +52,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_fast_and_large_is_divided_and_only_with_processors_for_it() {
-        for (gigabytes, processors, micros, regions) in [
+    fn only_what_is_fast_and_large_is_divided_and_only_with_cpus_for_it() {
+        for (gigabytes, cpus, micros, regions) in [
             (1920, 64, 20, 1),
             (3840, 64, 80, 2),
             (30_720, 64, 80, 4),
@@ -62,7 +62,7 @@ mod tests {
             (7680, 64, 400, 1),
         ] {
             assert_eq!(
-                choose(gigabytes * 1_000_000_000, processors, || Duration::from_micros(micros)),
+                choose(gigabytes * 1_000_000_000, cpus, || Duration::from_micros(micros)),
                 regions
             );
         }

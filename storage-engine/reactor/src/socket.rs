@@ -55,7 +55,7 @@ pub fn has_peer_left(socket: &impl AsFd) -> bool {
 
 /// Enables delayed ACKs, of at most 40 ms. An incoming link never sends, so the kernel would otherwise acknowledge each
 /// message with a packet of its own, before it is processed. The kernel reverts to that after 40 ms of silence.
-pub(crate) fn acknowledge_late(socket: &impl AsFd) {
+pub(crate) fn delay_acks(socket: &impl AsFd) {
     // This fails only for sockets other than TCP, which send no ACKs.
     let _ = rustix::net::sockopt::set_tcp_quickack(socket, false);
 }

@@ -35,7 +35,7 @@ use crate::buffers::BufferPurpose;
 use crate::context::{Context, Tag};
 use crate::files::RingFile;
 use crate::opening::{Opening, Successor};
-use crate::operation::{Landing, Operation, Receiving, Sending, is_transient};
+use crate::operation::{Destination, Operation, Receiving, Sending, is_transient};
 use crate::socket;
 
 /// Bytes of replies that may wait for a client before nothing more is received from it: a few of the longest reads.
@@ -85,10 +85,10 @@ struct Stream {
     /// Requests that were read after the client had closed its side, and have not been started.
     left_behind: Vec<(RequestTag, BlockOp)>,
     /// Whether the socket's data is recent: it was last found empty, and receiving has not paused since.
-    is_prompt: bool,
+    is_recent: bool,
     /// Whether the socket was checked for a disconnect since the last receive. One check covers all requests received
     /// by then.
-    is_peer_asked: bool,
+    is_peer_checked: bool,
     /// The client was found to have closed its side, whether or not everything before that has been read.
     has_left: bool,
     /// All that the client had sent has been read.
@@ -149,7 +149,7 @@ impl Streams {
         self.next_device += 1;
         let file = context.ring.adopt(descriptor);
         let stream = Stream {
-            receiver: Receiver::Idle(Box::new(Receiving::with_room_ahead(Rc::clone(&file), AHEAD_BYTES))),
+            receiver: Receiver::Idle(Box::new(Receiving::with_read_ahead(Rc::clone(&file), AHEAD_BYTES))),
             file,
             session,
             group: spec.group,
@@ -163,8 +163,8 @@ impl Streams {
             in_flight_bytes: 0,
             spare: Vec::new(),
             left_behind: Vec::new(),
-            is_prompt: true,
-            is_peer_asked: false,
+            is_recent: true,
+            is_peer_checked: false,
             has_left: false,
             ended: false,
             broken: false,
@@ -241,7 +241,7 @@ impl Streams {
             let Some(stream) = self.streams.get_mut(&device) else {
                 continue;
             };
-            stream.is_peer_asked = false;
+            stream.is_peer_checked = false;
             loop {
                 stream.take_requests(context, device, &mut self.scratch_requests);
                 if stream.send(context, device) {
@@ -254,7 +254,7 @@ impl Streams {
             if stream.is_over() {
                 self.close(context, device);
             } else if self.draining {
-                if stream.pass_on() {
+                if stream.hand_over() {
                     self.forget(context, device);
                 }
             } else if !stream.receive(context, device) {
@@ -284,9 +284,9 @@ impl Streams {
         });
     }
 
-    fn close_those(&mut self, context: &mut Context, is_meant: impl Fn(&Stream) -> bool) {
-        let meant = self.streams.iter().filter(|(_, stream)| is_meant(stream));
-        let devices: BTreeSet<DeviceId> = meant.map(|(device, _)| *device).collect();
+    fn close_those(&mut self, context: &mut Context, is_selected: impl Fn(&Stream) -> bool) {
+        let selected = self.streams.iter().filter(|(_, stream)| is_selected(stream));
+        let devices: BTreeSet<DeviceId> = selected.map(|(device, _)| *device).collect();
         for device in devices {
             self.close(context, device);
         }
@@ -328,7 +328,7 @@ impl Streams {
 
 impl Stream {
     /// Hands the connection to its successor, if no I/O is in flight on it. Returns whether it did.
-    fn pass_on(&mut self) -> bool {
+    fn hand_over(&mut self) -> bool {
         let Receiver::Idle(receiving) = &mut self.receiver else {
             return false;
         };
@@ -379,12 +379,12 @@ impl Stream {
         loop {
             let was_full = result.as_ref().is_ok_and(|bytes| receiving.is_filled_by(*bytes));
             let landed = result.map(|bytes| receiving.landed(bytes));
-            self.is_peer_asked = false;
+            self.is_peer_checked = false;
             let mut goes_on = self.take_in(context, &mut receiving, landed);
             self.take_requests(context, device, requests);
             goes_on = goes_on && self.take_waiting(context, device, &mut receiving, requests);
             // Data counts as recent again only when the socket is empty and the client is still connected.
-            self.is_prompt |= !was_full && !self.has_left && receiving.waiting() == 0;
+            self.is_recent |= !was_full && !self.has_left && receiving.waiting() == 0;
             receives += 1;
             // A receive that came back short has emptied the socket.
             receiving.poll_first = !was_full;
@@ -428,20 +428,20 @@ impl Stream {
         receiving.filled += bytes;
         let payload_length = match plan_of(receiving) {
             Plan::Protocol => 0,
-            Plan::Payload => receiving.landings[0].len(),
+            Plan::Payload => receiving.destinations[0].len(),
         };
         if receiving.filled < payload_length {
             return true;
         }
-        let mut landings = std::mem::take(&mut receiving.landings).into_iter();
+        let mut destinations = std::mem::take(&mut receiving.destinations).into_iter();
         let filled = std::mem::take(&mut receiving.filled);
         if payload_length > 0
-            && let Some(payload) = landings.next()
+            && let Some(payload) = destinations.next()
         {
             self.session.received_payload(payload.into_bytes());
         }
         let protocol_length = filled - payload_length;
-        if let Some(Landing::Heap(protocol)) = landings.next() {
+        if let Some(Destination::Heap(protocol)) = destinations.next() {
             if protocol_length > 0 {
                 self.session.received(&protocol[..protocol_length]);
             }
@@ -471,7 +471,7 @@ impl Stream {
         };
         let before = receiving.waiting();
         if before > 0 {
-            self.is_peer_asked = false;
+            self.is_peer_checked = false;
             self.take_waiting(context, device, &mut receiving, requests);
         }
         let is_less = receiving.waiting() < before;
@@ -492,7 +492,7 @@ impl Stream {
             if receiving.waiting() == 0 {
                 return true;
             }
-            let landed = receiving.land_waiting();
+            let landed = receiving.move_read_ahead();
             if !self.take_in(context, receiving, Ok(landed)) {
                 return false;
             }
@@ -504,12 +504,12 @@ impl Stream {
     /// Allocates the buffers that the session asks for, unless a receive is half done. False if the session wants
     /// nothing, or there is no memory.
     fn plan(&mut self, context: &Context, receiving: &mut Receiving) -> bool {
-        if !receiving.landings.is_empty() {
+        if !receiving.destinations.is_empty() {
             return true;
         }
         match self.session.want() {
             Want::Nothing | Want::Bytes(0) => return false,
-            Want::Bytes(length) => receiving.landings.push(self.protocol_landing(length)),
+            Want::Bytes(length) => receiving.destinations.push(self.protocol_destination(length)),
             Want::Payload { length, then } => {
                 let is_light: bool = self.in_flight_bytes + length as u64 <= LIGHT_BYTES_MAX;
                 let purpose: BufferPurpose = if is_light {
@@ -520,25 +520,25 @@ impl Stream {
                 let Some(buffer) = context.pool.allocate(length, purpose) else {
                     return false;
                 };
-                receiving.landings.push(Landing::Pooled(buffer));
+                receiving.destinations.push(Destination::Pooled(buffer));
                 if then > 0 {
-                    receiving.landings.push(self.protocol_landing(then));
+                    receiving.destinations.push(self.protocol_destination(then));
                 }
             }
         }
         true
     }
 
-    fn protocol_landing(&mut self, length: usize) -> Landing {
+    fn protocol_destination(&mut self, length: usize) -> Destination {
         let mut bytes = std::mem::take(&mut self.spare);
         bytes.resize(length.min(PROTOCOL_BYTES_MAX), 0);
-        Landing::Heap(bytes)
+        Destination::Heap(bytes)
     }
 
     /// Submits a receive if the connection may receive. Returns false only if it has to wait for memory.
     fn receive(&mut self, context: &mut Context, device: DeviceId) -> bool {
         if !self.takes_more() {
-            self.is_prompt = false;
+            self.is_recent = false;
             return true;
         }
         let mut receiving = match std::mem::replace(&mut self.receiver, Receiver::UnderWay) {
@@ -552,19 +552,19 @@ impl Stream {
         }
         self.receiver = Receiver::Idle(receiving);
         // While this connection waits for memory, others are served.
-        self.is_prompt = false;
+        self.is_recent = false;
         !matches!(self.session.want(), Want::Payload { .. })
     }
 
     fn take_requests(&mut self, context: &mut Context, device: DeviceId, requests: &mut Vec<(RequestTag, BlockOp)>) {
         self.session.take_requests(requests);
-        if !requests.is_empty() && !self.has_left && !self.is_peer_asked {
+        if !requests.is_empty() && !self.has_left && !self.is_peer_checked {
             self.has_left = socket::has_peer_left(&self.file);
-            self.is_peer_asked = true;
+            self.is_peer_checked = true;
         }
         if self.has_left {
             self.left_behind.append(requests);
-            if self.is_prompt && self.session.has_taken_leave() {
+            if self.is_recent && self.session.has_taken_leave() {
                 requests.append(&mut self.left_behind);
             }
         }
@@ -643,8 +643,8 @@ impl Stream {
 
 /// Tells whether a receive is for a payload, which is always its first buffer.
 fn plan_of(receiving: &Receiving) -> Plan {
-    match receiving.landings.first() {
-        Some(Landing::Pooled(_)) => Plan::Payload,
-        Some(Landing::Heap(_)) | None => Plan::Protocol,
+    match receiving.destinations.first() {
+        Some(Destination::Pooled(_)) => Plan::Payload,
+        Some(Destination::Heap(_)) | None => Plan::Protocol,
     }
 }

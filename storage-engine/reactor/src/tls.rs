@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rustls::ClientConnection;
 
 use crate::buffers::BufferPool;
-use crate::records::{KEY_BYTES_MAX, Sealer};
+use crate::tls_records::{KEY_BYTES_MAX, Sealer};
 
 /// Extra capacity for the TLS handshake's messages, so that encrypting the link's greeting allocates only once.
 const OVERHEAD_BYTES: usize = 2048;
@@ -53,17 +53,17 @@ impl Channel {
     }
 
     /// Whether TLS was started, and the peer has not sent any TLS data yet.
-    pub(crate) fn is_unheard(&self) -> bool {
+    pub(crate) fn awaits_first_record(&self) -> bool {
         matches!(self, Self::Greeting(greeting) if !greeting.has_heard)
     }
 
     /// Whether the TLS key has reached its usage limit.
-    pub(crate) fn is_worn(&self) -> bool {
-        matches!(self, Self::Sealed(sealer) if sealer.is_worn())
+    pub(crate) fn is_exhausted(&self) -> bool {
+        matches!(self, Self::Sealed(sealer) if sealer.is_exhausted())
     }
 
     /// Switches from rustls to the faster record layer, once the peer has accepted the greeting.
-    pub(crate) fn stand(&mut self, bytes_max: u64) -> io::Result<()> {
+    pub(crate) fn establish(&mut self, bytes_max: u64) -> io::Result<()> {
         *self = match std::mem::replace(self, Self::Plain) {
             Self::Greeting(greeting) => Self::Sealed(Box::new(Sealer::new(greeting.connection, bytes_max)?)),
             other => other,

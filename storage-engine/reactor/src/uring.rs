@@ -26,7 +26,7 @@ const FILE_SLOTS: u32 = 4096;
 /// may still use.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
 /// The `user_data` of cancellations, whose completions nobody waits for. No slab key gets that large.
-const NOBODY: u64 = u64::MAX;
+const CANCELLATION: u64 = u64::MAX;
 
 /// An operation that has ended.
 pub(crate) struct Completion<T> {
@@ -130,7 +130,7 @@ impl<T> Ring<T> {
 
     /// Takes a descriptor over, and registers it while there are slots.
     pub(crate) fn adopt(&mut self, descriptor: OwnedFd) -> Rc<RingFile> {
-        self.tidy_files();
+        self.release_closed_files();
         let slot = self.files.take().and_then(|slot| {
             match self
                 .ring
@@ -148,7 +148,7 @@ impl<T> Ring<T> {
     }
 
     /// Empties the slots of files that are closed.
-    pub(crate) fn tidy_files(&mut self) {
+    pub(crate) fn release_closed_files(&mut self) {
         while let Some(slot) = self.files.next_vacated() {
             // A slot that cannot be emptied is never used again.
             if self.ring.submitter().register_files_update(slot, &[-1]).is_ok() {
@@ -223,7 +223,7 @@ impl<T> Ring<T> {
     /// Moves all operations that have ended into `completions`.
     pub(crate) fn reap(&mut self, completions: &mut Vec<Completion<T>>) {
         for entry in self.ring.completion() {
-            if entry.user_data() == NOBODY {
+            if entry.user_data() == CANCELLATION {
                 continue;
             }
             #[expect(
@@ -239,20 +239,20 @@ impl<T> Ring<T> {
     fn cancel_all(&mut self) {
         if self.is_recent {
             let any = opcode::AsyncCancel2::new(CancelBuilder::any()).build();
-            return self.push(any.user_data(NOBODY));
+            return self.push(any.user_data(CANCELLATION));
         }
         self.cancel(|_, _| true);
     }
 
     /// Cancels the selected operations. Each still completes: with `ECANCELED`, or with what it had done by then.
-    pub(crate) fn cancel(&mut self, is_meant: impl Fn(&T, &Operation) -> bool) {
-        let meant = self
+    pub(crate) fn cancel(&mut self, is_selected: impl Fn(&T, &Operation) -> bool) {
+        let selected = self
             .in_flight
             .iter()
-            .filter(|(_, one)| is_meant(&one.tag, &one.operation));
-        let keys: Vec<u64> = meant.map(|(key, _)| key as u64).collect();
+            .filter(|(_, one)| is_selected(&one.tag, &one.operation));
+        let keys: Vec<u64> = selected.map(|(key, _)| key as u64).collect();
         for key in keys {
-            self.push(opcode::AsyncCancel::new(key).build().user_data(NOBODY));
+            self.push(opcode::AsyncCancel::new(key).build().user_data(CANCELLATION));
         }
     }
 

@@ -70,9 +70,9 @@ impl State {
     }
 
     /// Closes the selected sessions. They notice only later and may have writes in flight, so a barrier follows.
-    pub(crate) fn expel(&mut self, is_meant: impl Fn(&Member) -> bool) {
-        if self.members.values().any(&is_meant) {
-            self.members.retain(|_, member| !is_meant(member));
+    pub(crate) fn expel(&mut self, is_selected: impl Fn(&Member) -> bool) {
+        if self.members.values().any(&is_selected) {
+            self.members.retain(|_, member| !is_selected(member));
             self.barrier();
         }
     }

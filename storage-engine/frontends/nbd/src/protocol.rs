@@ -79,7 +79,7 @@ impl Protocol {
     }
 
     /// Whether so much output is waiting that nothing more should be received.
-    pub(crate) fn is_clogged(&self) -> bool {
+    pub(crate) fn is_output_full(&self) -> bool {
         self.output.len() as u64 >= self.limits.bytes_max
     }
 

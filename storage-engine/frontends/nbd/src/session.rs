@@ -136,7 +136,7 @@ impl Session {
 impl FrontendSession for Session {
     fn want(&self) -> Want {
         let want = self.protocol.want();
-        if self.protocol.is_clogged() {
+        if self.protocol.is_output_full() {
             return Want::Nothing;
         }
         match (&self.tls, want) {

@@ -13,7 +13,7 @@ use crate::wire::{DeviceInfo, Parameters, feature, state};
 
 /// How long the kernel may take to notice that the previous server has exited. Before Linux 6.16 it polls every five
 /// seconds.
-const NOTICE_TIME_MAX: Duration = Duration::from_secs(20);
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(20);
 /// The pause between two attempts to open or recover a device.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long the removal of a device waits for its users to close it.
@@ -38,7 +38,7 @@ pub struct Device {
     control: Arc<Mutex<Control>>,
     id: u32,
     /// Whether the device was left by another process. Its requests then wait until the recovery ends.
-    is_found: bool,
+    is_recovered: bool,
 }
 
 /// Checks that the kernel has a usable ublk driver and that this process may use it, and returns its features.
@@ -98,7 +98,7 @@ impl Device {
         let device = Self {
             control: Arc::new(Mutex::new(control)),
             id,
-            is_found: found.is_some(),
+            is_recovered: found.is_some(),
         };
         let file = Arc::new(device.channel()?);
         let (ready, is_ready) = mpsc::channel();
@@ -125,7 +125,7 @@ impl Device {
     /// added.
     fn channel(&self) -> io::Result<File> {
         let path = format!("/dev/ublkc{}", self.id);
-        let deadline = Instant::now() + NOTICE_TIME_MAX;
+        let deadline = Instant::now() + RECOVERY_TIME_MAX;
         loop {
             match OpenOptions::new().read(true).write(true).open(&path) {
                 Err(_) if Instant::now() < deadline => sleep(PAUSE),
@@ -136,7 +136,7 @@ impl Device {
 
     /// Makes the block device available, and returns its path. The kernel reads from the device before this returns.
     pub fn start(&mut self) -> io::Result<PathBuf> {
-        if self.is_found {
+        if self.is_recovered {
             lock(&self.control).end_recovery(self.id)?;
         } else {
             lock(&self.control).start(self.id)?;
@@ -187,7 +187,7 @@ fn add(control: &mut Control, wanted: DeviceSpec) -> io::Result<u32> {
 
 /// Begins the recovery of a device, once the kernel has noticed that its previous server has exited.
 fn recover(control: &mut Control, id: u32) -> io::Result<()> {
-    let deadline = Instant::now() + NOTICE_TIME_MAX;
+    let deadline = Instant::now() + RECOVERY_TIME_MAX;
     loop {
         let is_waiting = control.info(id)?.state == state::QUIESCED;
         let begun = match is_waiting {

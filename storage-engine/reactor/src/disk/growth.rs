@@ -32,7 +32,7 @@ pub fn prepare_growth(path: &Path, id: DiskId, size_bytes: u64) -> Result<(), Di
     match disk.superblock {
         own if own.disk != id => Err(DiskError::size(path, format!("it is not disk {id} any more"))),
         own if own.device_size == size_bytes => Ok(()),
-        _ => disk.make_room(size_bytes).map(drop),
+        _ => disk.reserve_growth(size_bytes).map(drop),
     }
 }
 
@@ -43,13 +43,13 @@ impl Disk {
         if !has_grown(self.superblock.device_size, self.size_bytes) {
             return Ok(());
         }
-        let grown: Superblock = self.make_room(self.size_bytes)?;
+        let grown: Superblock = self.reserve_growth(self.size_bytes)?;
         // Write the second copy first. If the first is then torn, the second is found at the device's new end.
         self.write_copies(grown, [superblock::second_copy_offset(grown.device_size), 0])
     }
 
     /// Allocates a file up to `size_bytes`, and returns the superblock for that size.
-    fn make_room(&self, size_bytes: u64) -> Result<Superblock, DiskError> {
+    fn reserve_growth(&self, size_bytes: u64) -> Result<Superblock, DiskError> {
         let grown: Superblock = self.superblock.grown(size_bytes).ok_or_else(|| {
             let reason = format!(
                 "it was not laid out for {}: empty it, and format it again",
@@ -58,7 +58,7 @@ impl Disk {
             DiskError::size(&self.path, reason)
         })?;
         if !is_block_device(&self.path, &self.file)? {
-            self.check_room(size_bytes)?;
+            self.check_free_space(size_bytes)?;
             reserve(&self.path, &self.file, self.superblock.device_size..size_bytes)?;
             self.file.sync_all().map_err(|source| self.io("flushing", source))?;
         }
@@ -67,7 +67,7 @@ impl Disk {
 
     /// Checks the filesystem's free space beforehand, because a failed `fallocate` keeps what it has allocated and
     /// would leave the filesystem full.
-    fn check_room(&self, size_bytes: u64) -> Result<(), DiskError> {
+    fn check_free_space(&self, size_bytes: u64) -> Result<(), DiskError> {
         let measure = || -> io::Result<(u64, u64)> {
             let space: Statvfs = fstatvfs(&self.file)?;
             Ok((

@@ -31,7 +31,7 @@ use self::unsent::UnsentLimit;
 use crate::context::{Context, Serial, Tag};
 use crate::counters::LinkCounters;
 use crate::files::RingFile;
-use crate::operation::{Connecting, Landing, Operation, Receiving, Sending};
+use crate::operation::{Connecting, Destination, Operation, Receiving, Sending};
 use crate::socket;
 use crate::tls::Channel;
 
@@ -326,7 +326,7 @@ impl Link {
         };
         self.transmit(context, vec![hello.encode()]);
         let mut receiving = Receiving::new(file);
-        receiving.landings.push(Landing::Heap(vec![0; ANSWER_BYTES]));
+        receiving.destinations.push(Destination::Heap(vec![0; ANSWER_BYTES]));
         context
             .ring
             .submit(Tag::Link(self.peer, serial), Operation::Receive(Box::new(receiving)));
@@ -364,7 +364,7 @@ impl Link {
         self.counters
             .bytes_received
             .fetch_add(u64::from(bytes), Ordering::Relaxed);
-        if let Some(Landing::Heap(landed)) = receiving.landings.first()
+        if let Some(Destination::Heap(landed)) = receiving.destinations.first()
             && let Err(error) = self.channel.hear(&landed[..bytes as usize], &mut self.answer)
         {
             return self.fail(context, &error.to_string());
@@ -383,7 +383,7 @@ impl Link {
                 Ok(HelloReply {
                     code: HelloCode::Accepted,
                     ..
-                }) => self.rise(context, serial, file),
+                }) => self.establish(context, serial, file),
                 Ok(HelloReply { code, .. }) => return self.refused(context, code),
                 Err(error) => return self.fail(context, &error.to_string()),
             }
@@ -399,9 +399,9 @@ impl Link {
             .submit(Tag::Link(self.peer, serial), Operation::Receive(receiving));
     }
 
-    fn rise(&mut self, context: &mut Context, serial: Serial, file: Rc<RingFile>) {
+    fn establish(&mut self, context: &mut Context, serial: Serial, file: Rc<RingFile>) {
         let bytes_max = self.target.tls.as_ref().map_or(0, |tls| tls.bytes_max());
-        if let Err(error) = self.channel.stand(bytes_max) {
+        if let Err(error) = self.channel.establish(bytes_max) {
             return self.fail(context, &error.to_string());
         }
         tracing::info!(peer = %self.peer, address = %self.target.address, "the link to a peer is established");
@@ -437,7 +437,7 @@ impl Link {
 
     /// Encodes and sends the next frame: as many messages as its bounds allow.
     fn send_frame(&mut self, context: &mut Context) {
-        if self.channel.is_worn() {
+        if self.channel.is_exhausted() {
             self.fail(context, "its keys have reached their usage limit: reconnecting");
             self.state = State::Waiting { until: context.now };
             return;
@@ -501,7 +501,7 @@ impl Link {
     /// Handles a closed or broken connection. A peer without TLS closes it without a reply, which may trigger the
     /// plaintext fallback.
     fn ended(&mut self, context: &mut Context, reason: &str) {
-        if !self.channel.is_unheard() {
+        if !self.channel.awaits_first_record() {
             return self.fail(context, reason);
         }
         let may_be_plain = self.target.tls.as_ref().is_some_and(|tls| tls.may_be_plain());

@@ -184,7 +184,7 @@ fn cross(certified: Option<&Certified>) {
 }
 
 #[test]
-fn a_link_whose_keys_have_encrypted_enough_is_made_anew() {
+fn a_link_whose_keys_have_encrypted_enough_reconnects() {
     let (bench, certified) = (Bench::new(), Certified::new());
     let (events, sent) = mpsc::channel();
     let peers = Arc::new(Mutex::new(Vec::new()));

@@ -184,7 +184,7 @@ fn only_who_took_its_leave_is_waited_for() {
 
 #[test]
 fn while_a_read_is_decrypted_the_others_are_served() {
-    if std::thread::available_parallelism().is_ok_and(|processors| processors.get() == 1) {
+    if std::thread::available_parallelism().is_ok_and(|cpus| cpus.get() == 1) {
         return cairn_skip::skip("with one CPU there is no other thread that decrypts");
     }
     let bench = Bench::new();

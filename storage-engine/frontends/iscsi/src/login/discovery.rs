@@ -78,11 +78,11 @@ impl Housekeeping {
 
     fn answer(&self, asked: &Text) -> Text {
         let mut answers = Text::default();
-        let is_meant = |target: &&ListedTarget| {
+        let is_selected = |target: &&ListedTarget| {
             let which: Option<&str> = asked.get("SendTargets");
             which.is_some_and(|which| ["All", ""].contains(&which) || which.eq_ignore_ascii_case(&target.name))
         };
-        for target in self.targets.iter().filter(is_meant) {
+        for target in self.targets.iter().filter(is_selected) {
             answers.push("TargetName", &target.name);
             for (address, tag) in &target.portals {
                 answers.push("TargetAddress", format!("{address},{tag}"));
@@ -115,8 +115,8 @@ impl Discovery {
     pub fn receive(&mut self, pdu: &Pdu, output: &mut Vec<Bytes>) -> bool {
         let is_admitted: bool = self.writer.admit(&pdu.header);
         self.writer.open_window(0);
-        let goes_on: bool = !is_admitted || self.housekeeping.receive(pdu, &mut self.writer);
+        let stays_open: bool = !is_admitted || self.housekeeping.receive(pdu, &mut self.writer);
         self.writer.take(output);
-        goes_on
+        stays_open
     }
 }

@@ -97,11 +97,11 @@ pub(crate) fn decode(request: &Request<'_>) -> (Class, Result<Step, Sense>) {
     const NACA: u8 = 0x04;
     let opcode: u8 = request.cdb[0];
     match find(opcode, request.field(1..2) & 0x1f) {
-        Some((usage, class, handler)) if request.is_for_the_disk || *class == Class::Always => (
+        Some((usage, class, handler)) if request.is_lun_0 || *class == Class::Always => (
             *class,
             require(request.cdb[usage.len() - 1] & NACA == 0).and_then(|()| handler(request)),
         ),
-        _ if !request.is_for_the_disk => (Class::Always, Err(Sense::NO_SUCH_LUN)),
+        _ if !request.is_lun_0 => (Class::Always, Err(Sense::NO_SUCH_LUN)),
         _ if has_actions(opcode) => (Class::Always, Err(Sense::INVALID_FIELD)),
         _ => (Class::Always, Err(Sense::INVALID_OPCODE)),
     }

@@ -16,11 +16,11 @@ use crate::limits::{BURST_BYTES_MAX, TRANSFER_BYTES_MAX};
 pub(super) fn inquiry(request: &Request<'_>) -> Result<Step, Sense> {
     let mut data: Vec<u8> = match (request.cdb[1] & 3, request.cdb[2]) {
         (0, 0) => standard(request),
-        (1, _) if !request.is_for_the_disk => return Err(Sense::NO_SUCH_LUN),
+        (1, _) if !request.is_lun_0 => return Err(Sense::NO_SUCH_LUN),
         (1, code) => with_length(&[0, code], 2, &page(request, code)?),
         _ => return Err(Sense::INVALID_FIELD),
     };
-    if !request.is_for_the_disk {
+    if !request.is_lun_0 {
         data[0] = 0x7f;
     }
     Ok(Step::data(data, request.field(3..5)))

@@ -26,7 +26,7 @@ pub(super) fn capacity_16(request: &Request<'_>) -> Result<Step, Sense> {
 /// Sense data is always delivered with its status (autosense), so REQUEST SENSE never finds any pending.
 pub(super) fn request_sense(request: &Request<'_>) -> Result<Step, Sense> {
     require(request.cdb[1] & 1 == 0)?;
-    let sense: Sense = if request.is_for_the_disk {
+    let sense: Sense = if request.is_lun_0 {
         Sense::NONE
     } else {
         Sense::NO_SUCH_LUN

@@ -118,7 +118,7 @@ pub(super) fn locate(lba: u64, sectors: u64, size_bytes: u64) -> Result<u64, Sen
 /// A command, and the disk as its session sees it.
 pub(crate) struct Request<'a> {
     pub(crate) cdb: [u8; 16],
-    pub(crate) is_for_the_disk: bool,
+    pub(crate) is_lun_0: bool,
     /// The bytes that the initiator is prepared to send.
     pub(crate) offered: u32,
     pub(crate) size_bytes: u64,

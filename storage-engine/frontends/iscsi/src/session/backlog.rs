@@ -28,7 +28,7 @@ impl Backlog {
         }
     }
 
-    pub(super) const fn goes_first(&self, now: u64) -> bool {
+    pub(super) const fn has_priority(&self, now: u64) -> bool {
         now - self.cleared_at >= OVERTAKING_TICKS
     }
 

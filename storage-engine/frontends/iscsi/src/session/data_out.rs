@@ -201,7 +201,7 @@ impl Session {
         if self.due.is_empty() {
             return;
         }
-        let (burst_bytes, expected_max): (u32, u32) = match self.backlog.goes_first(self.ticks) {
+        let (burst_bytes, expected_max): (u32, u32) = match self.backlog.has_priority(self.ticks) {
             true => (self.login.burst_bytes.min(SEGMENT_BYTES_MAX), 1),
             false => (self.login.burst_bytes, EXPECTED_BYTES_MAX),
         };

@@ -43,7 +43,7 @@ impl Session {
         }
         let mut response = Response::Complete;
         match request.flags() & 0x7f {
-            ABORT_TASK..=LOGICAL_UNIT_RESET if !request.is_for_the_disk() => {
+            ABORT_TASK..=LOGICAL_UNIT_RESET if !request.is_lun_0() => {
                 return self.answer(request, Response::NoSuchLun);
             }
             ABORT_TASK => {

@@ -207,8 +207,8 @@ impl Session {
             }
             _ => {
                 self.writer.open_window(self.tasks.len());
-                let goes_on: bool = self.housekeeping.receive(&pdu, &mut self.writer);
-                goes_on.then_some(()).ok_or("the initiator logged out")
+                let stays_open: bool = self.housekeeping.receive(&pdu, &mut self.writer);
+                stays_open.then_some(()).ok_or("the initiator logged out")
             }
         }
     }
@@ -237,7 +237,7 @@ impl Session {
         }
         let (class, first) = scsi::decode(&Request {
             cdb: header.bytes(32),
-            is_for_the_disk: header.is_for_the_disk(),
+            is_lun_0: header.is_lun_0(),
             offered: task.data.offered,
             size_bytes: self.size_bytes,
             export: &self.export,

@@ -85,7 +85,7 @@ impl Header {
     }
 
     /// Whether the PDU addresses LUN 0, the only one, in peripheral or flat addressing.
-    pub fn is_for_the_disk(&self) -> bool {
+    pub fn is_lun_0(&self) -> bool {
         matches!(self.bytes(8), [0 | 0x40, 0, 0, 0, 0, 0, 0, 0])
     }
 

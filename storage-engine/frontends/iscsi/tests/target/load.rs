@@ -229,7 +229,7 @@ fn the_pipeline_of_reads_grows_on_a_fast_link_and_shrinks_on_a_slow_one() {
 }
 
 #[test]
-fn data_gives_way_to_a_backlog_of_requests_until_a_round_trip_brings_none() {
+fn data_yields_to_a_backlog_of_requests_until_a_round_trip_brings_none() {
     let (unit, mut disk): (Arc<Unit>, Disk) = (unit(), Disk::new());
     let mut initiator: Initiator = ready(&unit, "a", &mut disk);
     pass(&unit, &mut initiator, OVERTAKING_TICKS);

@@ -3,7 +3,7 @@
 //! It requests exactly the bytes of one message at a time, and so never reads beyond the option that starts TLS or transmission. This
 //! prevents plaintext injection into a TLS session, and lets the connection be handed over after any message.
 
-mod enter;
+mod export;
 mod options;
 
 use cairn_api::block::{DeviceInfo, Want};
@@ -261,7 +261,7 @@ impl Negotiation {
                 limit: OPTION_SKIP_BYTES_MAX,
             });
         }
-        if let Some((error, text)) = self.refuse_unseen(header) {
+        if let Some((error, text)) = self.reply_by_header(header) {
             if option == option_code::SET_META_CONTEXT {
                 // Even a failed request to change the contexts leaves none selected.
                 self.allocation_for = None;
@@ -288,7 +288,7 @@ impl Negotiation {
     }
 
     /// Returns the reply to an option whose header alone decides it, so that the data need not be buffered.
-    fn refuse_unseen(&self, header: OptionHeader) -> Option<(u32, &'static str)> {
+    fn reply_by_header(&self, header: OptionHeader) -> Option<(u32, &'static str)> {
         let OptionHeader { option, length } = header;
         if let TlsState::Offered { required: true } = self.tls
             && !matches!(option, option_code::STARTTLS | option_code::ABORT)

@@ -2,7 +2,7 @@
 
 use cairn_api::block::BlockError;
 
-use super::judge::Refusal;
+use super::validate::Refusal;
 use crate::wire::{ErrorCode, command};
 
 /// The error reply to a request that the device failed.

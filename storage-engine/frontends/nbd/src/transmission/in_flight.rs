@@ -99,7 +99,7 @@ impl Slots {
     }
 
     /// Whether a request with `cost` bytes of payload fits the in-flight limits. A single request always fits.
-    pub(super) fn has_room(&self, limits: &Limits, cost: u64) -> bool {
+    pub(super) fn has_capacity(&self, limits: &Limits, cost: u64) -> bool {
         let bytes_max = limits.bytes_max.max(PAYLOAD_BYTES_MAX.into());
         let requests_max = usize::from(limits.requests_max.max(1));
         self.len() < requests_max && self.cost + cost <= bytes_max && self.cost < bytes_max

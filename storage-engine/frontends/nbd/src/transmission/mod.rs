@@ -7,14 +7,14 @@
 
 mod error;
 mod in_flight;
-mod judge;
 mod reply;
+mod validate;
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag, Want};
 
 use self::in_flight::{InFlight, Slots};
-use self::judge::{Refusal, RequestStep, Terms};
+use self::validate::{Refusal, RequestStep, Terms};
 use crate::CloseReason;
 use crate::align::AlignedBuffer;
 use crate::limits::{DISCARD_PIECE_BYTES, HEADER_BATCH_RUN, HEADERS_PER_RECEIVE_MAX, Limits};
@@ -115,7 +115,7 @@ impl Transmission {
     pub(crate) fn want(&self) -> Want {
         let header_bytes = self.dialect().request_header_bytes();
         match &self.receiving {
-            Receiving::Header if !self.in_flight.has_room(&self.limits, 0) => Want::Nothing,
+            Receiving::Header if !self.in_flight.has_capacity(&self.limits, 0) => Want::Nothing,
             Receiving::Header => {
                 let headers = if self.run_without_payload < HEADER_BATCH_RUN {
                     1
@@ -205,7 +205,7 @@ impl Transmission {
         let request = Request::decode(header, self.dialect()).map_err(CloseReason::RequestMagic)?;
         self.partial_bytes = 0;
         self.run_without_payload = self.run_without_payload.saturating_add(1);
-        match judge::judge(&request, &self.terms)? {
+        match validate::validate(&request, &self.terms)? {
             RequestStep::Start(work) => self.admit(work),
             RequestStep::ReceiveFilter => self.receiving = Receiving::StatusFilter { request },
             RequestStep::Done => reply::done(output, self.dialect(), &request),
@@ -230,7 +230,7 @@ impl Transmission {
         };
         let request = *request;
         let filter = &self.partial[..self.partial_bytes];
-        let verdict = judge::judge_status_filter(&request, &self.terms, filter);
+        let verdict = validate::validate_status_filter(&request, &self.terms, filter);
         self.partial_bytes = 0;
         self.receiving = Receiving::Header;
         match verdict {
@@ -241,7 +241,7 @@ impl Transmission {
 
     /// Starts a request or the receipt of its payload, or holds the request back if the in-flight limits are reached.
     fn admit(&mut self, work: InFlight) {
-        if !self.in_flight.has_room(&self.limits, work.cost()) {
+        if !self.in_flight.has_capacity(&self.limits, work.cost()) {
             self.receiving = Receiving::Held(work);
         } else if work.request.command == command::WRITE {
             self.run_without_payload = 0;
@@ -316,7 +316,7 @@ impl Transmission {
         }
         reply::completed(output, self.dialect(), &work, result);
         match std::mem::replace(&mut self.receiving, Receiving::Header) {
-            Receiving::Held(held) if self.in_flight.has_room(&self.limits, held.cost()) => {
+            Receiving::Held(held) if self.in_flight.has_capacity(&self.limits, held.cost()) => {
                 self.admit(held);
                 let backlog = std::mem::take(&mut self.backlog);
                 self.received(&backlog, output)

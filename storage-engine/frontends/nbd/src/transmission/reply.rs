@@ -5,7 +5,7 @@ use cairn_api::block::{Allocation, BlockError, BlockReply, ReadPiece, StatusExte
 
 use super::error;
 use super::in_flight::InFlight;
-use super::judge::Refusal;
+use super::validate::Refusal;
 use crate::output::Output;
 use crate::wire::{
     Chunk, Dialect, ErrorCode, Request, allocation, chunk_type, command, encode_chunk_header, encode_error_chunk,
@@ -173,7 +173,7 @@ const fn status_flags(kind: Allocation) -> u32 {
 
 /// Normalizes extents as the protocol requires: drops empty ones, merges equal neighbours, and limits their total
 /// length and their number.
-fn tidy(extents: &[StatusExtent], work: &InFlight) -> Vec<(u64, u32)> {
+fn normalize_extents(extents: &[StatusExtent], work: &InFlight) -> Vec<(u64, u32)> {
     let mut left = work.effect_bytes;
     let mut descriptors: Vec<(u64, u32)> = Vec::with_capacity(extents.len());
     for extent in extents {
@@ -191,7 +191,7 @@ fn tidy(extents: &[StatusExtent], work: &InFlight) -> Vec<(u64, u32)> {
 }
 
 fn status(output: &mut Output, dialect: Dialect, work: &InFlight, extents: &[StatusExtent]) {
-    let descriptors = tidy(extents, work);
+    let descriptors = normalize_extents(extents, work);
     // There are at most `STATUS_EXTENTS_MAX` descriptors, so the count fits.
     let count = u32::try_from(descriptors.len()).unwrap_or(u32::MAX);
     let header = chunk(dialect, &work.request, true);

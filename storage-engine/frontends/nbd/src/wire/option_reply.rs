@@ -24,7 +24,7 @@ pub fn encode_option_reply(buffer: &mut BytesMut, option: u32, kind: u32, data: 
 
 /// `NBD_REP_SERVER`: one export of a list.
 pub fn encode_server(buffer: &mut BytesMut, option: u32, name: &str, description: &str) {
-    let (name, description) = (cut(name), cut(description));
+    let (name, description) = (truncate(name), truncate(description));
     let mut data = length_u32(name.len()).to_be_bytes().to_vec();
     data.put_slice(name.as_bytes());
     data.put_slice(description.as_bytes());
@@ -42,7 +42,7 @@ pub fn encode_info_export(buffer: &mut BytesMut, option: u32, size_bytes: u64, f
 /// `NBD_INFO_NAME` and `NBD_INFO_DESCRIPTION`.
 pub fn encode_info_text(buffer: &mut BytesMut, option: u32, kind: u16, text: &str) {
     let mut data = kind.to_be_bytes().to_vec();
-    data.extend_from_slice(cut(text).as_bytes());
+    data.extend_from_slice(truncate(text).as_bytes());
     encode_option_reply(buffer, option, reply_code::INFO, &data);
 }
 
@@ -56,7 +56,7 @@ pub fn encode_block_size(buffer: &mut BytesMut, option: u32, constraints: [u32; 
 /// `NBD_REP_META_CONTEXT`.
 pub fn encode_context(buffer: &mut BytesMut, option: u32, id: u32, name: &str) {
     let mut data = id.to_be_bytes().to_vec();
-    data.extend_from_slice(cut(name).as_bytes());
+    data.extend_from_slice(truncate(name).as_bytes());
     encode_option_reply(buffer, option, reply_code::META_CONTEXT, &data);
 }
 
@@ -70,7 +70,7 @@ pub fn encode_export_name_reply(buffer: &mut BytesMut, size_bytes: u64, flags: u
 }
 
 /// `text`, shortened at a character boundary to the longest string of the protocol.
-pub(super) fn cut(text: &str) -> &str {
+pub(super) fn truncate(text: &str) -> &str {
     &text[..text.floor_char_boundary(STRING_BYTES_MAX)]
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::option_reply::cut;
+use super::option_reply::truncate;
 use super::{
     Dialect, EXTENDED_REPLY_MAGIC, ErrorCode, REPLY_FLAG_DONE, SIMPLE_REPLY_MAGIC, STRUCTURED_REPLY_MAGIC, chunk_type,
 };
@@ -66,7 +66,7 @@ pub fn encode_hole_chunk(buffer: &mut BytesMut, chunk: Chunk, offset: u64, hole_
 
 /// Encodes an `NBD_REPLY_TYPE_ERROR` chunk with a human-readable message.
 pub fn encode_error_chunk(buffer: &mut BytesMut, chunk: Chunk, error: ErrorCode, message: &str) {
-    let message = cut(message);
+    let message = truncate(message);
     let length = u16::try_from(message.len()).unwrap_or(u16::MAX);
     encode_chunk_header(buffer, chunk, chunk_type::ERROR, 6 + u64::from(length));
     buffer.put_u32(error.number());

@@ -291,7 +291,7 @@ fn a_configuration_that_cannot_work_says_which_file_and_why() {
 }
 
 #[test]
-fn damaged_certificates_say_which_file_and_why() {
+fn corrupt_certificates_say_which_file_and_why() {
     let certificates = Certificates::make();
     let good = certificates.files(true);
     let error = |files: &TlsFiles| TlsServer::load(files).unwrap_err();

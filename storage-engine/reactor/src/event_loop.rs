@@ -56,7 +56,7 @@ pub(crate) struct Parts {
 }
 
 /// The loop and all it owns.
-pub(crate) struct Turner<'a, M> {
+pub(crate) struct EventLoop<'a, M> {
     machine: M,
     observer: &'a mut Observer,
     disk: DiskIo,
@@ -74,7 +74,7 @@ pub(crate) struct Turner<'a, M> {
     effects: Vec<Effect>,
     completions: Vec<Completion<Tag>>,
     /// Whether the core has more work, so that the next iteration must not sleep.
-    goes_on: bool,
+    has_more_work: bool,
     /// When to stop at the latest, once asked to.
     stop_at: Option<Timestamp>,
     failure: Option<Failure>,
@@ -82,7 +82,7 @@ pub(crate) struct Turner<'a, M> {
     context: Context,
 }
 
-impl<'a, M: Machine> Turner<'a, M> {
+impl<'a, M: Machine> EventLoop<'a, M> {
     pub(crate) fn new(parts: Parts, mut machine: M, observer: &'a mut Observer) -> Result<Self, Failure> {
         let Parts {
             ring,
@@ -122,7 +122,7 @@ impl<'a, M: Machine> Turner<'a, M> {
             watchdog: Watchdog::default(),
             effects: Vec::new(),
             completions: Vec::new(),
-            goes_on: false,
+            has_more_work: false,
             stop_at: None,
             failure: None,
             context,
@@ -165,7 +165,7 @@ impl<'a, M: Machine> Turner<'a, M> {
 
     fn turn(&mut self) -> Result<(), Failure> {
         let timeout = self.sleep_time();
-        let goes_on = std::mem::take(&mut self.goes_on);
+        let has_more_work = std::mem::take(&mut self.has_more_work);
         self.context
             .ring
             .wait(timeout)
@@ -177,20 +177,20 @@ impl<'a, M: Machine> Turner<'a, M> {
             self.dispatch(completion);
         }
         self.completions = completions;
-        self.context.ring.tidy_files();
+        self.context.ring.release_closed_files();
         self.links.on_time(&mut self.context);
         // Read the clock again: leases must not be checked against a time before the requests just received.
         self.context.now = clock();
         if self.machine.next_deadline() <= self.context.now {
             self.context.events.push(Event::Tick);
         }
-        if goes_on || !self.context.events.is_empty() {
+        if has_more_work || !self.context.events.is_empty() {
             self.feed();
         }
         self.streams.flush(&mut self.context);
         self.links.flush(&mut self.context);
         self.inbounds.flush(&mut self.context);
-        self.tell_sent();
+        self.report_sent();
         self.disk.flush(&mut self.context);
         self.watchdog.sample(&self.context, self.disk.oldest_starved());
         self.context.counters.turns.fetch_add(1, Ordering::Relaxed);
@@ -199,7 +199,7 @@ impl<'a, M: Machine> Turner<'a, M> {
 
     /// Reports the bytes sent to peers to the core. If that produces effects, the next iteration starts without
     /// sleeping.
-    fn tell_sent(&mut self) {
+    fn report_sent(&mut self) {
         let mut sent = std::mem::take(&mut self.context.sent);
         for (to, bytes) in sent.drain(..) {
             let event = Event::PeerDrained { to, bytes };
@@ -208,7 +208,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         self.context.sent = sent;
         if !self.effects.is_empty() {
             self.carry_out();
-            self.goes_on = true;
+            self.has_more_work = true;
         }
     }
 
@@ -339,7 +339,7 @@ impl<'a, M: Machine> Turner<'a, M> {
 
     /// How long the loop may sleep before its next deadline.
     fn sleep_time(&self) -> Duration {
-        if self.goes_on || !self.context.events.is_empty() {
+        if self.has_more_work || !self.context.events.is_empty() {
             return Duration::ZERO;
         }
         let now = clock();

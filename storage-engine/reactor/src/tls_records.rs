@@ -66,7 +66,7 @@ impl Sealer {
     }
 
     /// Whether the key has encrypted as much as it may.
-    pub(crate) const fn is_worn(&self) -> bool {
+    pub(crate) const fn is_exhausted(&self) -> bool {
         self.left == 0
     }
 
@@ -304,8 +304,8 @@ mod tests {
     fn a_key_is_worn_after_as_much_as_it_may_encrypt() {
         let (mut sealer, _) = pair(10_000);
         sealer.seal(&pool(), &[Bytes::from(vec![0; 9000])]).unwrap();
-        assert!(!sealer.is_worn());
+        assert!(!sealer.is_exhausted());
         sealer.seal(&pool(), &[Bytes::from(vec![0; 1000])]).unwrap();
-        assert!(sealer.is_worn());
+        assert!(sealer.is_exhausted());
     }
 }

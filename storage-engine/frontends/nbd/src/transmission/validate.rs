@@ -53,7 +53,7 @@ pub(super) enum RequestStep {
 }
 
 /// Validates a request by its header. An error closes the connection.
-pub(super) fn judge(request: &Request, terms: &Terms) -> Result<RequestStep, CloseReason> {
+pub(super) fn validate(request: &Request, terms: &Terms) -> Result<RequestStep, CloseReason> {
     let payload = request.payload_bytes(terms.dialect);
     // With extended headers, the protocol demands that an oversized payload closes the connection ("Request message").
     let limit = if terms.dialect == Dialect::Extended {
@@ -70,7 +70,7 @@ pub(super) fn judge(request: &Request, terms: &Terms) -> Result<RequestStep, Clo
     }
     Ok(match request.command {
         command::DISC => RequestStep::Disconnect,
-        command::BLOCK_STATUS if payload > 0 => judge_filtered_status(request, terms, payload),
+        command::BLOCK_STATUS if payload > 0 => validate_filtered_status(request, terms, payload),
         _ => match check(request, terms) {
             Ok(None) => RequestStep::Done,
             Ok(Some(work)) => RequestStep::Start(work),
@@ -166,7 +166,7 @@ fn too_long(length: u64) -> String {
 }
 
 /// A block status request with a payload, which only extended headers allow.
-fn judge_filtered_status(request: &Request, terms: &Terms, payload: u64) -> RequestStep {
+fn validate_filtered_status(request: &Request, terms: &Terms, payload: u64) -> RequestStep {
     let refuse = |refusal| RequestStep::Refuse {
         refusal,
         discard: payload,
@@ -185,7 +185,7 @@ fn judge_filtered_status(request: &Request, terms: &Terms, payload: u64) -> Requ
 }
 
 /// Validates a block status request by its payload, which is [`STATUS_FILTER_BYTES`] long.
-pub(super) fn judge_status_filter(request: &Request, terms: &Terms, filter: &[u8]) -> Result<InFlight, Refusal> {
+pub(super) fn validate_status_filter(request: &Request, terms: &Terms, filter: &[u8]) -> Result<InFlight, Refusal> {
     let (length, id) = match filter.split_first_chunk::<8>() {
         Some((length, id)) => (u64::from_be_bytes(*length), id),
         None => (0, filter),
