@@ -31,7 +31,9 @@ impl From<&Volume> for VolumeSpec {
 }
 
 impl From<VolumeTerms> for VolumeSpec {
-    fn from(terms: VolumeTerms) -> Self {
+    fn from(mut terms: VolumeTerms) -> Self {
+        terms.zones.sort();
+        terms.zones.dedup();
         Self {
             tenant: Some(terms.tenant),
             zones: Some(terms.zones),
@@ -46,6 +48,24 @@ impl From<VolumeTerms> for VolumeSpec {
 }
 
 impl VolumeSpec {
+    /// The settings in the plain fields of a creation request. A field that is zero, empty or absent names no setting.
+    pub fn from_fields(request: &CreateVolumeRequest) -> Self {
+        let limits: VolumeLimits = request.limits.unwrap_or_default();
+        let text = |text: &String| (!text.is_empty()).then(|| text.clone());
+        Self {
+            size_bytes: Some(request.size_bytes).filter(|bytes| *bytes > 0),
+            pool: text(&request.pool),
+            replicas: Some(request.replicas).filter(|count| *count > 0),
+            spread: request.strict_spread.then_some(true),
+            encrypted: request.encrypted.then_some(true),
+            key_name: text(&request.key_name),
+            iops: (limits.iops > 0).then_some(Some(limits.iops)),
+            bandwidth: (limits.bytes_per_s > 0).then_some(Some(limits.bytes_per_s)),
+            burst_ms: limits.burst_ms,
+            ..request.terms.clone().map(Self::from).unwrap_or_default()
+        }
+    }
+
     /// A volume's settings, with no limit where it follows these defaults of its tenant. Those belong to the quota, and change with it.
     pub fn without_default_limits(volume: &Volume, iops: u64, bytes_per_s: u64) -> Self {
         let all: Self = Self::from(volume);
@@ -90,21 +110,6 @@ impl VolumeSpec {
                 inherited: inherited.texts().collect(),
             }),
             ..CreateVolumeRequest::default()
-        }
-    }
-
-    /// Like [`Self::creation`], but a setting that has a field of its own is in that, too. The engine plans a volume from those fields.
-    pub fn creation_with_fields(&self, name: &str) -> CreateVolumeRequest {
-        CreateVolumeRequest {
-            size_bytes: self.size_bytes.unwrap_or_default(),
-            pool: self.pool.clone().unwrap_or_default(),
-            replicas: self.replicas.unwrap_or_default(),
-            strict_spread: self.spread.unwrap_or_default(),
-            encrypted: self.encrypted.unwrap_or_default(),
-            key_name: self.key_name.clone().unwrap_or_default(),
-            limits: self.limits(),
-            terms: Some(self.terms()),
-            ..self.creation(name, &Self::default())
         }
     }
 

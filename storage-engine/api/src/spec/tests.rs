@@ -102,3 +102,32 @@ fn the_reference_has_every_setting() {
     }
     crate::reference_pages::require_table("volume-settings.md", &table);
 }
+
+#[cfg(feature = "grpc")]
+#[test]
+fn the_plain_fields_of_a_creation_name_only_what_they_set() {
+    use crate::control::{CreateVolumeRequest, VolumeLimits, VolumeTerms};
+
+    assert!(VolumeSpec::from_fields(&CreateVolumeRequest::default()).is_empty());
+    let request = CreateVolumeRequest {
+        size_bytes: 1 << 30,
+        replicas: 2,
+        pool: "fast".to_owned(),
+        strict_spread: true,
+        encrypted: true,
+        key_name: "k".to_owned(),
+        limits: Some(VolumeLimits {
+            iops: 500,
+            bytes_per_s: 0,
+            burst_ms: Some(0),
+        }),
+        terms: Some(VolumeTerms {
+            zones: ["b", "a", "b"].map(str::to_owned).into(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let named = "size=1Gi replicas=2 pool=fast spread=strict encrypted=true key-name=k iops=500 burst=0s zones=a,b \
+        tenant= locality=preferred cold-pool= cold-after=0s sleep-target= sleep-after=0s";
+    assert_eq!(Ok(VolumeSpec::from_fields(&request)), parse(named));
+}

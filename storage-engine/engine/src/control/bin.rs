@@ -9,12 +9,9 @@ use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::limits::BIN_S_DEFAULT;
 use cairn_api::notes::{self, COPY, COPY_LEASE};
 use cairn_api::reason::Reason;
-use cairn_api::spec::VolumeSpec;
 use cairn_api::state::Operation;
 use cairn_catalogue::limits::check_new_name;
-use cairn_catalogue::{
-    Binned, Catalogue, Command, Item, Protection, UndoCommand, Update, VolumeKey, VolumeRecord, decide,
-};
+use cairn_catalogue::{Binned, Catalogue, Command, Item, Protection, UndoCommand, VolumeKey, VolumeRecord, decide};
 use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
@@ -209,7 +206,7 @@ pub(super) async fn undelete(
         decide(&catalogue, &command).map_err(route::refuse)?;
         if volume.name != request.name {
             // A copy knows its members by name, and would take a renamed one for another member.
-            label(engine, volume, notes::leaving(copy)).await?;
+            update::label(engine, volume.group, notes::leaving(copy)).await?;
         } else if let Some(lease) = COPY_LEASE.text(&volume.policy.labels) {
             return undelete_leased(engine, &catalogue, volume, &command, lease).await;
         }
@@ -235,7 +232,12 @@ async fn undelete_leased(
     }
     engine.meta.execute(command).await?;
     engine.signals.wake();
-    label(engine, volume, [(COPY_LEASE.key().to_owned(), lease.to_owned())].into()).await?;
+    update::label(
+        engine,
+        volume.group,
+        [(COPY_LEASE.key().to_owned(), lease.to_owned())].into(),
+    )
+    .await?;
     Ok(api::UndeleteReply {})
 }
 
@@ -246,18 +248,9 @@ pub(super) async fn leave_copy(engine: &Engine, request: api::LeaveCopyRequest) 
     let is_member =
         |own: &&VolumeRecord| own.binned.is_some() && COPY.text(&own.policy.labels) == Some(request.copy.as_str());
     for volume in Vec::from_iter(named.filter(is_member)) {
-        label(engine, volume, notes::leaving(&request.copy)).await?;
+        update::label(engine, volume.group, notes::leaving(&request.copy)).await?;
     }
     Ok(api::LeaveCopyReply {})
-}
-
-async fn label(engine: &Engine, volume: &VolumeRecord, labels: BTreeMap<String, String>) -> Result<(), Status> {
-    let change: VolumeSpec = VolumeSpec {
-        labels,
-        ..VolumeSpec::default()
-    };
-    let update: Update = Update::new(volume.group, &volume.policy.terms, &change);
-    update::commit(engine, &update, api::Actor::Cairn).await
 }
 
 /// On the meta leader.

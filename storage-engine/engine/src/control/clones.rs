@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId};
-use cairn_api::limits::VolumeLimits;
 use cairn_api::reason::Reason;
 use cairn_api::reserved::Owner;
 use cairn_api::state::Operation;
@@ -12,16 +11,17 @@ use cairn_catalogue::commands::clones::check_same;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::limits::{check_limits, check_volume};
 use cairn_catalogue::planner::admission;
-use cairn_catalogue::{Catalogue, SnapshotPhase, Source, VolumeRecord};
+use cairn_catalogue::{Catalogue, SnapshotPhase, Source, VolumePolicy, VolumeRecord};
 use tonic::Status;
 
 use super::admission::{Turn, rejected};
 use super::diff;
 use super::encryption::DataKey;
-use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
+use super::new_volume::{Creation, NewVolume, writable_bytes};
+use super::wanted_volume::WantedVolume;
 use crate::clock::now_unix_s;
 use crate::peers::route::refuse;
-use crate::peers::{convert, lookup, pools, volume_state};
+use crate::peers::{lookup, pools, volume_state};
 use crate::state::Engine;
 
 /// What is asked for, with what the source says where the request does not.
@@ -29,22 +29,22 @@ struct AskedClone {
     source: Source,
     size_bytes: u64,
     replicas: usize,
-    limits: VolumeLimits,
 }
 
 impl AskedClone {
-    fn new(catalogue: &Catalogue, request: &api::CreateVolumeRequest, volume: &VolumeRecord) -> Result<Self, Status> {
+    fn new(catalogue: &Catalogue, wanted: &WantedVolume<'_>, volume: &VolumeRecord) -> Result<Self, Status> {
+        let WantedVolume { request, spec, .. } = wanted;
         let snapshot = match request.source_snapshot.as_str() {
             "" => None,
             name => Some(lookup::snapshot(catalogue, volume, name)?),
         };
-        if request.encrypted && volume.encryption.is_none() {
+        if spec.encrypted == Some(true) && volume.encryption.is_none() {
             return Err(Status::failed_precondition(format!(
                 "volume '{}' is not encrypted, and a clone shares its blocks: create an encrypted volume and copy to it",
                 volume.name
             )));
         }
-        if volume.encryption.is_none() && !request.key_name.is_empty() {
+        if volume.encryption.is_none() && wanted.key_name().is_some() {
             return Err(Status::invalid_argument(format!(
                 "key_name is for a clone of an encrypted volume, and '{}' is none",
                 volume.name
@@ -56,10 +56,9 @@ impl AskedClone {
             snapshot: snapshot.map(|snapshot| snapshot.id),
             created_unix_s: now_unix_s(),
         };
-        let replicas = match request.replicas {
-            0 => volume.shape().data,
-            count => usize::try_from(count).unwrap_or(usize::MAX),
-        };
+        let replicas = spec
+            .replicas
+            .map_or_else(|| volume.shape().data, |count| count as usize);
         if replicas != volume.shape().data && replicas != volume.replicas_wanted() {
             return Err(Status::invalid_argument(format!(
                 "replicas is {replicas}, and a clone has as many as its source: volume '{}' has {}",
@@ -70,21 +69,16 @@ impl AskedClone {
         // Who does not name a size, and asks again after the source has grown, means the clone that is there.
         let existing = catalogue.volume_by_name(&request.name);
         let existing = existing.filter(|existing| check_same(existing, Some(&source)).is_ok());
-        let size_bytes = match request.size_bytes {
-            0 => match (existing, snapshot) {
-                (Some(existing), _) => existing.size_bytes,
-                (None, Some(snapshot)) => snapshot.size_bytes,
-                (None, None) => volume.size_bytes,
-            },
-            size_bytes => size_bytes,
-        };
-        let limits = convert::limits(request.limits.as_ref());
-        check_limits(&limits).map_err(refuse)?;
+        let size_bytes = spec
+            .size_bytes
+            .or(existing.map(|existing| existing.size_bytes))
+            .or(snapshot.map(|snapshot| snapshot.size_bytes))
+            .unwrap_or(volume.size_bytes);
+        check_limits(&wanted.limits).map_err(refuse)?;
         Ok(Self {
             source,
             size_bytes,
             replicas,
-            limits,
         })
     }
 }
@@ -110,11 +104,8 @@ async fn admit_content(
 }
 
 /// What is to be made of the source that a request names, or the clone that is there already.
-pub(super) async fn plan(
-    engine: &Arc<Engine>,
-    turn: &Turn<'_>,
-    request: &api::CreateVolumeRequest,
-) -> Result<Creation, Status> {
+pub(super) async fn plan(engine: &Arc<Engine>, turn: &Turn<'_>, wanted: &WantedVolume<'_>) -> Result<Creation, Status> {
+    let WantedVolume { request, spec, .. } = wanted;
     let catalogue: &Catalogue = &turn.catalogue;
     let volume = match request.source_snapshot.as_str() {
         "" => lookup::volume(catalogue, &request.source_volume)?,
@@ -130,22 +121,22 @@ pub(super) async fn plan(
             volume.name
         )));
     }
-    pools::check_same(catalogue, volume.group, &request.pool)?;
-    let asked = AskedClone::new(catalogue, request, volume)?;
+    pools::check_same(catalogue, volume.group, wanted.pool())?;
+    let asked = AskedClone::new(catalogue, wanted, volume)?;
     if asked.size_bytes > 0 {
         check_volume(&request.name, asked.size_bytes, asked.replicas).map_err(refuse)?;
     }
-    let key_name = Some(request.key_name.as_str()).filter(|name| !name.is_empty());
-    let wanted = match volume.encryption {
-        Some(_) => WantedEncryption::Encrypted(key_name),
+    let encryption = match volume.encryption {
+        Some(_) => WantedEncryption::Encrypted(wanted.key_name()),
         None => WantedEncryption::Plain,
     };
-    let shape = VolumeShape {
-        size_bytes: asked.size_bytes,
-        replicas: asked.replicas,
-        limits: asked.limits,
-    };
-    if let Some(group) = existing(catalogue, &request.name, shape, wanted, Some(&asked.source))? {
+    if let Some(group) = wanted.existing(
+        catalogue,
+        asked.size_bytes,
+        asked.replicas,
+        encryption,
+        Some(&asked.source),
+    )? {
         return Ok(Creation::Exists(group));
     }
     admit_content(engine, catalogue, request).await?;
@@ -156,18 +147,25 @@ pub(super) async fn plan(
     // A clone reads its source's blocks from the same disks.
     let places: Vec<(NodeId, DiskId)> = volume.replicas.iter().map(|one| (one.node, one.disk)).collect();
     tracing::info!(clone = request.name, of = volume.name, "a clone is asked for");
+    let key: Option<DataKey> = DataKey::of_clone(catalogue, volume, wanted.key_name())?;
+    let mut policy = VolumePolicy {
+        settled_pool: Some(catalogue.pool_of(volume).to_owned()),
+        replicas: u32::try_from(volume.replicas_wanted()).ok(),
+        // A request that leaves the replica count to the source also leaves it the spread.
+        is_strict: spec
+            .spread
+            .unwrap_or(spec.replicas.is_none() && volume.policy.is_strict),
+        ..wanted.policy()?
+    };
+    policy.tier.warm_pool.clone_from(&volume.policy.tier.warm_pool);
     Ok(Creation::New(Box::new(NewVolume {
         name: request.name.clone(),
         size_bytes: asked.size_bytes,
         writable_bytes: writable_bytes(&turn.seen, &places, asked.size_bytes),
         places,
-        pool: catalogue.pool_of(volume).to_owned(),
-        warm_pool: volume.policy.tier.warm_pool.clone(),
-        replicas: volume.replicas_wanted(),
-        // Whoever leaves the count to the source leaves it the spread, too.
-        is_strict: request.replicas == 0 && volume.policy.is_strict,
-        limits: asked.limits,
-        key: DataKey::of_clone(catalogue, volume, key_name)?,
+        limits: wanted.limits,
+        key,
+        policy,
         source: Some(asked.source),
     })))
 }

@@ -1,13 +1,12 @@
 //! Volume creation, in order: validate the request, look for the volume that it has created already, choose the disks, wrap the data
 //! key, commit the record, and wait until the volume serves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, RequestId};
-use cairn_api::limits::VolumeLimits;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use cairn_catalogue::commands::encryption::WantedEncryption;
@@ -18,8 +17,7 @@ use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::without_room_for;
 use cairn_catalogue::{
-    Catalogue, Command, ExplicitLimits, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source,
-    Terms, Tier, Update, VolumePhase, VolumePolicy,
+    Catalogue, Command, Outcome, PlannedEncryption, Refusal, ReplicaRecord, Source, VolumePhase, VolumePolicy,
 };
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
@@ -27,9 +25,9 @@ use tonic::Status;
 
 use super::admission::{self, Trial, Turn};
 use super::encryption::{self, DataKey};
-use super::inheritance::{self, Resolved};
-use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::{clones, freeze, hung, moves, overcommit, points, restore, settings, terms};
+use super::new_volume::{Creation, NewVolume, writable_bytes};
+use super::wanted_volume::WantedVolume;
+use super::{clones, freeze, hung, overcommit, points, restore, update};
 use crate::meta::group::MetaError;
 use crate::peers::quorum;
 use crate::peers::route::refuse;
@@ -48,82 +46,60 @@ const LATE_PAUSE: Duration = Duration::from_millis(250);
 const RACES_MAX: u32 = 16;
 
 /// On the meta leader: makes the volume that is asked for, unless it is there.
-pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
+pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
     let id: Option<RequestId> = requests::admit_volume(engine, &request).await?;
-    let sent: Option<api::VolumeLimits> = request.limits;
-    let Resolved { named, all } = inheritance::resolve(engine, &mut request).await?;
-    // The next step adds the tenant's default limits to the request.
-    let explicit: ExplicitLimits = explicit_limits(engine, &request);
-    let terms: Terms = terms::of_creation(engine, &mut request).await?;
+    let wanted = WantedVolume::new(engine, &*engine.meta.barrier().await?, &request)?;
     if request.keep_source {
-        keep_source(engine, &request, terms.clone(), &all).await?;
+        keep_source(engine, &wanted).await?;
     }
-    let (plan, turn): (Creation, Option<Turn<'_>>) = plan_any(engine, &request).await?;
+    let (plan, turn): (Creation, Option<Turn<'_>>) = plan_any(engine, &wanted).await?;
     let (group, is_strict, writable_bytes) = match plan {
         Creation::Exists(group) => {
             // Another request may have created it since the name was admitted.
             id.map_or(Ok(()), |id| check_request(&engine.meta.view(), &request.name, id))
                 .map_err(refuse)?;
-            inheritance::check_same(&engine.meta.view(), group, &named)?;
-            terms::check_same(&engine.meta.view(), group, &terms)?;
-            settings::grant_limits(engine, group, named.limits().or(sent)).await?;
-            (group, false, None)
+            wanted.check_settings(&engine.meta.view(), group)?;
+            update::mark_limits_explicit(engine, group, &wanted.named).await?;
+            (group, wanted.spec.spread == Some(true), None)
         }
-        Creation::New(mut volume) => {
-            volume.is_strict = all.spread.unwrap_or(volume.is_strict || request.strict_spread);
-            let mut policy: VolumePolicy = policy(&volume, terms, &all, request.restore_bytes)?;
-            policy.explicit = explicit;
-            if !request.source_backup.is_empty() {
-                policy.labels.extend(restore::first_deadline());
-            }
-            let group: GroupId = Box::pin(record(engine, &volume, &policy, id, request.actor())).await?;
-            (group, volume.is_strict, volume.writable_bytes)
+        Creation::New(volume) => {
+            let group: GroupId = Box::pin(record(engine, &volume, id, request.actor())).await?;
+            (group, volume.policy.is_strict, volume.writable_bytes)
         }
     };
     drop(turn);
-    if request.strict_spread || is_strict {
-        moves::set_policy(
-            engine,
-            group,
-            PolicyChange {
-                is_strict: Some(true),
-                ..PolicyChange::default()
-            },
-        )
-        .await?;
+    // A volume that an earlier or concurrent request has created may lack the strict spread.
+    if is_strict {
+        let strict = VolumeSpec {
+            spread: Some(true),
+            ..VolumeSpec::default()
+        };
+        update::set(engine, group, &strict, api::Actor::Unspecified).await?;
+        engine.planning.lock_planner().await.plan_soon();
     }
     engine.signals.wake();
     Ok(api::Volume {
         writable_bytes: writable_bytes.unwrap_or(0),
-        settings_applied: !named.is_empty() || !all.is_empty(),
+        settings_applied: request.settings.is_some() && !wanted.spec.is_empty(),
         ..until_it_serves(engine, group).await?
     })
-}
-
-/// Which limits the request sets itself, if all engines can record that.
-fn explicit_limits(engine: &Engine, request: &api::CreateVolumeRequest) -> ExplicitLimits {
-    let is_recorded: bool = settings::records_explicit_limits(engine);
-    let limits: VolumeLimits = convert::limits(request.limits.as_ref());
-    ExplicitLimits {
-        iops: is_recorded && limits.iops.is_some(),
-        bytes_per_s: is_recorded && limits.bytes_per_s.is_some(),
-    }
 }
 
 /// The plan for the kind of volume that is asked for, with the turn if that copies data.
 async fn plan_any<'a>(
     engine: &'a Arc<Engine>,
-    request: &api::CreateVolumeRequest,
+    wanted: &WantedVolume<'_>,
 ) -> Result<(Creation, Option<Turn<'a>>), Status> {
+    let request: &api::CreateVolumeRequest = wanted.request;
     if !request.source_backup.is_empty() {
         let source: Source = restore::source(request)?;
         let turn: Turn<'a> = admission::turn(engine).await?;
-        Ok((plan(engine, request, Some((source, &turn))).await?, Some(turn)))
+        Ok((plan(engine, wanted, Some((source, &turn))).await?, Some(turn)))
     } else if !request.source_volume.is_empty() {
         let turn: Turn<'a> = admission::turn(engine).await?;
-        Ok((clones::plan(engine, &turn, request).await?, Some(turn)))
+        Ok((clones::plan(engine, &turn, wanted).await?, Some(turn)))
     } else if request.source_snapshot.is_empty() {
-        Ok((plan(engine, request, None).await?, None))
+        Ok((plan(engine, wanted, None).await?, None))
     } else {
         let reason = "source_snapshot is a snapshot of source_volume, which is missing";
         Err(Status::invalid_argument(reason))
@@ -134,14 +110,13 @@ async fn plan_any<'a>(
 async fn record(
     engine: &Arc<Engine>,
     volume: &NewVolume,
-    policy: &VolumePolicy,
     id: Option<RequestId>,
     actor: api::Actor,
 ) -> Result<GroupId, Status> {
     let create = Box::pin(async {
         let _admitted = admit_size(engine, volume, actor).await?;
         commit(engine, &volume.name, volume.key.as_ref(), |key| {
-            requests::marked(volume.command(key, policy), id)
+            requests::marked(volume.command(key), id)
         })
         .await
     });
@@ -150,7 +125,7 @@ async fn record(
     };
     // Kubernetes repeats a refused request for ever, which must not stop the source's writers each time.
     let catalogue: Arc<Catalogue> = engine.meta.view();
-    try_out(engine, &catalogue, volume, policy, actor).await?;
+    try_out(engine, &catalogue, volume, actor).await?;
     freeze::around_clone(engine, source, create).await
 }
 
@@ -159,7 +134,6 @@ async fn try_out(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
     volume: &NewVolume,
-    policy: &VolumePolicy,
     actor: api::Actor,
 ) -> Result<(), Status> {
     drop(admit_size(engine, volume, actor).await?);
@@ -167,7 +141,7 @@ async fn try_out(
         Some(key) => Some(wrap_for_next(engine, catalogue, key).await?),
         None => None,
     };
-    Trial::new(catalogue).run(&volume.command(key, policy)).map(drop)
+    Trial::new(catalogue).run(&volume.command(key)).map(drop)
 }
 
 /// Admits a volume under the overcommit limit. The caller keeps the result until the volume is in the catalogue.
@@ -176,19 +150,18 @@ async fn admit_size<'a>(
     volume: &NewVolume,
     actor: api::Actor,
 ) -> Result<Option<MutexGuard<'a, ()>>, Status> {
-    let bytes: u64 = volume.size_bytes.saturating_mul(volume.replicas as u64);
+    let VolumePolicy {
+        settled_pool, replicas, ..
+    } = &volume.policy;
+    let bytes: u64 = volume.size_bytes.saturating_mul(replicas.map_or(0, u64::from));
     let counts = |view: &Catalogue| actor != api::Actor::Cairn && view.volume_by_name(&volume.name).is_none();
-    overcommit::admit(engine, |view| counts(view).then(|| (volume.pool.clone(), bytes))).await
+    overcommit::admit(engine, |view| settled_pool.clone().zip(counts(view).then_some(bytes))).await
 }
 
 /// Keeps the recovery point that a clone is to be made of. That cannot be taken back, so the clone is first tried on a catalogue
 /// in which the point is kept.
-async fn keep_source(
-    engine: &Arc<Engine>,
-    request: &api::CreateVolumeRequest,
-    terms: Terms,
-    spec: &VolumeSpec,
-) -> Result<(), Status> {
+async fn keep_source(engine: &Arc<Engine>, wanted: &WantedVolume<'_>) -> Result<(), Status> {
+    let request: &api::CreateVolumeRequest = wanted.request;
     let point: api::CreateSnapshotRequest = api::CreateSnapshotRequest {
         volume: request.source_volume.clone(),
         name: request.source_snapshot.clone(),
@@ -196,60 +169,28 @@ async fn keep_source(
     };
     let mut turn: Turn<'_> = admission::turn(engine).await?;
     turn.catalogue = points::as_if_kept(&turn.catalogue, &point)?.into();
-    if let Creation::New(volume) = clones::plan(engine, &turn, request).await? {
-        let policy: VolumePolicy = policy(&volume, terms, spec, 0)?;
-        try_out(engine, &turn.catalogue, &volume, &policy, request.actor()).await?;
+    if let Creation::New(volume) = clones::plan(engine, &turn, wanted).await? {
+        try_out(engine, &turn.catalogue, &volume, request.actor()).await?;
     }
     drop(turn);
     points::keep(engine, point).await.map(drop)
 }
 
-/// The policy that a volume is created with, in one command.
-fn policy(volume: &NewVolume, terms: Terms, spec: &VolumeSpec, restore_bytes: u64) -> Result<VolumePolicy, Status> {
-    let mut policy: VolumePolicy = VolumePolicy {
-        terms,
-        ..VolumePolicy::default()
-    };
-    let chosen: VolumeSpec = VolumeSpec {
-        spread: None,
-        ..spec.changes_from(&VolumeSpec::defaults())
-    };
-    Update::new(GroupId::default(), &policy.terms, &chosen)
-        .apply_to(&mut policy)
-        .map_err(refuse)?;
-    Ok(VolumePolicy {
-        settled_pool: Some(volume.pool.clone()),
-        replicas: u32::try_from(volume.replicas).ok(),
-        restore_bytes,
-        is_strict: volume.is_strict,
-        tier: Tier {
-            warm_pool: volume.warm_pool.clone(),
-            ..Tier::default()
-        },
-        ..policy
-    })
-}
-
 /// Where a volume that is no clone is to be made, or the one that is the same.
 async fn plan(
     engine: &Arc<Engine>,
-    request: &api::CreateVolumeRequest,
+    wanted: &WantedVolume<'_>,
     restored: Option<(Source, &Turn<'_>)>,
 ) -> Result<Creation, Status> {
     let (source, turn) = restored.unzip();
-    let replicas = usize::try_from(request.replicas).unwrap_or(usize::MAX);
-    check_volume(&request.name, request.size_bytes, replicas).map_err(refuse)?;
-    let limits = convert::limits(request.limits.as_ref());
-    check_limits(&limits).map_err(refuse)?;
-    let wanted = encryption::wanted(request)?;
+    let WantedVolume { request, spec, .. } = wanted;
+    let (size_bytes, replicas): (u64, usize) = (spec.size_bytes.unwrap_or(0), spec.replicas.unwrap_or(0) as usize);
+    check_volume(&request.name, size_bytes, replicas).map_err(refuse)?;
+    check_limits(&wanted.limits).map_err(refuse)?;
+    let encryption = encryption::wanted(spec.encrypted == Some(true), wanted.key_name())?;
     let catalogue = engine.meta.barrier().await?;
-    let shape = VolumeShape {
-        size_bytes: request.size_bytes,
-        replicas,
-        limits,
-    };
-    if let Some(group) = existing(&catalogue, &request.name, shape, wanted, source.as_ref())? {
-        pools::check_same(&catalogue, group, &request.pool)?;
+    if let Some(group) = wanted.existing(&catalogue, size_bytes, replicas, encryption, source.as_ref())? {
+        pools::check_same(&catalogue, group, wanted.pool())?;
         return Ok(Creation::Exists(group));
     }
     let near = convert::nodes_named(&catalogue, &request.near)?;
@@ -257,11 +198,11 @@ async fn plan(
     let wish = PlacementRequest {
         near: &near,
         without_room: &turn.map_or_else(Vec::new, |turn| without_room_for(&catalogue, &turn.seen, data_bytes)),
-        zones: request.terms.as_ref().map_or(&[], |terms| &terms.zones),
-        is_strict: request.strict_spread,
+        zones: spec.zones.as_deref().unwrap_or_default(),
+        is_strict: spec.spread == Some(true),
         // Thin volumes fit anywhere, but whoever only prefers a node does not want to crowd it.
-        size_bytes: if request.near_only { 0 } else { request.size_bytes },
-        ..PlacementRequest::of_volume(replicas, &request.pool)
+        size_bytes: if request.near_only { 0 } else { size_bytes },
+        ..PlacementRequest::of_volume(replicas, wanted.pool())
     };
     let place = |seen: Observation, told: &[observe::Answer]| {
         pools::place_new(&catalogue, seen.clone(), wish, request.near_only)
@@ -278,15 +219,16 @@ async fn plan(
     };
     Ok(Creation::New(Box::new(NewVolume {
         name: request.name.clone(),
-        size_bytes: request.size_bytes,
-        writable_bytes: writable_bytes(&seen, &places[..replicas], request.size_bytes),
+        size_bytes,
+        writable_bytes: writable_bytes(&seen, &places[..replicas], size_bytes),
         places,
-        pool: pool_or_default(request.pool.clone()),
-        warm_pool: None,
-        replicas,
-        is_strict: request.strict_spread,
-        limits,
-        key: match wanted {
+        limits: wanted.limits,
+        policy: VolumePolicy {
+            settled_pool: Some(pool_or_default(wanted.pool().to_owned())),
+            replicas: spec.replicas,
+            ..wanted.policy()?
+        },
+        key: match encryption {
             WantedEncryption::Plain => None,
             WantedEncryption::Encrypted(key_name) => Some(DataKey::Fresh(key_name.map(str::to_owned))),
         },
@@ -307,7 +249,7 @@ async fn place_by_reports(
     if !quorum::is_large(catalogue) {
         return None;
     }
-    let mut known: BTreeMap<NodeId, Result<api::NodeInfo, String>> = observe::only_reported(engine, catalogue);
+    let mut known = observe::only_reported(engine, catalogue);
     let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
     known.extend(
         observe::ask_some(engine, catalogue, |node| {

@@ -32,10 +32,9 @@ impl From<KeyError> for Status {
     }
 }
 
-/// What a creation asks for, or why it makes no sense.
-pub(super) fn wanted(request: &api::CreateVolumeRequest) -> Result<WantedEncryption<'_>, Status> {
-    let name = Some(request.key_name.as_str()).filter(|name| !name.is_empty());
-    match (request.encrypted, name) {
+/// The encryption that a creation asks for. A key's name is refused for an unencrypted volume.
+pub(super) fn wanted(is_encrypted: bool, key_name: Option<&str>) -> Result<WantedEncryption<'_>, Status> {
+    match (is_encrypted, key_name) {
         (false, Some(_)) => Err(Status::invalid_argument(
             "key_name is for an encrypted volume: ask for encryption, too",
         )),

@@ -6,68 +6,41 @@ use cairn_api::spec::{PLACEMENTS, Setting, VolumeSpec};
 use cairn_catalogue::names::{DEFAULT_POOL, pool_or_default};
 use cairn_catalogue::observation::{NodeReport, Observation};
 use cairn_catalogue::placement::{self, PlacementRequest};
+use cairn_catalogue::quota::explicit_limits;
 use cairn_catalogue::{Catalogue, NodeRecord, Terms, VolumeRecord};
 use tonic::Status;
 
-use super::terms;
+use super::{spec, terms};
 use crate::config::Config;
-use crate::peers::convert;
-use crate::state::Engine;
-
-/// The settings of a creation. Both are empty for a request without `settings`.
-#[derive(Default)]
-pub(super) struct Resolved {
-    pub(super) named: VolumeSpec,
-    /// With what is inherited.
-    pub(super) all: VolumeSpec,
-}
-
-fn spec_of(catalogue: &Catalogue, volume: &VolumeRecord) -> VolumeSpec {
-    VolumeSpec::from(&convert::volume(catalogue, volume))
-}
 
 /// What a clone takes from its source. The other settings follow from the blocks that it shares ([`super::clones`]).
 fn inherited_by_clone(catalogue: &Catalogue, source: &VolumeRecord) -> VolumeSpec {
-    let quota = catalogue.accounts.quotas.get(&source.policy.terms.tenant);
-    let (iops, bytes_per_s): (u64, u64) = quota.map_or((0, 0), |quota| (quota.default_iops, quota.default_bytes_per_s));
-    VolumeSpec::without_default_limits(&convert::volume(catalogue, source), iops, bytes_per_s)
-        .only(Setting::is_metadata)
+    // A limit that follows the tenant's default belongs to the quota, and changes with it.
+    let own = |limit: Option<u64>, is_explicit: Option<bool>| Some(limit.filter(|_| is_explicit != Some(false)));
+    let (iops, bandwidth): (Option<bool>, Option<bool>) = explicit_limits(catalogue, source);
+    VolumeSpec {
+        iops: own(source.limits.iops, iops),
+        bandwidth: own(source.limits.bytes_per_s, bandwidth),
+        ..spec::of_record(catalogue, source).only(Setting::is_metadata)
+    }
 }
 
-/// Resolves a request's settings, and writes those that have a field into it.
-pub(super) async fn resolve(engine: &Engine, request: &mut api::CreateVolumeRequest) -> Result<Resolved, Status> {
-    let Some(settings) = request.settings.take() else {
-        return Ok(Resolved::default());
-    };
-    let named: VolumeSpec = VolumeSpec::parse(&settings.named).map_err(Status::invalid_argument)?;
-    let inherited: VolumeSpec = VolumeSpec::parse(&settings.inherited).map_err(Status::invalid_argument)?;
-    let catalogue = engine.meta.barrier().await?;
+/// Adds to the `named` settings those of a clone's source, or else those of `inherited` that this cluster can honour.
+pub(super) fn resolve(
+    config: &Config,
+    catalogue: &Catalogue,
+    request: &api::CreateVolumeRequest,
+    named: VolumeSpec,
+    inherited: &VolumeSpec,
+) -> Result<VolumeSpec, Status> {
     // A repeated request is compared by what it names: its source may have changed since.
     let base: Option<&VolumeRecord> = catalogue
         .volume_by_name(&request.name)
         .or_else(|| catalogue.volume_or_kept(&request.source_volume));
-    let all: VolumeSpec = match base {
-        Some(base) => named.clone().or(&inherited_by_clone(&catalogue, base)),
-        None => {
-            let spec: VolumeSpec = with_pool(&catalogue, named.clone(), &inherited)?;
-            with_what_fits(&engine.config, &catalogue, spec, &inherited)
-        }
-    };
-    let fields: api::CreateVolumeRequest = all.creation_with_fields(&request.name);
-    let was: api::CreateVolumeRequest = std::mem::take(request);
-    *request = api::CreateVolumeRequest {
-        source_volume: was.source_volume,
-        source_snapshot: was.source_snapshot,
-        source_backup: was.source_backup,
-        restore_bytes: was.restore_bytes,
-        actor: was.actor,
-        keep_source: was.keep_source,
-        force: was.force,
-        near: was.near,
-        near_only: was.near_only,
-        ..fields
-    };
-    Ok(Resolved { named, all })
+    Ok(match base {
+        Some(base) => named.or(&inherited_by_clone(catalogue, base)),
+        None => with_what_fits(config, catalogue, with_pool(catalogue, named, inherited)?, inherited),
+    })
 }
 
 /// Adds the inherited pool, or refuses. Pools keep tenants and kinds of disks apart, so no other one is chosen for the user. Only a
@@ -125,10 +98,9 @@ fn all_up(catalogue: &Catalogue) -> Observation {
 
 /// Whether the replicas could be placed in their pool and zones, with their spread, if all nodes were up.
 fn is_placeable(catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
-    let wanted: Terms = convert::terms(Some(&spec.terms()));
     let pool: String = pool_or_default(spec.pool.clone().unwrap_or_default());
     let request: PlacementRequest<'_> = PlacementRequest {
-        zones: &wanted.zones,
+        zones: spec.zones.as_deref().unwrap_or_default(),
         is_strict: spec.spread == Some(true),
         ..PlacementRequest::of_volume(spec.replicas.unwrap_or(1) as usize, &pool)
     };
@@ -136,7 +108,7 @@ fn is_placeable(catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
 }
 
 fn fits(config: &Config, catalogue: &Catalogue, spec: &VolumeSpec) -> bool {
-    let wanted: Terms = convert::terms(Some(&spec.terms()));
+    let wanted: Terms = spec::terms(spec, &Terms::default());
     is_placeable(catalogue, spec) && terms::check_new(config, catalogue, &Terms::default(), &wanted).is_ok()
 }
 
@@ -148,7 +120,13 @@ pub(super) fn check_standby(
     change: &VolumeSpec,
 ) -> Result<(), Status> {
     let narrows: bool = change.spread == Some(true) || change.zones.as_ref().is_some_and(|zones| !zones.is_empty());
-    if narrows && !fits(config, catalogue, &change.clone().or(&spec_of(catalogue, volume))) {
+    if narrows
+        && !fits(
+            config,
+            catalogue,
+            &change.clone().or(&spec::of_record(catalogue, volume)),
+        )
+    {
         return Err(Status::failed_precondition(format!(
             "this cluster cannot place volume '{}' with {change}",
             volume.name
@@ -169,7 +147,7 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, named: &VolumeSp
         spread: named.spread.filter(|is_strict| !is_strict),
         ..named.only(Setting::is_metadata)
     };
-    let differences: VolumeSpec = compared.changes_from(&spec_of(catalogue, volume));
+    let differences: VolumeSpec = compared.changes_from(&spec::of_record(catalogue, volume));
     if differences.is_empty() {
         return Ok(());
     }

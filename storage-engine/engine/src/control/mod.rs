@@ -46,6 +46,7 @@ mod settings;
 pub(crate) mod sharing;
 pub(crate) mod sleep;
 pub mod snapshots;
+mod spec;
 pub(crate) mod takeover;
 pub(crate) mod tenants;
 mod terms;
@@ -56,6 +57,7 @@ mod usage;
 pub(crate) mod verify;
 mod volume_leader;
 mod volumes;
+mod wanted_volume;
 
 use std::sync::Arc;
 
@@ -168,7 +170,7 @@ impl Control for ControlService {
     }
 
     async fn limit_volume(&self, request: Request<api::LimitVolumeRequest>) -> Reply<api::Volume> {
-        on_leader!(&self.engine, request, limit_volume, |engine, request| settings::limit(
+        on_leader!(&self.engine, request, limit_volume, |engine, request| update::limit(
             &engine, request
         ))
     }

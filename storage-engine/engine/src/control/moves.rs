@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::ids::NodeId;
 use cairn_api::state::Operation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::{self, admission};
@@ -111,15 +111,16 @@ async fn to_node(
     let command: Command =
         admission::requested_move(&turn.catalogue, &turn.seen, group.id, old, new).map_err(rejected)?;
     engine.meta.execute(&command).await?;
-    set_policy(
-        engine,
-        group.id,
-        PolicyChange {
-            home: Some(NodeId::NIL),
-            ..PolicyChange::default()
-        },
-    )
-    .await
+    let change = PolicyChange {
+        home: Some(NodeId::NIL),
+        ..PolicyChange::default()
+    };
+    let command = MaintenanceCommand::SetPolicy {
+        group: group.id,
+        change,
+    };
+    engine.meta.execute(&command.into()).await?;
+    Ok(())
 }
 
 /// Cancels what is under way. No engine is asked, so it does not matter which are down.
@@ -155,18 +156,6 @@ async fn cancel(engine: &Engine, group: &Group<'_>) -> Result<(), Status> {
             Err(error) => return Err(error.into()),
             Ok(_) => {}
         }
-    }
-    Ok(())
-}
-
-pub(super) async fn set_policy(engine: &Engine, group: GroupId, change: PolicyChange) -> Result<(), Status> {
-    let is_strict: bool = change.is_strict == Some(true);
-    engine
-        .meta
-        .execute(&MaintenanceCommand::SetPolicy { group, change }.into())
-        .await?;
-    if is_strict {
-        engine.planning.lock_planner().await.plan_soon();
     }
     Ok(())
 }

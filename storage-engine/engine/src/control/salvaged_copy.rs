@@ -6,11 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_api::control::Actor;
 use cairn_api::holder::{Holder, HolderKind};
 use cairn_api::ids::GroupId;
 use cairn_api::notes::{COPY, COPY_LEFT, COPY_SALVAGED, UNCHECKED};
-use cairn_catalogue::{Catalogue, Update, VolumeRecord};
+use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::Member;
 use tonic::{Code, Status};
 
@@ -56,12 +55,7 @@ pub(super) async fn clear_if_whole(engine: &Arc<Engine>, group: GroupId, survivo
 
 /// A deleted volume takes no label, and is salvaged all the same.
 async fn label(engine: &Engine, group: GroupId, labels: BTreeMap<String, String>) -> Result<(), Status> {
-    let change: Update = Update {
-        group,
-        labels,
-        ..Update::default()
-    };
-    match update::commit(engine, &change, Actor::Cairn).await {
+    match update::label(engine, group, labels).await {
         Err(status)
             if matches!(
                 status.code(),

@@ -16,11 +16,10 @@
 use std::io;
 use std::time::Duration;
 
-use cairn_api::control::Actor;
 use cairn_api::ids::GroupId;
 use cairn_api::notes::SECTOR_SIZE;
 use cairn_api::reason::Reason;
-use cairn_catalogue::{Update, VolumeRecord};
+use cairn_catalogue::VolumeRecord;
 use cairn_client::nbd;
 use cairn_core::event::Machine;
 use cairn_nbd::wire::{Agreement, Request, command};
@@ -66,12 +65,7 @@ pub(super) async fn admit(listener: &mpsc::Sender<Tunnelled>, volume: &VolumeRec
 
 /// Makes a target's sector size the volume's setting.
 pub(super) async fn record(engine: &Engine, group: GroupId) -> Result<(), Status> {
-    let change: Update = Update {
-        group,
-        labels: [SECTOR_SIZE.set(&SERVED)].into(),
-        ..Update::default()
-    };
-    update::commit(engine, &change, Actor::Cairn).await
+    update::label(engine, group, [SECTOR_SIZE.set(&SERVED)].into()).await
 }
 
 /// Reads the volume through this engine's NBD listener, without attaching it.

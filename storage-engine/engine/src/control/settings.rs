@@ -1,17 +1,16 @@
-//! Changes the size and the I/O limits of an existing volume.
+//! Changes the size of an existing volume.
 
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::features::Feature;
 use cairn_api::ids::GroupId;
 use cairn_api::state::{Operation, Role};
-use cairn_catalogue::{Catalogue, Command, LimitChange, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, VolumeRecord};
 use tonic::Status;
 
 use super::{exempt, overcommit};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{feature_gates, volume_state};
+use crate::peers::volume_state;
 use crate::state::Engine;
 
 /// On the meta leader: raises the size in the catalogue. The engine whose replica leads the volume's group does the rest.
@@ -51,56 +50,6 @@ async fn refuse_standby(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &Vo
         )));
     }
     Ok(())
-}
-
-/// Whether a limit that is asked for may be recorded as such. An engine that ignores the record would let it follow the default.
-pub(super) fn records_explicit_limits(engine: &Engine) -> bool {
-    feature_gates::are_known(engine, &engine.meta.view(), Feature::ExplicitLimits)
-}
-
-/// On the meta leader: marks the limits that a repeated creation names as explicit, where the volume has them without the mark.
-///
-/// A refusal would be wrong: the record does not tell a followed default from a limit that the same request set under an earlier release.
-pub(super) async fn grant_limits(
-    engine: &Engine,
-    group: GroupId,
-    named: Option<api::VolumeLimits>,
-) -> Result<(), Status> {
-    let catalogue: Arc<Catalogue> = engine.meta.view();
-    let (Some(volume), Some(named)) = (catalogue.volumes.get(&group), named) else {
-        return Ok(());
-    };
-    let (limits, explicit) = (volume.limits, volume.policy.explicit);
-    let unmarked =
-        |limit: Option<u64>, named: u64, is_marked: bool| (limit == Some(named) && !is_marked).then_some(limit);
-    let change: LimitChange = LimitChange {
-        iops: unmarked(limits.iops, named.iops, explicit.iops),
-        bytes_per_s: unmarked(limits.bytes_per_s, named.bytes_per_s, explicit.bytes_per_s),
-        burst_ms: None,
-        is_explicit: records_explicit_limits(engine),
-    };
-    if change.is_explicit && (change.iops.is_some() || change.bytes_per_s.is_some()) {
-        engine.meta.execute(&Command::LimitVolume { group, change }).await?;
-    }
-    Ok(())
-}
-
-/// On the meta leader: changes what a volume may be asked for. Gateways hear of it from their engines.
-pub(super) async fn limit(engine: &Arc<Engine>, request: api::LimitVolumeRequest) -> Result<api::Volume, Status> {
-    let catalogue = engine.meta.barrier().await?;
-    let group = volume_state::admit(engine, &catalogue, &request.name, Operation::Change)
-        .await?
-        .group;
-    let some = |value: u64| (value > 0).then_some(value);
-    let change = LimitChange {
-        iops: request.iops.map(some),
-        bytes_per_s: request.bytes_per_s.map(some),
-        burst_ms: request.burst_ms,
-        is_explicit: records_explicit_limits(engine),
-    };
-    engine.meta.execute(&Command::LimitVolume { group, change }).await?;
-    engine.signals.wake();
-    present(engine, group).await
 }
 
 /// The volume as it is now, with the revision by which every engine has heard of its change.

@@ -12,13 +12,13 @@ use cairn_catalogue::SnapshotPhase;
 use cairn_catalogue::SnapshotRecord;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::{room_on_own_disks, without_room_for};
-use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, Update, VolumeRecord, salvage, tiering};
+use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, VolumeRecord, salvage, tiering};
 use cairn_core::event::AttachmentChange;
 use tonic::{Request, Response, Status};
 
 use super::admission::{self, Turn};
 use super::encryption::DataKey;
-use super::{bin, create, restore, settings};
+use super::{bin, create, restore, settings, update};
 use crate::peers::attachment::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
@@ -349,12 +349,7 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
 
 /// Sets the workers' deadline first, so that the wake never looks stalled. A refused label does not prevent the wake.
 async fn begin_waking(engine: &Arc<Engine>, group: GroupId) -> Result<(), Status> {
-    let deadline: Update = Update {
-        group,
-        labels: restore::first_deadline(),
-        ..Update::default()
-    };
-    if let Err(error) = engine.meta.execute(&deadline.into()).await {
+    if let Err(error) = update::label(engine, group, restore::first_deadline()).await {
         tracing::warn!(%group, %error, "a wake counts as stalled until a worker reports progress");
     }
     engine.meta.execute(&TenancyCommand::Wake(group).into()).await?;

@@ -1,17 +1,15 @@
 //! Checks a volume's terms, and finds those of a new one. All of it runs on the meta leader.
 
-use std::sync::Arc;
-
-use cairn_api::control as api;
 use cairn_api::ids::GroupId;
+use cairn_api::spec::VolumeSpec;
 use cairn_catalogue::commands::terms::check;
 use cairn_catalogue::{Catalogue, Terms, VolumeRecord};
 use tonic::Status;
 
+use super::spec;
 use crate::config::Config;
+use crate::peers::pools;
 use crate::peers::route::refuse;
-use crate::peers::{convert, pools};
-use crate::state::Engine;
 
 pub(super) fn check_new(config: &Config, catalogue: &Catalogue, old: &Terms, new: &Terms) -> Result<(), Status> {
     check(new).map_err(refuse)?;
@@ -26,21 +24,16 @@ pub(super) fn check_new(config: &Config, catalogue: &Catalogue, old: &Terms, new
     Ok(())
 }
 
-/// The terms of a new volume. The request gets its tenant's default limits, so that a repetition finds the same volume.
-pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateVolumeRequest) -> Result<Terms, Status> {
-    if request.terms.is_none() && request.source_volume.is_empty() {
-        return Ok(Terms::default());
-    }
-    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
-    let source: Option<&VolumeRecord> = catalogue.volume_or_kept(&request.source_volume);
+/// The checked terms of a new volume. A clone has those of its `source`, except for the ones that `spec` names.
+pub(super) fn of_creation(
+    config: &Config,
+    catalogue: &Catalogue,
+    spec: &VolumeSpec,
+    source: Option<&VolumeRecord>,
+) -> Result<Terms, Status> {
     let inherited: Terms = source.map(|source| source.policy.terms.clone()).unwrap_or_default();
-    let terms: Terms = if request.terms.is_some() {
-        convert::terms(request.terms.as_ref())
-    } else {
-        inherited.clone()
-    };
-    check_new(&engine.config, &catalogue, &inherited, &terms)?;
-    let quota = catalogue.accounts.quotas.get(&terms.tenant);
+    let terms: Terms = spec::terms(spec, &inherited);
+    check_new(config, catalogue, &inherited, &terms)?;
     let mut nodes = source
         .iter()
         .flat_map(|source| &source.replicas)
@@ -52,11 +45,6 @@ pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateV
             node.name,
             terms.zones.join(" or ")
         )));
-    }
-    if let Some(quota) = quota {
-        request.limits = Some(convert::limits_message(
-            &quota.complete(convert::limits(request.limits.as_ref())),
-        ));
     }
     Ok(terms)
 }

@@ -1,20 +1,25 @@
 //! Changes a volume's settings, all or none. It runs on the meta leader.
+//!
+//! Each request becomes a [`VolumeSpec`] with the settings to change, and is committed as one [`Update`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control::{self as api, Actor};
+use cairn_api::features::Feature;
 use cairn_api::holder::Holder;
+use cairn_api::ids::GroupId;
 use cairn_api::spec::{Mutability, SETTINGS, Storage, VolumeSpec};
 use cairn_api::state::Operation;
 use cairn_catalogue::planner::{admission, record_of};
-use cairn_catalogue::{Catalogue, Command, TenancyCommand, Update, VolumeRecord};
+use cairn_catalogue::{Catalogue, Terms, Update, VolumeRecord};
 use tonic::Status;
 
 use super::admission::{Turn, rejected, turn};
 use super::{exempt, inheritance, settings, terms};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, volume_state};
+use crate::peers::{feature_gates, volume_state};
 use crate::state::Engine;
 
 /// Serves `UpdateVolume`.
@@ -59,17 +64,20 @@ pub(super) async fn set_terms(engine: &Arc<Engine>, request: api::SetTermsReques
             }
         });
     }
-    let asked: VolumeSpec = VolumeSpec {
-        zones: Some(convert::terms(request.terms.as_ref()).zones),
-        ..request.terms.unwrap_or_default().into()
+    let change = VolumeSpec::from(request.terms.unwrap_or_default()).only(|setting| names.contains(&setting.name));
+    apply(engine, &request.name, &change, None).await
+}
+
+/// Serves `LimitVolume`, which is an update of the QoS limits. Zero removes a limit.
+pub(super) async fn limit(engine: &Arc<Engine>, request: api::LimitVolumeRequest) -> Result<api::Volume, Status> {
+    let limit = |value: u64| (value > 0).then_some(value);
+    let change = VolumeSpec {
+        iops: request.iops.map(limit),
+        bandwidth: request.bytes_per_s.map(limit),
+        burst_ms: request.burst_ms,
+        ..VolumeSpec::default()
     };
-    apply(
-        engine,
-        &request.name,
-        &asked.only(|setting| names.contains(&setting.name)),
-        None,
-    )
-    .await
+    apply(engine, &request.name, &change, None).await
 }
 
 async fn apply(
@@ -92,16 +100,20 @@ async fn apply(
         }
         if new.zones != old.zones {
             let Turn { catalogue, seen, .. } = zone_turn.insert(turn(engine).await?);
-            let command: Command = TenancyCommand::SetTerms(volume.group, old.clone(), new.clone()).into();
-            admission::zone_change(catalogue, seen, volume.group, &command).map_err(rejected)?;
+            let trial = Update {
+                group: volume.group,
+                terms: update.terms.clone(),
+                ..Update::default()
+            };
+            admission::zone_change(catalogue, seen, volume.group, &trial.into()).map_err(rejected)?;
         }
     }
     let actor: Actor = match standby_token {
         Some(token) => confirm_worker(engine, &catalogue, volume, token).await?,
         None => Actor::Unspecified,
     };
-    commit(engine, &update, actor).await?;
-    if zone_turn.take().is_some() || update.is_strict == Some(true) {
+    commit(engine, update, actor).await?;
+    if zone_turn.take().is_some() || change.spread == Some(true) {
         engine.planning.lock_planner().await.plan_soon();
     }
     engine.signals.wake();
@@ -127,10 +139,49 @@ async fn confirm_worker(
     Ok(Actor::Cairn)
 }
 
-/// Commits an update as one command.
-pub(super) async fn commit(engine: &Engine, update: &Update, actor: Actor) -> Result<(), Status> {
-    let mut update: Update = update.clone();
-    update.limits.is_explicit = settings::records_explicit_limits(engine);
+/// Whether a limit may be recorded as explicit. An engine that ignores that record would let it follow the default.
+pub(super) fn records_explicit_limits(engine: &Engine) -> bool {
+    feature_gates::are_known(engine, &engine.meta.view(), Feature::ExplicitLimits)
+}
+
+/// Marks the limits that a repeated creation names as explicit, where the volume has them without the mark.
+///
+/// A refusal would be wrong: the record does not tell a followed default from a limit that the same request set under
+/// an earlier release.
+pub(super) async fn mark_limits_explicit(engine: &Engine, group: GroupId, named: &VolumeSpec) -> Result<(), Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.view();
+    let Some(volume) = catalogue.volumes.get(&group) else {
+        return Ok(());
+    };
+    let (limits, explicit) = (volume.limits, volume.policy.explicit);
+    let unmarked = |limit: Option<u64>, is_marked: bool| limit.filter(|_| !is_marked).map(Some);
+    let change = VolumeSpec {
+        iops: unmarked(limits.iops, explicit.iops).filter(|own| Some(*own) == named.iops),
+        bandwidth: unmarked(limits.bytes_per_s, explicit.bytes_per_s).filter(|own| Some(*own) == named.bandwidth),
+        ..VolumeSpec::default()
+    };
+    if !change.is_empty() && records_explicit_limits(engine) {
+        set(engine, group, &change, Actor::Unspecified).await?;
+    }
+    Ok(())
+}
+
+/// Sets labels as a step of one of Cairn's own procedures. An empty value removes a label.
+pub(super) async fn label(engine: &Engine, group: GroupId, labels: BTreeMap<String, String>) -> Result<(), Status> {
+    let change = VolumeSpec {
+        labels,
+        ..VolumeSpec::default()
+    };
+    set(engine, group, &change, Actor::Cairn).await
+}
+
+/// Commits a change without checking the volume's state. It must name none of the [`Terms`], which need [`apply`].
+pub(super) async fn set(engine: &Engine, group: GroupId, change: &VolumeSpec, actor: Actor) -> Result<(), Status> {
+    commit(engine, Update::new(group, &Terms::default(), change), actor).await
+}
+
+async fn commit(engine: &Engine, mut update: Update, actor: Actor) -> Result<(), Status> {
+    update.limits.is_explicit = records_explicit_limits(engine);
     exempt::execute(engine, &update.into(), actor).await?;
     Ok(())
 }
