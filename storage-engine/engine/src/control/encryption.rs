@@ -241,20 +241,15 @@ async fn survey(engine: &Arc<Engine>, request: api::GetKeyStatusRequest) -> Resu
     let mut uses = Vec::new();
     for ((kind, key_name), mut versions) in keys {
         let service = services.iter().find(|service| service.kind() == kind);
-        let current = match service {
-            Some(service) => service
-                .current_version(&key_name)
-                .await
-                .map_err(|error| error.to_string()),
-            None => Err(format!(
-                "engine '{}' has no [encryption.{}]",
-                engine.config.name,
-                kind.name()
-            )),
-        };
-        let (current, problem) = match current {
-            Ok(version) => (Some(version), String::new()),
-            Err(problem) => (None, problem),
+        let (current, problem): (Option<u32>, String) = match service {
+            Some(service) => match service.current_version(&key_name).await {
+                Ok(version) => (Some(version), String::new()),
+                Err(error) => (None, error.to_string()),
+            },
+            None => (
+                None,
+                format!("engine '{}' has no [encryption.{}]", engine.config.name, kind.name()),
+            ),
         };
         if versions.is_empty() || current.is_some() {
             versions.entry(current.unwrap_or_default()).or_default();

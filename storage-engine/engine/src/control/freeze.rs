@@ -46,6 +46,21 @@ pub(super) struct Mounted {
     token: u64,
 }
 
+/// Why a volume's filesystem was not frozen.
+#[derive(Debug, thiserror::Error)]
+enum FreezeError {
+    #[error("volume '{0}': it is unavailable, or not mounted")]
+    NotMounted(String),
+    #[error("volume '{0}': its client is not a node of this cluster")]
+    ForeignClient(String),
+    #[error("volume '{volume}' on node {node}: {reason}")]
+    Failed {
+        volume: String,
+        node: String,
+        reason: String,
+    },
+}
+
 /// On the engine of that node.
 pub(super) async fn serve(
     engine: &Engine,
@@ -171,18 +186,18 @@ async fn around(
             .snapshot_by_name(volume.group, name)
             .is_none_or(|own| own.phase != SnapshotPhase::Ready)
     });
-    let locating: JoinSet<Result<Mounted, String>> = wanted
+    let locating: JoinSet<Result<Mounted, FreezeError>> = wanted
         .into_iter()
         .map(|volume| locate(Arc::clone(engine), volume))
         .collect();
-    let located: Vec<Result<Mounted, String>> = locating.join_all().await;
+    let located: Vec<Result<Mounted, FreezeError>> = locating.join_all().await;
     require(mode, &located)?;
-    let freezing: JoinSet<Result<Mounted, String>> = located
+    let freezing: JoinSet<Result<Mounted, FreezeError>> = located
         .into_iter()
         .flatten()
         .map(|mounted| freeze(Arc::clone(engine), mounted))
         .collect();
-    let frozen: Vec<Result<Mounted, String>> = freezing.join_all().await;
+    let frozen: Vec<Result<Mounted, FreezeError>> = freezing.join_all().await;
     let before: Option<Arc<Catalogue>> = if frozen.iter().any(Result::is_ok) {
         engine.meta.barrier().await.ok()
     } else {
@@ -213,8 +228,8 @@ async fn around(
     taken
 }
 
-fn require(mode: api::Freeze, results: &[Result<Mounted, String>]) -> Result<(), Status> {
-    let problem: Option<&String> = results
+fn require(mode: api::Freeze, results: &[Result<Mounted, FreezeError>]) -> Result<(), Status> {
+    let problem: Option<&FreezeError> = results
         .iter()
         .find_map(|result| result.as_ref().err())
         .filter(|_| mode == api::Freeze::Required);
@@ -231,10 +246,10 @@ async fn holder(engine: &Arc<Engine>, volume: &VolumeRecord) -> Option<ClientId>
 }
 
 /// Finds the node whose plugin has the volume, for a pod or for a file server.
-async fn locate(engine: Arc<Engine>, volume: VolumeRecord) -> Result<Mounted, String> {
+async fn locate(engine: Arc<Engine>, volume: VolumeRecord) -> Result<Mounted, FreezeError> {
     let client: ClientId = holder(&engine, &volume)
         .await
-        .ok_or_else(|| format!("volume '{}': it is unavailable, or not mounted", volume.name))?;
+        .ok_or_else(|| FreezeError::NotMounted(volume.name.clone()))?;
     let catalogue: Arc<Catalogue> = engine.meta.view();
     let is_own = |node: &&NodeRecord| {
         client.is_called(&node.name) || client.is_called(&format!("{FILE_SERVER_PREFIX}{}", node.name))
@@ -249,18 +264,17 @@ async fn locate(engine: Arc<Engine>, volume: VolumeRecord) -> Result<Mounted, St
     }
     let reason: &str = "its client is not a node of this cluster";
     tracing::info!(volume = volume.name, reason, "not frozen for a snapshot");
-    Err(format!("volume '{}': {reason}", volume.name))
+    Err(FreezeError::ForeignClient(volume.name))
 }
 
-async fn freeze(engine: Arc<Engine>, mounted: Mounted) -> Result<Mounted, String> {
-    ask(&engine, &mounted, false).await.map_err(|status| {
-        format!(
-            "volume '{}' on node {}: {}",
-            mounted.volume.name,
-            mounted.node.name,
-            status.message()
-        )
-    })?;
+async fn freeze(engine: Arc<Engine>, mounted: Mounted) -> Result<Mounted, FreezeError> {
+    ask(&engine, &mounted, false)
+        .await
+        .map_err(|status| FreezeError::Failed {
+            volume: mounted.volume.name.clone(),
+            node: mounted.node.name.clone(),
+            reason: status.message().to_owned(),
+        })?;
     Ok(mounted)
 }
 

@@ -13,8 +13,22 @@ use cairn_catalogue::{Catalogue, VolumeKey};
 use tokio::sync::MutexGuard;
 use tonic::Status;
 
+use super::admission::rejected;
 use crate::peers::observe;
 use crate::state::Engine;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "another {bytes} of replicas would exceed the overcommit limit of pool '{pool}', which is {percent} % of {capacity}: it has \
+     {provisioned}. Add disks, delete volumes, or raise the limit"
+)]
+struct LimitExceeded {
+    pool: String,
+    percent: u32,
+    bytes: ByteSize,
+    provisioned: ByteSize,
+    capacity: ByteSize,
+}
 
 /// On the meta leader: admits what `wanted` adds to a pool, by the catalogue of that moment. The caller keeps the result until that is in
 /// the catalogue, so that two requests never count on the same bytes.
@@ -31,7 +45,7 @@ pub(super) async fn admit<'a>(
     let held: MutexGuard<'a, ()> = engine.planning.lock_provisioning().await;
     let view: Arc<Catalogue> = engine.meta.view();
     if let Some((pool, bytes)) = wanted(&view).filter(|(_, bytes)| *bytes > 0) {
-        check(&view, &capacities, percent, &pool, bytes).map_err(Status::failed_precondition)?;
+        check(&view, &capacities, percent, &pool, bytes).map_err(rejected)?;
     }
     Ok(Some(held))
 }
@@ -42,7 +56,7 @@ fn check(
     percent: u32,
     pool: &str,
     bytes: u64,
-) -> Result<(), String> {
+) -> Result<(), LimitExceeded> {
     let (mut capacity, mut provisioned): (u64, u64) = (0, 0);
     for (disk, own) in capacities {
         if catalogue.disk(*disk).is_some_and(|known| known.pool == pool) && !catalogue.is_given_up(*disk) {
@@ -72,11 +86,13 @@ fn check(
     if u128::from(provisioned) + u128::from(bytes) <= limit {
         return Ok(());
     }
-    let [bytes, provisioned, capacity] = [bytes, provisioned, capacity].map(ByteSize);
-    Err(format!(
-        "another {bytes} of replicas would exceed the overcommit limit of pool '{pool}', which is {percent} % of {capacity}: it has \
-         {provisioned}. Add disks, delete volumes, or raise the limit"
-    ))
+    Err(LimitExceeded {
+        pool: pool.to_owned(),
+        percent,
+        bytes: ByteSize(bytes),
+        provisioned: ByteSize(provisioned),
+        capacity: ByteSize(capacity),
+    })
 }
 
 #[cfg(test)]

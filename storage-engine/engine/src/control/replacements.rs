@@ -328,18 +328,40 @@ fn check_majorities(catalogue: &Catalogue, volumes: &[&VolumeRecord], survey: &S
     )))
 }
 
-/// What the disk's engine says of it, if it serves.
-async fn ask_disk(engine: &Arc<Engine>, catalogue: &Catalogue, disk: DiskId) -> Result<api::Disk, String> {
-    let record = catalogue.node_of(disk).ok_or("it is not in the cluster")?;
+/// Why a disk cannot take part in a replacement.
+#[derive(Debug, thiserror::Error)]
+enum DiskUnusable {
+    #[error("it is not in the cluster")]
+    Unknown,
+    #[error("the engine of node '{node}' says: {reason}")]
+    NoAnswer { node: String, reason: String },
+    #[error("node '{0}' is stopping")]
+    NodeStopping(String),
+    #[error("the engine of node '{0}' has no such disk now")]
+    Missing(String),
+    #[error("it is {state} on node '{node}'")]
+    NotServing { node: String, state: String },
+}
+
+/// The disk's status as its engine reports it, if the disk serves.
+async fn ask_disk(engine: &Arc<Engine>, catalogue: &Catalogue, disk: DiskId) -> Result<api::Disk, DiskUnusable> {
+    let record = catalogue.node_of(disk).ok_or(DiskUnusable::Unknown)?;
     let info = ask_node(engine, record.id, &record.control_address).await;
-    let info = info.map_err(|status| format!("the engine of node '{}' says: {}", record.name, status.message()))?;
+    let node: String = record.name.clone();
+    let info = info.map_err(|status| DiskUnusable::NoAnswer {
+        node: node.clone(),
+        reason: status.message().to_owned(),
+    })?;
     if info.state == i32::from(api::NodeState::Draining) {
-        return Err(format!("node '{}' is stopping", record.name));
+        return Err(DiskUnusable::NodeStopping(node));
     }
     let id = disk.to_string();
     match info.disks.into_iter().find(|disk| disk.disk_id == id) {
-        None => Err(format!("the engine of node '{}' has no such disk now", record.name)),
-        Some(disk) if !disk.condition().serves() => Err(format!("it is {} on node '{}'", disk.state, record.name)),
+        None => Err(DiskUnusable::Missing(node)),
+        Some(disk) if !disk.condition().serves() => Err(DiskUnusable::NotServing {
+            node,
+            state: disk.state,
+        }),
         Some(disk) => Ok(disk),
     }
 }
