@@ -283,10 +283,9 @@ async fn change_pool(
 
 /// Waits a little for the catalogue to have the disk in this pool, so that the next command can use it.
 async fn until_registered(engine: &Engine, disk: DiskId, pool: &str) {
-    let deadline: Instant = Instant::now() + REGISTER_TIMEOUT;
-    let is_known = || engine.meta.view().disk(disk).is_some_and(|known| known.pool == pool);
-    while engine.cluster().is_some() && !is_known() && Instant::now() < deadline {
-        tokio::time::sleep(PAUSE).await;
+    let is_known = |view: &Arc<Catalogue>| view.disk(disk).is_some_and(|known| known.pool == pool);
+    if engine.cluster().is_some() {
+        let _ = tokio::time::timeout(REGISTER_TIMEOUT, engine.meta.watch_view().wait_for(is_known)).await;
     }
 }
 

@@ -19,7 +19,7 @@ use cairn_catalogue::limits::TOGETHER_MAX;
 use cairn_catalogue::limits::check_snapshot_name;
 use cairn_catalogue::{Catalogue, Command, NodeRecord, SnapshotPhase, Source, UndoCommand, VolumeRecord};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::tenants::admit_snapshots;
@@ -35,8 +35,6 @@ use crate::tasks::SpawnBoxed as _;
 
 /// Longer than the other engine waits, so that its reason arrives.
 const TIMEOUT: Duration = ANSWER_TIME_MAX.saturating_add(Duration::from_millis(500));
-/// The pause between two checks of whether a clone's snapshot is taken. Writers wait meanwhile.
-const PAUSE: Duration = Duration::from_millis(5);
 
 /// A volume and the node that has mounted it.
 pub(super) struct Mounted {
@@ -147,23 +145,13 @@ pub(super) async fn around_clone(
     if is_frozen {
         if let Ok(clone) = &created {
             engine.signals.wake();
-            let _ = timeout(FREEZE_TIME_MAX, until_taken(engine, *clone)).await;
+            let is_taken =
+                |view: &Arc<Catalogue>| view.volumes.get(clone).is_none_or(|own| clones::is_there(view, own));
+            let _ = timeout(FREEZE_TIME_MAX, engine.meta.watch_view().wait_for(is_taken)).await;
         }
         let _ = ask(engine, &source, true).await;
     }
     created
-}
-
-async fn until_taken(engine: &Engine, clone: GroupId) {
-    let is_pending = || {
-        let view: Arc<Catalogue> = engine.meta.view();
-        view.volumes
-            .get(&clone)
-            .is_some_and(|own| !clones::is_there(&view, own))
-    };
-    while is_pending() {
-        sleep(PAUSE).await;
-    }
 }
 
 async fn around(

@@ -23,8 +23,8 @@ use crate::state::Engine;
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it waits for a leader. Leadership follows a new client, and a refusal then would advise force against that client.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two looks.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The pause between two polls for the volume's leader.
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// All volumes with their live state.
 pub(super) async fn list(
@@ -135,15 +135,12 @@ pub(super) async fn delete(
     }
     let deadline = Instant::now() + DELETE_TIMEOUT;
     let is_recorded: bool = standing::record_change(engine, &catalogue, volume.group).await;
-    let is_there = |group| {
-        let view = engine.meta.view();
+    let is_gone = |view: &Arc<Catalogue>| {
         view.volumes
-            .get(&group)
-            .is_some_and(|volume| !volume.hidden || volume.deleting)
+            .get(&volume.group)
+            .is_none_or(|own| own.hidden && !own.deleting)
     };
-    while is_there(volume.group) && Instant::now() < deadline {
-        tokio::time::sleep(PAUSE).await;
-    }
+    let _ = tokio::time::timeout_at(deadline, engine.meta.watch_view().wait_for(is_gone)).await;
     let of_key: Option<String> = match binned {
         Some(_) => None,
         None => shared_key::warning(&catalogue, &engine.meta.view(), volume.group),
@@ -197,7 +194,7 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
     let deadline: Instant = Instant::now() + ELECTION_TIMEOUT;
     let mut survey: survey::Survey = survey::survey(engine, catalogue, Some(volume)).await;
     while survey::leader_of(volume, &survey).is_none() && Instant::now() < deadline {
-        tokio::time::sleep(PAUSE * 5).await;
+        tokio::time::sleep(PAUSE).await;
         survey = survey::survey(engine, catalogue, Some(volume)).await;
     }
     let message = survey::describe(catalogue, volume, &survey);
