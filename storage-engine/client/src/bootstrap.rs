@@ -15,6 +15,7 @@ use tonic::Response;
 
 use crate::engines::Engines;
 use crate::failure::{Failure, Kind};
+use crate::joining;
 use crate::waiting::{Pauses, Waiting};
 
 /// The name of a cluster that was given none.
@@ -119,26 +120,17 @@ async fn await_answer(engines: &Engines, address: &str, waiting: &dyn Waiting) -
 }
 
 async fn question(engines: &Engines, address: &str) -> Result<Answer, Failure> {
-    let node = engines
-        .ask(address, "cannot make a cluster", async |client| {
-            client
-                .get_node(control::GetNodeRequest {})
-                .await
-                .map(Response::into_inner)
-        })
-        .await?;
+    let node: NodeInfo = joining::identify(engines, address, "cannot make a cluster").await?;
     let mut known = None;
     if !node.cluster_id.is_empty() {
         // An engine that was told half-way may not be able to answer; the plan does without.
         known = engines
             .ask(address, "cannot ask for the cluster", async |client| {
-                client
-                    .get_cluster(control::GetClusterRequest::default())
-                    .await
-                    .map(Response::into_inner)
+                client.get_cluster(control::GetClusterRequest::default()).await
             })
             .await
             .ok()
+            .map(Response::into_inner)
             .filter(|cluster| !cluster.nodes.is_empty())
             .map(|cluster| KnownCluster {
                 cluster_id: cluster.cluster_id,
@@ -157,7 +149,7 @@ async fn question(engines: &Engines, address: &str) -> Result<Answer, Failure> {
 fn plan(answers: &[Answer], name: Option<&str>, fresh: ClusterId) -> Result<Plan, Failure> {
     answers
         .iter()
-        .try_for_each(|answer| crate::joining::refuse_old(&answer.node))?;
+        .try_for_each(|answer| joining::refuse_old(&answer.node))?;
     refuse_twins(answers)?;
     let clusters: BTreeSet<&str> = answers
         .iter()
@@ -412,11 +404,9 @@ fn identity_of(disk: &control::Disk) -> control::Disk {
 
 /// The largest odd number of members there can be: an even one more survives no more failures.
 fn meta_members(nodes: usize) -> usize {
-    let bounded = nodes.min(META_MEMBERS_MAX);
-    if bounded.is_multiple_of(2) {
-        bounded.saturating_sub(1)
-    } else {
-        bounded
+    match nodes.min(META_MEMBERS_MAX) {
+        count if count.is_multiple_of(2) => count.saturating_sub(1),
+        count => count,
     }
 }
 
@@ -451,15 +441,7 @@ async fn wait_until_whole(
     let mut missing = String::new();
     loop {
         // The cluster may need a moment before it can answer at all, so a refusal is only reported when time is up.
-        let status = engines
-            .call("cannot ask for the cluster's status", async |client| {
-                client
-                    .get_cluster(control::GetClusterRequest::default())
-                    .await
-                    .map(Response::into_inner)
-            })
-            .await;
-        missing = match status {
+        missing = match joining::cluster(engines).await {
             Ok(cluster) => match missing_for_whole(&cluster, &names) {
                 None => return Ok(Some(cluster)),
                 Some(_) if cluster.meta_leader.is_empty() && leader_by.is_some_and(|by| Instant::now() >= by) => {

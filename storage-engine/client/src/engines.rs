@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 
 use crate::failure::{Failure, Kind};
 use crate::waiting::{Silence, Waiting};
+use crate::words::without_errno;
 
 /// The generated client over one connection.
 pub type Client = ControlClient;
@@ -292,22 +293,13 @@ impl Engines {
     }
 
     fn failure(address: &str, doing: &str, attempt: Attempt) -> Failure {
-        match attempt {
-            Attempt::Refused(status) => Failure::of_status(doing, &status),
-            Attempt::Silent(reason) => Failure::new(
-                Kind::Unavailable,
-                format!("{doing}: {address}: {reason}"),
-                NOBODY_REMEDY,
-            ),
-            Attempt::NoQuorum(reason) => {
-                Failure::new(Kind::Unavailable, format!("{doing}: {reason}"), NO_QUORUM_REMEDY)
-            }
-            Attempt::NotNow(reason) | Attempt::OutOfTime(reason) => Failure::new(
-                Kind::Unavailable,
-                format!("{doing}: {address}: {reason}"),
-                NOT_NOW_REMEDY,
-            ),
-        }
+        let (reason, remedy): (String, &str) = match attempt {
+            Attempt::Refused(status) => return Failure::of_status(doing, &status),
+            Attempt::Silent(reason) => (format!("{address}: {reason}"), NOBODY_REMEDY),
+            Attempt::NoQuorum(reason) => (reason, NO_QUORUM_REMEDY),
+            Attempt::NotNow(reason) | Attempt::OutOfTime(reason) => (format!("{address}: {reason}"), NOT_NOW_REMEDY),
+        };
+        Failure::new(Kind::Unavailable, format!("{doing}: {reason}"), remedy)
     }
 
     /// Asks the one engine at `address`.
@@ -457,9 +449,7 @@ fn root_cause(error: &dyn Error) -> String {
     while let Some(inner) = cause.source() {
         cause = inner;
     }
-    let text = cause.to_string();
-    // "(os error 111)" tells people nothing.
-    text.split(" (os error").next().unwrap_or(&text).to_lowercase()
+    without_errno(&cause.to_string()).to_lowercase()
 }
 
 /// A duration as seconds with at most one decimal.

@@ -21,14 +21,11 @@ pub async fn cluster(engines: &Engines) -> Result<control::ClusterStatus, Failur
 /// # Errors
 /// If none answers.
 pub async fn nodes(engines: &Engines) -> Result<control::ClusterStatus, Failure> {
-    status(
-        engines,
-        control::GetClusterRequest {
-            nodes_only: true,
-            without_volumes: true,
-        },
-    )
-    .await
+    let request = control::GetClusterRequest {
+        nodes_only: true,
+        without_volumes: true,
+    };
+    status(engines, request).await
 }
 
 /// As much of the cluster's status as the request asks for.
@@ -38,6 +35,16 @@ pub async fn status(engines: &Engines, request: control::GetClusterRequest) -> R
             client.get_cluster(request).await.map(Response::into_inner)
         })
         .await
+}
+
+/// Asks the engine at `address` for its identity and disks. `doing` begins the message of a failure.
+pub(crate) async fn identify(engines: &Engines, address: &str, doing: &str) -> Result<NodeInfo, Failure> {
+    engines
+        .ask(address, doing, async |client| {
+            client.get_node(control::GetNodeRequest {}).await
+        })
+        .await
+        .map(Response::into_inner)
 }
 
 /// What happens if a newcomer cannot join yet, as during an election in the meta group.
@@ -61,14 +68,7 @@ pub async fn tell(
     directories: &[String],
     retry: Retry,
 ) -> Result<NodeInfo, Failure> {
-    let node = engines
-        .ask(address, "cannot identify the new engine", async |client| {
-            client
-                .get_node(control::GetNodeRequest {})
-                .await
-                .map(Response::into_inner)
-        })
-        .await?;
+    let node: NodeInfo = identify(engines, address, "cannot identify the new engine").await?;
     refuse_old(&node)?;
     if !node.cluster_id.is_empty() && node.cluster_id != cluster.cluster_id {
         return Err(Failure::new(

@@ -62,17 +62,10 @@ pub fn disks(regions: &[Disk]) -> Vec<Disk> {
 /// Sums up the replacements of each disk's regions.
 pub fn replacements(regions: impl IntoIterator<Item = Replacement>) -> Vec<Replacement> {
     let mut disks: BTreeMap<String, Replacement> = BTreeMap::new();
-    for region in regions {
-        let (old_disk_id, new_disk_id): (String, String) = (whole(&region.old_disk_id), whole(&region.new_disk_id));
-        let Some(disk) = disks.get_mut(&old_disk_id) else {
-            disks.insert(
-                old_disk_id.clone(),
-                Replacement {
-                    old_disk_id,
-                    new_disk_id,
-                    ..region
-                },
-            );
+    for mut region in regions {
+        (region.old_disk_id, region.new_disk_id) = (whole(&region.old_disk_id), whole(&region.new_disk_id));
+        let Some(disk) = disks.get_mut(&region.old_disk_id) else {
+            disks.insert(region.old_disk_id.clone(), region);
             continue;
         };
         disk.done &= region.done;

@@ -245,14 +245,12 @@ fn known(name: &str, folder: &Path, whole: Option<&KernelDevice>) -> KernelDevic
             |whole| whole.serial.clone(),
         ),
         backing,
-        partitions: Vec::new(),
-        siblings: Vec::new(),
-        loop_on_it: None,
         sequence: whole.map_or_else(|| of("diskseq"), |whole| whole.sequence.clone()),
         // A blank partition is not free: systems with A/B updates keep one for their next version.
         made_for: whole.map_or_else(
             || made_for(name, folder, 0),
             |whole| Some(format!("is a partition of {}", whole.name)),
         ),
+        ..KernelDevice::default()
     }
 }

@@ -175,13 +175,8 @@ pub struct CopyReport {
 impl Display for CopyReport {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} {} {} ", self.role, self.since_unix_s, self.changed_unix_s)?;
-        write!(
-            f,
-            "{} {} {}",
-            self.due_unix_s,
-            self.standby_unix_s.unwrap_or(0),
-            self.volumes
-        )
+        let standby_unix_s: u64 = self.standby_unix_s.unwrap_or(0);
+        write!(f, "{} {standby_unix_s} {}", self.due_unix_s, self.volumes)
     }
 }
 

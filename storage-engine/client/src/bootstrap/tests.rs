@@ -7,25 +7,16 @@ const FRESH: &str = "00000000-0000-0000-0000-0000000000ff";
 fn answer(name: &str, cluster_id: &str) -> Answer {
     let disk = control::Disk {
         reported_condition: control::DiskCondition::Ok.into(),
-        regions_in_state: 0,
-        crowded_volumes: Vec::new(),
-        grown_to_bytes: 0,
-        filesystem_bytes: 0,
-        removed: false,
-        health: None,
-        expected_disk_id: String::new(),
-        regions: 0,
         disk_id: format!("disk-{name}"),
         node_id: format!("node-{name}"),
         path: format!("/dev/{name}"),
         size_bytes: 1 << 30,
         free_bytes: 77,
         used_bytes: 1 << 28,
-        bin_bytes: 0,
         capacity_bytes: 1 << 30,
         state: "ok".to_owned(),
-        replicas: 0,
         pool: "default".to_owned(),
+        ..control::Disk::default()
     };
     let node = NodeInfo {
         cluster_id: cluster_id.to_owned(),
@@ -59,6 +50,13 @@ fn plan_of(answers: &[Answer], name: Option<&str>) -> Result<Plan, Failure> {
     plan(answers, name, FRESH.parse().unwrap())
 }
 
+fn sent(answers: &[Answer], name: Option<&str>) -> control::InitClusterRequest {
+    let Plan::Send(request) = plan_of(answers, name).unwrap() else {
+        panic!("nothing to send");
+    };
+    request
+}
+
 fn refusal(answers: &[Answer], name: Option<&str>) -> Failure {
     plan_of(answers, name).unwrap_err()
 }
@@ -73,9 +71,7 @@ fn an_engine_from_before_the_previous_release_is_refused_by_name() {
 
 #[test]
 fn fresh_engines_get_one_request_sorted_by_name_whatever_the_order_given() {
-    let Plan::Send(request) = plan_of(&[answer("c", ""), answer("a", ""), answer("b", "")], None).unwrap() else {
-        panic!("nothing to send");
-    };
+    let request = sent(&[answer("c", ""), answer("a", ""), answer("b", "")], None);
     assert_eq!(
         (request.cluster_id.as_str(), request.cluster_name.as_str()),
         (FRESH, "cairn")
@@ -122,9 +118,7 @@ fn the_meta_group_is_odd_and_has_at_most_five_members() {
 #[test]
 fn a_half_made_cluster_is_finished_under_its_id_and_with_its_request() {
     let answers = [answer("a", ""), member("b", &["a", "b"])];
-    let Plan::Send(request) = plan_of(&answers, None).unwrap() else {
-        panic!("nothing to send")
-    };
+    let request = sent(&answers, None);
     assert_eq!(
         (request.cluster_id.as_str(), request.cluster_name.as_str()),
         ("c1", "lab")
@@ -134,9 +128,7 @@ fn a_half_made_cluster_is_finished_under_its_id_and_with_its_request() {
 
 #[test]
 fn a_repeated_request_has_the_first_ones_order_however_the_plan_is_told() {
-    let Plan::Send(first) = plan_of(&[answer("c", ""), answer("b", ""), answer("a", "")], Some("lab")).unwrap() else {
-        panic!("nothing to send");
-    };
+    let first = sent(&[answer("c", ""), answer("b", ""), answer("a", "")], Some("lab"));
     let mut answers = [
         member("a", &["a", "b", "c"]),
         member("b", &["a", "b", "c"]),
@@ -151,9 +143,7 @@ fn a_repeated_request_has_the_first_ones_order_however_the_plan_is_told() {
         known.nodes.reverse();
         known.nodes[0].disks.push(second_disk.clone());
     }
-    let Plan::Send(again) = plan_of(&answers, None).unwrap() else {
-        panic!("nothing to send")
-    };
+    let again = sent(&answers, None);
     let names = |request: &control::InitClusterRequest| -> Vec<String> {
         request.nodes.iter().map(|node| node.name.clone()).collect()
     };
@@ -163,9 +153,7 @@ fn a_repeated_request_has_the_first_ones_order_however_the_plan_is_told() {
 
 #[test]
 fn a_half_made_cluster_that_cannot_tell_its_members_is_finished_too() {
-    let Plan::Send(request) = plan_of(&[answer("a", ""), answer("b", "c1")], Some("lab")).unwrap() else {
-        panic!("nothing to send")
-    };
+    let request = sent(&[answer("a", ""), answer("b", "c1")], Some("lab"));
     assert_eq!(
         (
             request.cluster_id.as_str(),

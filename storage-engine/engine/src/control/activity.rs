@@ -121,10 +121,9 @@ pub(super) async fn changes(
             reply.silent.push(engine.config.name.clone());
         }
     }
-    reply
-        .changes
-        .iter_mut()
-        .for_each(|change| change.node.clone_from(&engine.config.name));
+    for change in &mut reply.changes {
+        change.node.clone_from(&engine.config.name);
+    }
     for (node, told) in others {
         let told: api::ListChangesReply = told.unwrap_or(api::ListChangesReply {
             changes: Vec::new(),

@@ -71,15 +71,11 @@ async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::N
         .nodes
         .values()
         .map(|record| {
-            let engine = Arc::clone(engine);
-            let (id, address) = (record.id, record.control_address.clone());
+            let (engine, asked) = (Arc::clone(engine), record.clone());
             let answer = spawn_boxed(async move {
-                if id == engine.node() {
-                    return Ok(node::info(&engine).await);
-                }
-                let name = engine.config.name.clone();
-                match route::probe(engine, address.clone()).await {
-                    Err(_) if !is_resolved(&address).await => Err(Status::unavailable(format!(
+                let (name, address) = (&engine.config.name, &asked.control_address);
+                match ask_node(&engine, &asked).await {
+                    Err(_) if !is_resolved(address).await => Err(Status::unavailable(format!(
                         "{address} cannot be resolved by node {name}"
                     ))),
                     answer => answer,
@@ -99,6 +95,14 @@ async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::N
         });
     }
     nodes
+}
+
+/// A node's report on itself. This engine answers without a call.
+pub(super) async fn ask_node(engine: &Arc<Engine>, record: &NodeRecord) -> Result<api::NodeInfo, Status> {
+    if record.id == engine.node() {
+        return Ok(node::info(engine).await);
+    }
+    route::probe(Arc::clone(engine), record.control_address.clone()).await
 }
 
 /// Whether a name leads anywhere, as seen from here.

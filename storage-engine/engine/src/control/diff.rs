@@ -184,10 +184,9 @@ fn stream(
             }
             let Some(next) = next else { return };
             wanted.lba = next;
-            told = match ask_for(&engine.disks, disk, wanted).await {
-                Ok(part) => Ok(part),
-                Err(status) => Err(because_it_is_gone(&engine.meta, &request).unwrap_or(status)),
-            };
+            told = ask_for(&engine.disks, disk, wanted)
+                .await
+                .map_err(|status| because_it_is_gone(&engine.meta, &request).unwrap_or(status));
         }
     });
     Box::pin(ReceiverStream::new(receiver))
@@ -196,11 +195,9 @@ fn stream(
 /// Why a stream breaks off, if it is that a snapshot was deleted meanwhile.
 fn because_it_is_gone(meta: &Meta, request: &api::DiffSnapshotsRequest) -> Option<Status> {
     let view = meta.view();
-    let volume = match lookup::volume_or_kept(&view, &request.volume) {
-        Ok(volume) => volume,
-        Err(status) => return Some(status),
-    };
-    check(&view, volume, request).err()
+    lookup::volume_or_kept(&view, &request.volume)
+        .and_then(|volume| check(&view, volume, request))
+        .err()
 }
 
 fn describe(part: &ChangesPart) -> api::DiffSnapshotsReply {

@@ -34,10 +34,8 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
             .iter()
             .filter(|region| is_done || !catalogue.is_taken_out(**region))
         {
-            engine
-                .meta
-                .execute(&PlacementCommand::CancelEmptying(*region).into())
-                .await?;
+            let command = PlacementCommand::CancelEmptying(*region);
+            engine.meta.execute(&command.into()).await?;
         }
     } else if !regions
         .iter()
@@ -49,10 +47,8 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
             refuse_last_copy(&turn.catalogue, &turn.seen, &regions)?;
         }
         for region in &regions {
-            engine
-                .meta
-                .execute(&PlacementCommand::EmptyDisk(*region).into())
-                .await?;
+            let command = PlacementCommand::EmptyDisk(*region);
+            engine.meta.execute(&command.into()).await?;
         }
         tracing::info!(%disk, "a disk is to be removed");
     }
@@ -98,10 +94,8 @@ async fn progress(engine: &Arc<Engine>, regions: &[DiskId], force: bool) -> Resu
     if let Some(why) = waiting.take_if(|_| force && groups.is_empty()) {
         tracing::warn!(why, "a disk's removal is forced");
         for region in regions.iter().filter(|region| view.is_leaving(**region)) {
-            engine
-                .meta
-                .execute(&PlacementCommand::RemoveDisk(*region).into())
-                .await?;
+            let command = PlacementCommand::RemoveDisk(*region);
+            engine.meta.execute(&command.into()).await?;
         }
     }
     let view: Arc<Catalogue> = engine.meta.view();

@@ -10,8 +10,7 @@ use tonic::Status;
 
 use super::admission::{Turn, turn};
 use super::encryption;
-use crate::meta::group::Meta;
-use crate::meta::group::MetaError;
+use crate::meta::group::{Meta, MetaError};
 use crate::peers::{lookup, observe};
 use crate::state::Engine;
 
@@ -42,10 +41,9 @@ fn keep_retirement(meta: &Meta, id: NodeId, asked: &api::DrainNodeRequest) -> Re
 /// Notes the request, and says whether the node may stop now.
 pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) -> Result<api::Drain, Status> {
     let id: NodeId = node_id(engine, &asked.node).await?;
-    let valid_s: u32 = if asked.valid_s == 0 {
-        VALID_S_DEFAULT
-    } else {
-        asked.valid_s
+    let valid_s: u32 = match asked.valid_s {
+        0 => VALID_S_DEFAULT,
+        seconds => seconds,
     };
     let request = Some(DrainRequest {
         retires: asked.retire,

@@ -15,8 +15,7 @@ use cairn_api::control as api;
 use cairn_api::freeze::{ANSWER_TIME_MAX, FREEZE_TIME_MAX};
 use cairn_api::holder::Holder;
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_catalogue::limits::TOGETHER_MAX;
-use cairn_catalogue::limits::check_snapshot_name;
+use cairn_catalogue::limits::{TOGETHER_MAX, check_snapshot_name};
 use cairn_catalogue::{Catalogue, Command, NodeRecord, SnapshotPhase, Source, UndoCommand, VolumeRecord};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -81,13 +80,8 @@ pub(super) async fn snapshot(
     engine: &Arc<Engine>,
     request: api::CreateSnapshotRequest,
 ) -> Result<api::Snapshot, Status> {
-    requests::admit_snapshots(
-        engine,
-        std::slice::from_ref(&request.volume),
-        &request.name,
-        &request.request_id,
-    )
-    .await?;
+    let volumes: &[String] = std::slice::from_ref(&request.volume);
+    requests::admit_snapshots(engine, volumes, &request.name, &request.request_id).await?;
     // A retry must not see the snapshot before its mark: its caller would discard it.
     let attempt: Option<SnapshotAttempt<'_>> = engine.snapshot_attempts.begin_single(&request.volume, &request.name);
     if attempt.is_none() && request.freeze() == api::Freeze::Required {
@@ -97,17 +91,10 @@ pub(super) async fn snapshot(
         )));
     }
     if request.actor() != api::Actor::Cairn {
-        admit_snapshots(engine, std::slice::from_ref(&request.volume), &request.name).await?;
+        admit_snapshots(engine, volumes, &request.name).await?;
     }
     let take = async { Ok(vec![snapshots::create(engine, request.clone()).await?]) };
-    let mut taken: Vec<api::Snapshot> = around(
-        engine,
-        std::slice::from_ref(&request.volume),
-        &request.name,
-        request.freeze(),
-        take,
-    )
-    .await?;
+    let mut taken: Vec<api::Snapshot> = around(engine, volumes, &request.name, request.freeze(), take).await?;
     Ok(taken.remove(0))
 }
 
@@ -286,12 +273,8 @@ async fn ask(engine: &Engine, mounted: &Mounted, thaw: bool) -> Result<(), Statu
         if mounted.node.id == engine.node() {
             return serve(engine, request).await.map(drop);
         }
-        engine
-            .channels
-            .client(&mounted.node.control_address)?
-            .freeze_volume(request)
-            .await
-            .map(drop)
+        let mut client = engine.channels.client(&mounted.node.control_address)?;
+        client.freeze_volume(request).await.map(drop)
     };
     timeout(TIMEOUT, asked)
         .await

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
-use cairn_catalogue::VolumeKey;
 use cairn_catalogue::planner::{self, Explanation, WhatIf};
-use cairn_catalogue::{Catalogue, NodeRecord, donors};
+use cairn_catalogue::{Catalogue, NodeRecord, VolumeKey, donors};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
@@ -209,10 +208,6 @@ fn select(catalogue: &Catalogue, word: &str) -> Result<Vec<NodeId>, Status> {
             "there is no {kind} '{name}'; there are {known}"
         )));
     }
-    Ok(catalogue
-        .nodes
-        .values()
-        .filter(|node| domain(node) == name)
-        .map(|node| node.id)
-        .collect())
+    let selected = catalogue.nodes.values().filter(|node| domain(node) == name);
+    Ok(selected.map(|node| node.id).collect())
 }

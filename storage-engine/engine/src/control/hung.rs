@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::control::DiskCondition;
-use cairn_api::ids::DiskId;
+use cairn_api::ids::{DiskId, NodeId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use tonic::Status;
 
@@ -41,12 +41,8 @@ pub(super) async fn of_volume(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
 ) -> Result<Vec<DiskId>, Status> {
-    let mut hung: BTreeMap<DiskId, String> = among(
-        &observe::ask_some(engine, catalogue, |node| {
-            volume.replicas.iter().any(|replica| replica.node == node)
-        })
-        .await,
-    );
+    let has_replica = |node: NodeId| volume.replicas.iter().any(|replica| replica.node == node);
+    let mut hung: BTreeMap<DiskId, String> = among(&observe::ask_some(engine, catalogue, has_replica).await);
     hung.retain(|disk, _| volume.replicas.iter().any(|replica| replica.disk == *disk));
     if hung.len() * 2 < volume.replicas.len() {
         return Ok(hung.into_keys().collect());

@@ -86,11 +86,8 @@ pub(super) async fn export(
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     if request.remove {
-        fence(
-            engine,
-            &commit(engine, volume.group, SharingChange::Export(None)).await?,
-        )
-        .await?;
+        let unexported: VolumeRecord = commit(engine, volume.group, SharingChange::Export(None)).await?;
+        fence(engine, &unexported).await?;
         return Ok(api::IscsiTarget::default());
     }
     volume_state::admit(engine, &catalogue, &request.name, Operation::Export).await?;
@@ -117,18 +114,10 @@ pub(super) async fn export(
     if multipath {
         export.portals = portals;
     }
-    let exported: VolumeRecord = commit(
-        engine,
-        volume.group,
-        SharingChange::Export(Some(Box::new(export.clone()))),
-    )
-    .await?;
-    acquire(
-        engine,
-        &exported,
-        before.is_none().then_some(SharingChange::Export(None)),
-    )
-    .await?;
+    let change = SharingChange::Export(Some(Box::new(export.clone())));
+    let exported: VolumeRecord = commit(engine, volume.group, change).await?;
+    let undo: Option<SharingChange> = before.is_none().then_some(SharingChange::Export(None));
+    acquire(engine, &exported, undo).await?;
     if gets_small_sectors {
         sectors::record(engine, volume.group).await?;
     }

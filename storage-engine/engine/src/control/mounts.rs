@@ -39,12 +39,8 @@ pub(super) async fn fence(
     };
     commit(engine, volume.group, step(&request.node, generation, FenceStage::Begun)).await?;
     detach_server(engine, &catalogue, volume).await?;
-    commit(
-        engine,
-        volume.group,
-        step(&request.node, generation, FenceStage::Complete),
-    )
-    .await?;
+    let complete: SharingChange = step(&request.node, generation, FenceStage::Complete);
+    commit(engine, volume.group, complete).await?;
     Ok(api::FenceMountReply {})
 }
 

@@ -14,8 +14,9 @@ use cairn_catalogue::{Catalogue, Command, Fate, FormerNode, Group, NodeRecord, t
 use cairn_client::regions;
 use tonic::Status;
 
+use super::cluster::ask_node;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, fates, lookup, node, observe, route};
+use crate::peers::{convert, fates, lookup, observe};
 use crate::state::Engine;
 
 /// On the meta leader: declares all disks of the node lost.
@@ -33,14 +34,8 @@ pub(super) async fn remove(
             return Ok(api::RemoveNodeReply::default());
         }
     };
-    let is_itself = |info: &api::NodeInfo| info.node_id == node.id.to_string();
-    let answer = match node.id == engine.node() {
-        true => Some(node::info(engine).await),
-        false => route::probe(Arc::clone(engine), node.control_address.clone())
-            .await
-            .ok(),
-    };
-    if answer.as_ref().is_some_and(is_itself) {
+    let answer: Result<api::NodeInfo, Status> = ask_node(engine, &node).await;
+    if answer.is_ok_and(|info| info.node_id == node.id.to_string()) {
         return Err(Status::failed_precondition(format!(
             "node '{}' answers at {}, and only a node that is gone is removed: stop its engine first",
             node.name, node.control_address

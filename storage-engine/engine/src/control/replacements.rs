@@ -22,10 +22,11 @@ use cairn_client::regions;
 use tonic::{Code, Status};
 
 use super::admission::{Turn, rejected, turn};
+use super::cluster::ask_node;
 use super::disk_removal::{reasons_to_keep, refuse_last_copy};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, fates, node, observe, route};
+use crate::peers::{convert, fates, observe, route};
 use crate::state::Engine;
 
 /// Volumes that a refusal names.
@@ -161,15 +162,10 @@ async fn describe(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> R
     if message.done {
         message.last_copies = last_copies(engine, catalogue, old).await;
     }
-    let leaves = |replica_move: &ReplicaMove| {
-        replica_move
-            .leaving
-            .iter()
-            .any(|member| member.disk.whole() == old.whole())
-    };
+    let is_old = |disk: DiskId| disk.whole() == old.whole();
     let moves: Vec<(GroupId, &ReplicaMove)> = catalogue
         .moves()
-        .filter(|(_, replica_move)| leaves(replica_move))
+        .filter(|(_, own)| own.leaving.iter().any(|member| is_old(member.disk)))
         .collect();
     if moves.is_empty() {
         return Ok(message);
@@ -346,7 +342,7 @@ enum DiskUnusable {
 /// The disk's status as its engine reports it, if the disk serves.
 async fn ask_disk(engine: &Arc<Engine>, catalogue: &Catalogue, disk: DiskId) -> Result<api::Disk, DiskUnusable> {
     let record = catalogue.node_of(disk).ok_or(DiskUnusable::Unknown)?;
-    let info = ask_node(engine, record.id, &record.control_address).await;
+    let info = ask_node(engine, record).await;
     let node: String = record.name.clone();
     let info = info.map_err(|status| DiskUnusable::NoAnswer {
         node: node.clone(),
@@ -364,13 +360,6 @@ async fn ask_disk(engine: &Arc<Engine>, catalogue: &Catalogue, disk: DiskId) -> 
         }),
         Some(disk) => Ok(disk),
     }
-}
-
-async fn ask_node(engine: &Arc<Engine>, id: NodeId, address: &str) -> Result<api::NodeInfo, Status> {
-    if id == engine.node() {
-        return Ok(node::info(engine).await);
-    }
-    route::probe(Arc::clone(engine), address.to_owned()).await
 }
 
 #[cfg(test)]

@@ -108,15 +108,9 @@ pub(super) async fn open(
             .filter(|_| !was_forwarded)
             .ok_or_else(no_leader)?;
         let all = route::forward(tokio_stream::once(first).chain(requests.map_while(Result::ok)));
-        return Ok(Box::pin(
-            engine
-                .channels
-                .client(&node.control_address)?
-                .restore_volume(all)
-                .await
-                .map_err(route::relayed)?
-                .into_inner(),
-        ));
+        let mut client = engine.channels.client(&node.control_address)?;
+        let replies = client.restore_volume(all).await.map_err(route::relayed)?;
+        return Ok(Box::pin(replies.into_inner()));
     }
     let cipher: Option<Arc<VolumeCipher>> = cipher_of(&engine.keys, &catalogue, volume).await?;
     let session = Arc::new(Session {
@@ -168,14 +162,8 @@ pub(super) async fn cipher_of(
 }
 
 /// A piece of a backup as the volume stores it.
-pub(super) fn stored(
-    cipher: Option<&VolumeCipher>,
-    api::RestoredPiece {
-        block,
-        blocks,
-        mut data,
-    }: api::RestoredPiece,
-) -> Result<Supplied, Status> {
+pub(super) fn stored(cipher: Option<&VolumeCipher>, piece: api::RestoredPiece) -> Result<Supplied, Status> {
+    let (block, blocks, mut data): (u64, u32, Vec<u8>) = (piece.block, piece.blocks, piece.data);
     if block > LBA_END_MAX
         || blocks > ENTRY_BLOCKS_MAX
         || ![0, u64::from(blocks) * BLOCK_BYTES].contains(&(data.len() as u64))

@@ -244,14 +244,11 @@ pub(super) async fn revert(
         Status::failed_precondition("it was attached again, or the snapshot was deleted, before the revert began");
     let outcome: Outcome = exempt::execute(engine, &Command::Undo(command), actor).await?;
     snapshots::until_taken(engine, volume, outcome, refused).await?;
-    progress(
-        engine,
-        api::GetSnapshotRequest {
-            volume: request.volume,
-            name: request.undo_snapshot,
-        },
-    )
-    .await
+    let undo = api::GetSnapshotRequest {
+        volume: request.volume,
+        name: request.undo_snapshot,
+    };
+    progress(engine, undo).await
 }
 
 /// The attachment of a holder that is gone ends here.
@@ -357,15 +354,11 @@ async fn record_and_cancel(
             .execute(&Command::Undo(UndoCommand::Cancel(volume.group, undo.id)))
             .await?;
     }
-    turn_around(
-        engine,
-        Request::new(api::CancelRevertRequest {
-            recorded: true,
-            ..request
-        }),
-    )
-    .await
-    .map(Response::into_inner)
+    let request = Request::new(api::CancelRevertRequest {
+        recorded: true,
+        ..request
+    });
+    turn_around(engine, request).await.map(Response::into_inner)
 }
 
 async fn turn_around(

@@ -195,9 +195,7 @@ fn message(disk: DiskId, node: &str, path: String, status: &ScrubStatus) -> api:
         last: status.last.as_ref().map(|(report, _)| pass(report)),
         last_ended_s_ago: status.last.map_or(0, |(_, ago)| ago.as_secs()),
         next_in_s: status.next_in.map(|next| next.as_secs()),
-        lost_volumes: Vec::new(),
-        differing_volumes: Vec::new(),
-        uncompared_volumes: Vec::new(),
+        ..api::Scrub::default()
     }
 }
 

@@ -36,18 +36,12 @@ pub(super) async fn acquire(
     volume: &VolumeRecord,
     undo: Option<SharingChange>,
 ) -> Result<Epoch, Status> {
-    let taken: Result<Epoch, Status> = hand(
-        engine,
-        volume,
-        AttachmentChange::take(HolderKind::Shared(volume.sharing.term), false),
-    )
-    .await;
+    let change = AttachmentChange::take(HolderKind::Shared(volume.sharing.term), false);
+    let taken: Result<Epoch, Status> = hand(engine, volume, change).await;
     require_term(engine, volume).await?;
-    if let Some(undo) = undo.filter(|_| {
-        taken
-            .as_ref()
-            .is_err_and(|refusal| refusal.code() == Code::FailedPrecondition)
-    }) {
+    if let (Some(undo), Err(refusal)) = (undo, &taken)
+        && refusal.code() == Code::FailedPrecondition
+    {
         commit(engine, volume.group, undo).await?;
     }
     taken

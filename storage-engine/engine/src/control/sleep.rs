@@ -8,11 +8,11 @@ use cairn_api::control as api;
 use cairn_api::holder::Holder;
 use cairn_api::ids::{DiskId, Epoch, GroupId, NodeId};
 use cairn_api::state::Operation;
-use cairn_catalogue::SnapshotPhase;
-use cairn_catalogue::SnapshotRecord;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::{room_on_own_disks, without_room_for};
-use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, VolumeRecord, salvage, tiering};
+use cairn_catalogue::{
+    Catalogue, Sleep, SnapshotPhase, SnapshotRecord, TenancyCommand, VolumeRecord, salvage, tiering,
+};
 use cairn_core::event::AttachmentChange;
 use tonic::{Request, Response, Status};
 
@@ -196,16 +196,9 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
         "" if request.backups.is_empty() => due(engine, &catalogue).await,
         "" => Vec::new(),
         name => {
-            vec![
-                order(
-                    engine,
-                    &catalogue,
-                    lookup::volume(&catalogue, name)?,
-                    &ClusterTraffic::gather(engine).await,
-                )
-                .await?
-                .0,
-            ]
+            let volume: &VolumeRecord = lookup::volume(&catalogue, name)?;
+            let traffic = ClusterTraffic::gather(engine).await;
+            vec![order(engine, &catalogue, volume, &traffic).await?.0]
         }
     };
     let needed: BTreeSet<&str> = tiering::needed(&catalogue).map(|(_, name)| name).collect();
@@ -262,19 +255,15 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
             return Ok(volume.group);
         }
         tracing::info!(volume = volume.name, attempt, "a volume is fenced for its sleep");
-        replace(
-            engine,
-            volume,
-            Sleep {
-                attempt,
-                backup: (path.clone(), request.source_backup.clone()),
-                restore_bytes: request.restore_bytes,
-                encryption: None,
-                places: Vec::new(),
-                keeps_provenance: true,
-            },
-        )
-        .await
+        let sleep = Sleep {
+            attempt,
+            backup: (path.clone(), request.source_backup.clone()),
+            restore_bytes: request.restore_bytes,
+            encryption: None,
+            places: Vec::new(),
+            keeps_provenance: true,
+        };
+        replace(engine, volume, sleep).await
     };
     let replaced: Result<GroupId, Status> = replaced.await;
     if (replaced.is_err() || request.abandon)
@@ -292,14 +281,11 @@ async fn replace(engine: &Arc<Engine>, volume: &VolumeRecord, sleep: Sleep) -> R
         .as_ref()
         .map(|key| DataKey::Fresh(Some(key.key_name.clone())));
     create::commit(engine, &volume.name, key.as_ref(), |encryption| {
-        TenancyCommand::Sleep(
-            volume.group,
-            Sleep {
-                encryption,
-                ..sleep.clone()
-            },
-        )
-        .into()
+        let sleep = Sleep {
+            encryption,
+            ..sleep.clone()
+        };
+        TenancyCommand::Sleep(volume.group, sleep).into()
     })
     .await
 }
@@ -332,19 +318,15 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
     };
     let places: Vec<(NodeId, DiskId)> =
         pools::place_new(&turn.catalogue, turn.seen.clone(), wish, false).map_err(|status| stuck(status.message()))?;
-    replace(
-        engine,
-        volume,
-        Sleep {
-            attempt: 0,
-            backup: (origin.name.clone(), origin.backup.clone()),
-            restore_bytes: policy.restore_bytes,
-            encryption: None,
-            places,
-            keeps_provenance: policy.tier.provenance.is_some(),
-        },
-    )
-    .await
+    let sleep = Sleep {
+        attempt: 0,
+        backup: (origin.name.clone(), origin.backup.clone()),
+        restore_bytes: policy.restore_bytes,
+        encryption: None,
+        places,
+        keeps_provenance: policy.tier.provenance.is_some(),
+    };
+    replace(engine, volume, sleep).await
 }
 
 /// Sets the workers' deadline first, so that the wake never looks stalled. A refused label does not prevent the wake.
@@ -413,12 +395,8 @@ pub(crate) async fn wake_for_use(
     {
         return Ok(None);
     }
-    Ok(Some(GroupId(
-        wake(engine, Request::new(api::GetVolumeRequest { name: name.to_owned() }))
-            .await?
-            .get_ref()
-            .volume_id,
-    )))
+    let request = Request::new(api::GetVolumeRequest { name: name.to_owned() });
+    Ok(Some(GroupId(wake(engine, request).await?.get_ref().volume_id)))
 }
 
 /// A catalogue in which a volume of that name is awake, if there is one.

@@ -46,13 +46,8 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
     let command: Command = requests::marked(Command::Snapshot(command), requests::id(engine, &request.request_id)?);
     let outcome: Outcome = exempt::execute(engine, &command, request.actor()).await?;
     drop(turn);
-    until_taken(
-        engine,
-        volume,
-        outcome,
-        Status::not_found("the snapshot was deleted meanwhile"),
-    )
-    .await
+    let gone = Status::not_found("the snapshot was deleted meanwhile");
+    until_taken(engine, volume, outcome, gone).await
 }
 
 /// Waits a little for the snapshot that a command has asked for. Fails with `gone` if it is deleted meanwhile.
@@ -137,16 +132,9 @@ pub(super) async fn get(engine: &Arc<Engine>, request: &api::GetSnapshotRequest)
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
     let snapshot = lookup::snapshot(&catalogue, volume, &request.name)?;
     let survey = survey::survey_with_snapshots(engine, &catalogue, Some(volume)).await;
-    Ok(convert::snapshot(
-        &catalogue,
-        volume,
-        snapshot
-            .as_kept()
-            .as_ref()
-            .filter(|kept| kept.name == request.name)
-            .unwrap_or(snapshot),
-        &space_of(&catalogue, volume, &survey),
-    ))
+    let kept: Option<SnapshotRecord> = snapshot.as_kept().filter(|kept| kept.name == request.name);
+    let (snapshot, space) = (kept.as_ref().unwrap_or(snapshot), space_of(&catalogue, volume, &survey));
+    Ok(convert::snapshot(&catalogue, volume, snapshot, &space))
 }
 
 /// On the meta leader: marks it, and waits a little for it to go.
