@@ -13,7 +13,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::spec::{Mutability, SETTINGS, Storage, VolumeSpec};
 use cairn_api::state::Operation;
 use cairn_catalogue::planner::{admission, record_of};
-use cairn_catalogue::{Catalogue, Terms, Update, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, Terms, Update, VolumeRecord};
 use tonic::Status;
 
 use super::admission::{Turn, rejected, turn};
@@ -100,12 +100,14 @@ async fn apply(
         }
         if new.zones != old.zones {
             let Turn { catalogue, seen, .. } = zone_turn.insert(turn(engine).await?);
+            // Only the placement is tried here. The quota judges the whole update when it is committed.
             let trial = Update {
                 group: volume.group,
                 terms: update.terms.clone(),
                 ..Update::default()
             };
-            admission::zone_change(catalogue, seen, volume.group, &trial.into()).map_err(rejected)?;
+            let trial = Command::Exempt(Command::from(trial).into());
+            admission::zone_change(catalogue, seen, volume.group, &trial).map_err(rejected)?;
         }
     }
     let actor: Actor = match standby_token {
