@@ -75,7 +75,7 @@ pub async fn found(engines: &Engines, name: Option<&str>) -> Result<Founded, Fai
         Plan::Send(request) => request,
         Plan::Wait(request) => {
             let leader_by = Instant::now() + ELECTION_TIME_MAX;
-            match wait_until_whole(engines, &answers, Some(leader_by), waiting.as_ref()).await? {
+            match wait_until_healthy(engines, &answers, Some(leader_by), waiting.as_ref()).await? {
                 Some(cluster) => {
                     return Ok(Founded {
                         created: false,
@@ -92,7 +92,7 @@ pub async fn found(engines: &Engines, name: Option<&str>) -> Result<Founded, Fai
     for result in join_all(told).await {
         result?;
     }
-    let cluster = wait_until_whole(engines, &answers, None, waiting.as_ref()).await?;
+    let cluster = wait_until_healthy(engines, &answers, None, waiting.as_ref()).await?;
     Ok(Founded {
         created: true,
         cluster: cluster.unwrap_or_default(),
@@ -150,7 +150,7 @@ fn plan(answers: &[Answer], name: Option<&str>, fresh: ClusterId) -> Result<Plan
     answers
         .iter()
         .try_for_each(|answer| joining::refuse_old(&answer.node))?;
-    refuse_twins(answers)?;
+    refuse_duplicates(answers)?;
     let clusters: BTreeSet<&str> = answers
         .iter()
         .map(|answer| answer.node.cluster_id.as_str())
@@ -187,7 +187,7 @@ fn plan(answers: &[Answer], name: Option<&str>, fresh: ClusterId) -> Result<Plan
     })
 }
 
-fn refuse_twins(answers: &[Answer]) -> Result<(), Failure> {
+fn refuse_duplicates(answers: &[Answer]) -> Result<(), Failure> {
     for (index, answer) in answers.iter().enumerate() {
         for earlier in &answers[..index] {
             if earlier.node.node_id == answer.node.node_id {
@@ -430,7 +430,7 @@ async fn tell(engines: &Engines, answer: &Answer, request: control::InitClusterR
 }
 
 /// Waits until the meta group leads and every node answers. `None` if there is no leader by `leader_by`.
-async fn wait_until_whole(
+async fn wait_until_healthy(
     engines: &Engines,
     answers: &[Answer],
     leader_by: Option<Instant>,
@@ -442,7 +442,7 @@ async fn wait_until_whole(
     loop {
         // The cluster may need a moment before it can answer at all, so a refusal is only reported when time is up.
         missing = match joining::cluster(engines).await {
-            Ok(cluster) => match missing_for_whole(&cluster, &names) {
+            Ok(cluster) => match missing_for_health(&cluster, &names) {
                 None => return Ok(Some(cluster)),
                 Some(_) if cluster.meta_leader.is_empty() && leader_by.is_some_and(|by| Instant::now() >= by) => {
                     return Ok(None);
@@ -464,7 +464,7 @@ async fn wait_until_whole(
     }
 }
 
-fn missing_for_whole(cluster: &control::ClusterStatus, names: &[&str]) -> Option<String> {
+fn missing_for_health(cluster: &control::ClusterStatus, names: &[&str]) -> Option<String> {
     if cluster.meta_leader.is_empty() {
         return Some("the meta group has no leader yet".to_owned());
     }

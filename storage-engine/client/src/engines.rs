@@ -59,7 +59,7 @@ pub struct Engines {
 /// Why one engine did not do what was asked.
 enum Attempt {
     /// It could not be reached, or does not answer pings.
-    Silent(String),
+    Unreachable(String),
     /// It works on it still, for all we know, but the command's time is over.
     OutOfTime(String),
     /// It answered that it cannot now: no leader, or no majority.
@@ -76,13 +76,13 @@ struct Round {
     /// Why each engine did not do it.
     reasons: Vec<String>,
     /// Whether one of them answered at all.
-    somebody_lives: bool,
+    any_answered: bool,
     /// Whether the command's time ran out while an engine was being asked.
     cut_short: bool,
     /// What the first engine said that reaches no quorum of the meta group.
     no_quorum: Option<String>,
     /// Whether another one said that it cannot now, for some other reason.
-    is_hopeful: bool,
+    may_recover: bool,
     /// An engine's final no.
     refusal: Option<Status>,
 }
@@ -199,10 +199,13 @@ impl Engines {
             if let Some(status) = round.refusal {
                 return Err(Failure::of_status(doing, &status));
             }
-            let is_hopeless: bool = round.no_quorum.is_some() && !round.is_hopeful && Instant::now() >= grace_ends;
-            if is_hopeless || !round.somebody_lives || Instant::now() + RETRY_PAUSE >= self.deadline {
+            let is_hopeless: bool = round.no_quorum.is_some() && !round.may_recover && Instant::now() >= grace_ends;
+            if is_hopeless || !round.any_answered || Instant::now() + RETRY_PAUSE >= self.deadline {
                 // A round that the deadline cut short says less than the whole one before it.
-                return Err(nobody_did(doing, &earlier.filter(|_| self.is_over()).unwrap_or(round)));
+                return Err(failure_of_round(
+                    doing,
+                    &earlier.filter(|_| self.is_over()).unwrap_or(round),
+                ));
             }
             // An engine lives but has no leader to ask: elections end, so this is worth waiting for.
             waiting
@@ -224,7 +227,7 @@ impl Engines {
     ) -> Result<T, Failure> {
         self.round(&request).await.map_err(|round| match &round.refusal {
             Some(status) => Failure::of_status(doing, status),
-            None => nobody_did(doing, &round),
+            None => failure_of_round(doing, &round),
         })
     }
 
@@ -247,19 +250,19 @@ impl Engines {
                     round.refusal = Some(status);
                     break;
                 }
-                Err(Attempt::Silent(reason)) => round.reasons.push(format!("{address}: {reason}")),
+                Err(Attempt::Unreachable(reason)) => round.reasons.push(format!("{address}: {reason}")),
                 Err(Attempt::OutOfTime(reason)) => {
                     round.cut_short = true;
                     round.reasons.push(format!("{address}: {reason}"));
                 }
                 // Another engine may be on the side of a partition that has one.
                 Err(Attempt::NoQuorum(reason)) => {
-                    round.somebody_lives = true;
+                    round.any_answered = true;
                     round.reasons.push(format!("{address}: {reason}"));
                     round.no_quorum.get_or_insert(reason);
                 }
                 Err(Attempt::NotNow(reason)) => {
-                    (round.somebody_lives, round.is_hopeful) = (true, true);
+                    (round.any_answered, round.may_recover) = (true, true);
                     round.reasons.push(format!("{address}: {reason}"));
                 }
             }
@@ -295,7 +298,7 @@ impl Engines {
     fn failure(address: &str, doing: &str, attempt: Attempt) -> Failure {
         let (reason, remedy): (String, &str) = match attempt {
             Attempt::Refused(status) => return Failure::of_status(doing, &status),
-            Attempt::Silent(reason) => (format!("{address}: {reason}"), NOBODY_REMEDY),
+            Attempt::Unreachable(reason) => (format!("{address}: {reason}"), NOBODY_REMEDY),
             Attempt::NoQuorum(reason) => (reason, NO_QUORUM_REMEDY),
             Attempt::NotNow(reason) | Attempt::OutOfTime(reason) => (format!("{address}: {reason}"), NOT_NOW_REMEDY),
         };
@@ -324,9 +327,9 @@ impl Engines {
             Ok(Err(status)) => Err(match status.code() {
                 // A connection that broke half-way is reported as one of these, with its cause as the source.
                 Code::Unavailable | Code::Unknown if status.source().is_some() => {
-                    match stranger(address, &self.connector, &status) {
+                    match certificate_refusal(address, &self.connector, &status) {
                         Some(status) => Attempt::Refused(status),
-                        None => Attempt::Silent(match root_cause(&status) {
+                        None => Attempt::Unreachable(match root_cause(&status) {
                             cause if cause.contains("timed out") => {
                                 "no answer to pings: it is stopped or cut off".to_owned()
                             }
@@ -352,7 +355,7 @@ impl Engines {
         };
         let endpoint = Endpoint::from_shared(uri)
             .and_then(|endpoint| self.agent.iter().try_fold(endpoint, Endpoint::user_agent))
-            .map_err(|error| Attempt::Silent(format!("not an address: {}", root_cause(&error))))?
+            .map_err(|error| Attempt::Unreachable(format!("not an address: {}", root_cause(&error))))?
             .connect_timeout(time)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(PING_INTERVAL.min(time_left / 8))
@@ -371,11 +374,11 @@ impl Engines {
             Ok(Err(error)) if self.addresses.len() == 1 && address.starts_with("unix:") && is_denied(&error) => Err(
                 Attempt::Refused(Status::unauthenticated(format!("this user may not open {address}"))),
             ),
-            Ok(Err(error)) => Err(match stranger(address, &self.connector, &error) {
+            Ok(Err(error)) => Err(match certificate_refusal(address, &self.connector, &error) {
                 Some(status) => Attempt::Refused(status),
-                None => Attempt::Silent(root_cause(&error)),
+                None => Attempt::Unreachable(root_cause(&error)),
             }),
-            Err(_) => Err(Attempt::Silent(format!("no connection within {}", Seconds(time)))),
+            Err(_) => Err(Attempt::Unreachable(format!("no connection within {}", Seconds(time)))),
         }
     }
 
@@ -386,11 +389,11 @@ impl Engines {
     }
 }
 
-fn nobody_did(doing: &str, round: &Round) -> Failure {
-    if let Some(reason) = round.no_quorum.as_ref().filter(|_| !round.is_hopeful) {
+fn failure_of_round(doing: &str, round: &Round) -> Failure {
+    if let Some(reason) = round.no_quorum.as_ref().filter(|_| !round.may_recover) {
         return Failure::new(Kind::Unavailable, format!("{doing}: {reason}"), NO_QUORUM_REMEDY);
     }
-    let remedy = if round.somebody_lives || round.cut_short {
+    let remedy = if round.any_answered || round.cut_short {
         NOT_NOW_REMEDY
     } else {
         NOBODY_REMEDY
@@ -416,7 +419,7 @@ const NOT_NOW_REMEDY: &str =
 const EXPIRED: &str = "certificateexpired";
 
 /// What to answer where a connection ended because one side does not know the other. A peer's alert comes in words only.
-fn stranger(address: &str, connector: &Connector, error: &(dyn Error + 'static)) -> Option<Status> {
+fn certificate_refusal(address: &str, connector: &Connector, error: &(dyn Error + 'static)) -> Option<Status> {
     let cause = root_cause(error);
     let reason = if let Some((_, alert)) = cause.split_once("fatal alert: ") {
         let dates = connector.own_dates().filter(|_| alert == EXPIRED);
@@ -491,7 +494,7 @@ mod tests {
             .write(&issued.certificate, &issued.key, authority.certificate())
             .unwrap();
         let connector = Connector::new(Some(Arc::new(Credentials::load(paths).unwrap())), false);
-        let say = |cause: &str| stranger("a:1", &connector, &std::io::Error::other(cause.to_owned()));
+        let say = |cause: &str| certificate_refusal("a:1", &connector, &std::io::Error::other(cause.to_owned()));
         let refused = say("received fatal alert: CertificateExpired").unwrap();
         assert!(refused.message().contains("(it is valid from 2"), "{refused}");
         let unknown = say("received fatal alert: UnknownCA").unwrap();

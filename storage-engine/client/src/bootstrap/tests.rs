@@ -252,14 +252,14 @@ fn a_cluster_is_whole_when_it_is_led_and_every_node_answers() {
         ..Default::default()
     };
     assert_eq!(
-        missing_for_whole(&cluster, &["a", "b"]).as_deref(),
+        missing_for_health(&cluster, &["a", "b"]).as_deref(),
         Some("the meta group has no leader yet")
     );
     cluster.meta_leader = "a".to_owned();
     assert_eq!(
-        missing_for_whole(&cluster, &["a", "b", "c"]).as_deref(),
+        missing_for_health(&cluster, &["a", "b", "c"]).as_deref(),
         Some("waiting for b, c")
     );
     cluster.nodes[1].reachable = true;
-    assert_eq!(missing_for_whole(&cluster, &["a", "b"]), None);
+    assert_eq!(missing_for_health(&cluster, &["a", "b"]), None);
 }

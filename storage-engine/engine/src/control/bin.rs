@@ -16,7 +16,7 @@ use cairn_core::event::AttachmentChange;
 use tonic::Status;
 
 use super::admission::Trial;
-use super::{attach, overcommit, settings, sharing, update};
+use super::{attach, overcommit, sharing, update, volumes};
 use crate::clock::now_unix_s;
 use crate::peers::convert::recode;
 use crate::peers::purge::{entry, item};
@@ -272,5 +272,5 @@ pub(super) async fn protect(engine: &Arc<Engine>, request: api::ProtectVolumeReq
         .meta
         .execute(&Command::Undo(UndoCommand::Protect(group, change)))
         .await?;
-    settings::present(engine, group).await
+    volumes::after_change(engine, group).await
 }

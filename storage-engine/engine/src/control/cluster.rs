@@ -33,7 +33,7 @@ pub(super) async fn status(engine: &Arc<Engine>, asked: api::GetClusterRequest) 
         let described = volumes.map(|volume| survey::describe(&catalogue, volume, &survey));
         (
             described.collect(),
-            super::lost::deleted_with_losses(&catalogue, &survey),
+            super::lost_blocks::deleted_with_losses(&catalogue, &survey),
         )
     };
     let cluster = catalogue.cluster.as_ref();

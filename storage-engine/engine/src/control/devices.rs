@@ -69,7 +69,7 @@ pub(super) fn name_silent(node: &str, status: Status) -> Status {
 
 /// The devices of this machine.
 pub(super) async fn list(engine: &Engine) -> Result<api::ListDevicesReply, Status> {
-    let devices = look(engine).await?;
+    let devices = probe_devices(engine).await?;
     let view: Arc<Catalogue> = engine.meta.view();
     let kind = |socket: &PathBuf| sysfs::text(&volume_device::file(socket));
     Ok(api::ListDevicesReply {
@@ -79,7 +79,7 @@ pub(super) async fn list(engine: &Engine) -> Result<api::ListDevicesReply, Statu
     })
 }
 
-fn belongings(engine: &Engine) -> Own {
+fn identity_and_disks(engine: &Engine) -> Own {
     Own {
         identity: engine.identity.get(),
         disks: engine
@@ -91,8 +91,11 @@ fn belongings(engine: &Engine) -> Own {
     }
 }
 
-async fn look(engine: &Engine) -> Result<Vec<Device>, Status> {
-    let devices = engine.prober.look(engine.disks.backend(), &belongings(engine)).await;
+async fn probe_devices(engine: &Engine) -> Result<Vec<Device>, Status> {
+    let devices = engine
+        .prober
+        .look(engine.disks.backend(), &identity_and_disks(engine))
+        .await;
     devices.map_err(|error| Status::internal(format!("the devices of this machine cannot be listed: {error}")))
 }
 
@@ -154,7 +157,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
     if request.change_pool {
         return change_pool(engine, target.own, &request.path, pool).await;
     }
-    let disk: DiskId = take_in(engine, target, pool.clone(), count).await?;
+    let disk: DiskId = format_and_start(engine, target, pool.clone(), count).await?;
     let added: api::Disk = wait(engine, disk).await;
     engine.signals.wake();
     if let Some(DiskState::Failed(reason)) = engine.disks.regions_of(disk).pop().map(|view| view.state) {
@@ -170,7 +173,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
 }
 
 /// Formats, records and starts it, as far as that is left to do.
-async fn take_in(engine: &Arc<Engine>, target: Target, pool: String, count: u8) -> Result<DiskId, Status> {
+async fn format_and_start(engine: &Arc<Engine>, target: Target, pool: String, count: u8) -> Result<DiskId, Status> {
     if let Some(view) = &target.own {
         if view.config.pool != pool {
             return Err(Status::already_exists(format!(
@@ -312,7 +315,7 @@ impl Target {
             ))
         })?;
         let is_it = |known: &Path| known.canonicalize().is_ok_and(|known| known == place);
-        let devices = look(engine).await.unwrap_or_default();
+        let devices = probe_devices(engine).await.unwrap_or_default();
         let device = devices.into_iter().find(|device| is_it(&device.path));
         let found = match device {
             Some(device) => Self {
@@ -355,7 +358,9 @@ impl Target {
     fn of_file(engine: &Engine, path: &Path) -> Result<Self, Status> {
         let label = engine.disks.backend().peek(path);
         let label: Option<DiskLabel> = label.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        let problem: Option<String> = label.as_ref().and_then(|label| whose(&belongings(engine), label));
+        let problem: Option<String> = label
+            .as_ref()
+            .and_then(|label| whose(&identity_and_disks(engine), label));
         let refuse = |reason: &str| Status::failed_precondition(format!("'{}' {reason}", path.display()));
         let own: Option<DiskView> = own(engine, label.as_ref());
         let is_new: bool = own.as_ref().map_or(problem.is_none(), |view| view.id().is_none());

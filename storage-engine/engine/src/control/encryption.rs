@@ -116,19 +116,19 @@ pub(super) async fn rewrap(
         .keys
         .rewrap(owner(&catalogue, volume.group)?, key, key_name)
         .await?;
-    let Rewrapped::Anew(anew) = rewrapped else {
+    let Rewrapped::Anew(new_key) = rewrapped else {
         return Ok(reply(false, key));
     };
     let command = Command::RewrapVolume {
         group: volume.group,
         replaces: key.bytes.clone(),
-        key: anew.clone(),
+        key: new_key.clone(),
     };
     engine.meta.execute(&command).await?;
     tracing::info!(
-        volume = volume.name, group = %volume.group, from = key.master(), to = anew.master(), "rewrapped a volume's key"
+        volume = volume.name, group = %volume.group, from = key.master(), to = new_key.master(), "rewrapped a volume's key"
     );
-    Ok(reply(true, &anew))
+    Ok(reply(true, &new_key))
 }
 
 fn reply(changed: bool, key: &WrappedKey) -> api::RewrapVolumeReply {

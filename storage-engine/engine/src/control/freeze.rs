@@ -21,14 +21,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::tenants::admit_snapshots;
-use super::{clones, snapshots};
+use super::clones;
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{requests, volume_state};
-use crate::reconcile::group_snapshots;
+use crate::peers::volume_state;
 use crate::state::Engine;
-use crate::state::attempts::SnapshotAttempt;
 use crate::state::freezes::Key;
 use crate::tasks::SpawnBoxed as _;
 
@@ -76,44 +73,6 @@ pub(super) async fn serve(
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
-pub(super) async fn snapshot(
-    engine: &Arc<Engine>,
-    request: api::CreateSnapshotRequest,
-) -> Result<api::Snapshot, Status> {
-    let volumes: &[String] = std::slice::from_ref(&request.volume);
-    requests::admit_snapshots(engine, volumes, &request.name, &request.request_id).await?;
-    // A retry must not see the snapshot before its mark: its caller would discard it.
-    let attempt: Option<SnapshotAttempt<'_>> = engine.snapshot_attempts.begin_single(&request.volume, &request.name);
-    if attempt.is_none() && request.freeze() == api::Freeze::Required {
-        return Err(Status::aborted(format!(
-            "snapshot '{}' is being taken; retry",
-            request.name
-        )));
-    }
-    if request.actor() != api::Actor::Cairn {
-        admit_snapshots(engine, volumes, &request.name).await?;
-    }
-    let take = async { Ok(vec![snapshots::create(engine, request.clone()).await?]) };
-    let mut taken: Vec<api::Snapshot> = around(engine, volumes, &request.name, request.freeze(), take).await?;
-    Ok(taken.remove(0))
-}
-
-/// All volumes are frozen before any is held, because a freeze has to write.
-pub(super) async fn group_snapshot(
-    engine: &Arc<Engine>,
-    request: &api::CreateSnapshotsTogetherRequest,
-) -> Result<api::ListSnapshotsReply, Status> {
-    let _turn = engine.snapshot_attempts.take_turn().await;
-    if request.actor() != api::Actor::Cairn {
-        requests::admit_snapshots(engine, &request.volumes, &request.name, &request.request_id).await?;
-        admit_snapshots(engine, &request.volumes, &request.name).await?;
-    }
-    let take = async { Ok(group_snapshots::create(engine, request).await?.snapshots) };
-    Ok(api::ListSnapshotsReply {
-        snapshots: around(engine, &request.volumes, &request.name, request.freeze(), take).await?,
-    })
-}
-
 /// The source of a clone, if its present content is cloned and a node has mounted it.
 pub(super) async fn mounted_source(engine: &Arc<Engine>, source: Option<&Source>) -> Option<Mounted> {
     let source: &Source = source.filter(|own| own.backup.is_none() && own.snapshot.is_none())?;
@@ -141,7 +100,8 @@ pub(super) async fn around_clone(
     created
 }
 
-async fn around(
+/// Runs `take` while the volumes' filesystems are frozen, as far as `mode` asks, and marks the snapshots that were.
+pub(super) async fn around(
     engine: &Arc<Engine>,
     volumes: &[String],
     name: &str,

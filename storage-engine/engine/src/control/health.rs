@@ -11,7 +11,7 @@ use cairn_catalogue::{Catalogue, NodeRecord, VolumeKey, donors};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use super::sleep::hindrance;
+use super::sleep::obstacle;
 use crate::peers::{convert, data_probe, lookup, observe};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -137,7 +137,7 @@ pub(super) async fn explain(
     no_leader: Option<String>,
 ) -> Result<api::Explanation, Status> {
     let group = lookup::group(&catalogue, &asked.name)?;
-    let sleep = async { Box::pin(hindrance(engine, &catalogue, group.volume?)).await };
+    let sleep = async { Box::pin(obstacle(engine, &catalogue, group.volume?)).await };
     let (seen, sleep) = tokio::join!(observe::everything(engine, &catalogue), sleep);
     let mut planner = engine.planning.lock_planner().await;
     planner.note_progress(&catalogue, &seen, engine.planning.now());

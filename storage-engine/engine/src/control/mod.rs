@@ -8,7 +8,8 @@ mod bin;
 mod catalogue_watch;
 pub mod clones;
 mod cluster;
-mod create;
+mod create_snapshot;
+mod create_volume;
 mod deletion_plan;
 mod devices;
 mod diff;
@@ -22,19 +23,20 @@ mod health;
 mod hung;
 mod inheritance;
 mod iscsi;
-mod lost;
+mod lost_blocks;
 mod mounts;
 mod moves;
 mod new_volume;
+mod node_removal;
 mod overcommit;
 mod points;
 mod portals;
 mod problems;
 mod rebuilds;
-mod removal;
 mod repair;
 mod replacements;
 mod replicas;
+mod resize;
 mod restore;
 mod revert;
 mod rewrite;
@@ -42,7 +44,6 @@ mod salvage;
 mod salvaged_copy;
 pub(crate) mod scrub;
 mod sectors;
-mod settings;
 pub(crate) mod sharing;
 pub(crate) mod sleep;
 pub mod snapshots;
@@ -138,9 +139,9 @@ impl Control for ControlService {
     }
 
     async fn create_volume(&self, request: Request<api::CreateVolumeRequest>) -> Reply<api::Volume> {
-        on_leader!(&self.engine, request, create_volume, |engine, request| create::create(
-            &engine, request
-        ))
+        on_leader!(&self.engine, request, create_volume, |engine, request| {
+            create_volume::create(&engine, request)
+        })
     }
 
     async fn list_volumes(&self, request: Request<api::ListVolumesRequest>) -> Reply<api::ListVolumesReply> {
@@ -161,12 +162,9 @@ impl Control for ControlService {
     }
 
     async fn resize_volume(&self, request: Request<api::ResizeVolumeRequest>) -> Reply<api::Volume> {
-        on_leader!(
-            &self.engine,
-            request,
-            resize_volume,
-            |engine, request| settings::resize(&engine, request)
-        )
+        on_leader!(&self.engine, request, resize_volume, |engine, request| resize::resize(
+            &engine, request
+        ))
     }
 
     async fn limit_volume(&self, request: Request<api::LimitVolumeRequest>) -> Reply<api::Volume> {
@@ -308,7 +306,7 @@ impl Control for ControlService {
 
     async fn create_snapshot(&self, request: Request<api::CreateSnapshotRequest>) -> Reply<api::Snapshot> {
         on_leader!(&self.engine, request, create_snapshot, |engine, request| {
-            to_the_end(async move { freeze::snapshot(&engine, request).await })
+            uncancellable(async move { create_snapshot::single(&engine, request).await })
         })
     }
 
@@ -317,7 +315,7 @@ impl Control for ControlService {
         request: Request<api::CreateSnapshotsTogetherRequest>,
     ) -> Reply<api::ListSnapshotsReply> {
         on_leader!(&self.engine, request, create_snapshots_together, |engine, request| {
-            to_the_end(async move { freeze::group_snapshot(&engine, &request).await })
+            uncancellable(async move { create_snapshot::group(&engine, &request).await })
         })
     }
 
@@ -455,7 +453,7 @@ impl Control for ControlService {
 
     async fn remove_node(&self, request: Request<api::RemoveNodeRequest>) -> Reply<api::RemoveNodeReply> {
         on_leader!(&self.engine, request, remove_node, |engine, request| {
-            removal::remove(&engine, &request)
+            node_removal::remove(&engine, &request)
         })
     }
 
@@ -622,11 +620,13 @@ impl Control for ControlService {
     }
 
     async fn get_lost_blocks(&self, request: Request<api::GetLostBlocksRequest>) -> Reply<api::GetLostBlocksReply> {
-        lost::get(&self.engine, request.get_ref()).await.map(Response::new)
+        lost_blocks::get(&self.engine, request.get_ref())
+            .await
+            .map(Response::new)
     }
 
     async fn mark_lost(&self, request: Request<api::MarkLostRequest>) -> Reply<api::MarkLostReply> {
-        lost::mark(&self.engine, request).await
+        lost_blocks::mark(&self.engine, request).await
     }
 
     async fn request_bin_space(
@@ -729,7 +729,7 @@ impl Control for ControlService {
 
     async fn sleep_volume(&self, request: Request<api::SleepVolumeRequest>) -> Reply<api::Volume> {
         on_leader!(&self.engine, request, sleep_volume, |engine, request| {
-            to_the_end(async move { sleep::complete(&engine, request).await })
+            uncancellable(async move { sleep::complete(&engine, request).await })
         })
     }
 
@@ -743,7 +743,7 @@ impl Control for ControlService {
 }
 
 /// Continues if the caller disconnects, which would otherwise leave filesystems frozen and writes held until they time out.
-async fn to_the_end<T: Send + 'static>(
+async fn uncancellable<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     spawn_boxed(tracing::Instrument::in_current_span(work))

@@ -13,7 +13,7 @@ use tokio::sync::MutexGuard;
 use tonic::Status;
 
 use super::admission::{Turn, rejected, turn};
-use super::{differences, exempt, replicas, settings};
+use super::{differences, exempt, replicas, volumes};
 use crate::meta::group::MetaError;
 use crate::peers::{lookup, pools, volume_state};
 use crate::state::Engine;
@@ -38,7 +38,7 @@ pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest)
             ));
         }
     }
-    settings::present(engine, group.id).await
+    volumes::after_change(engine, group.id).await
 }
 
 async fn to_pool(
@@ -60,12 +60,12 @@ async fn to_pool(
     let mut _admitted: Option<MutexGuard<'_, ()>> = None;
     // The way back is always open.
     if !is_there && policy.settled_pool.as_deref() != Some(pool) {
-        let wish = PlacementRequest {
+        let placement = PlacementRequest {
             is_strict: policy.is_strict,
             zones: &policy.terms.zones,
             ..PlacementRequest::of_volume(group.planned().filter(|member| !member.is_witness()).count(), pool)
         };
-        pools::check_nodes(&turn.catalogue, &turn.seen, &wish)?;
+        pools::check_nodes(&turn.catalogue, &turn.seen, &placement)?;
         admission::pool_move(&turn.catalogue, &turn.seen, group.id, pool).map_err(rejected)?;
         let bytes = |volume: &VolumeRecord| volume.size_bytes.saturating_mul(volume.replicas_wanted() as u64);
         _admitted = super::overcommit::admit(engine, |_| Some((pool.to_owned(), bytes(group.volume?)))).await?;

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::admission::Trial;
 use super::volume_leader::{self, Found, Leader};
-use super::{snapshots, update};
+use super::{create_snapshot, update};
 use crate::access;
 use crate::clock::now_unix_s;
 use crate::peers::survey::{Survey, survey};
@@ -244,7 +244,7 @@ pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotReque
     let outcome: Outcome = engine.meta.execute(&command).await?;
     let kept: api::Snapshot = api::Snapshot {
         name: request.name,
-        ..snapshots::until_taken(engine, volume, outcome, gone).await?
+        ..create_snapshot::until_taken(engine, volume, outcome, gone).await?
     };
     Some(kept)
         .filter(|kept| kept.state() == api::SnapshotState::Ready)

@@ -16,7 +16,7 @@ use cairn_catalogue::{Catalogue, Command, Group, PlacementCommand, VolumeRecord}
 use tonic::Status;
 
 use super::admission::{Turn, turn};
-use super::{differences, exempt, overcommit, settings};
+use super::{differences, exempt, overcommit, volumes};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{lookup, pools, survey, volume_state};
@@ -48,7 +48,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
             "the number of replicas changes"
         );
     }
-    settings::present(engine, volume.group).await
+    volumes::after_change(engine, volume.group).await
 }
 
 /// Stores a count that the replicas which are being added would exceed, and cancels those. If they vote already, the planner removes them.
@@ -88,13 +88,13 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize, actor: api::Act
     let grows: bool = wanted > planned.max(members).max(volume.replicas_wanted());
     if grows {
         let disks: Vec<DiskId> = group.planned().map(|member| member.disk).collect();
-        let wish = PlacementRequest {
+        let placement = PlacementRequest {
             beside: &disks,
             is_strict: volume.policy.is_strict,
             zones: &volume.policy.terms.zones,
             ..PlacementRequest::new(wanted - planned, catalogue.pool_of(volume))
         };
-        pools::check_nodes(catalogue, seen, &wish)?;
+        pools::check_nodes(catalogue, seen, &placement)?;
         coming = admission::more_replicas(catalogue, seen, &group, wanted - planned)
             .map_err(|why| cannot_get(name, wanted, &why))?;
     } else if wanted < planned {
@@ -142,12 +142,12 @@ async fn change_with_witness(engine: &Arc<Engine>, request: &api::SetReplicasReq
     require_quorum(seen, &group, name)?;
     let more: usize = wanted.saturating_sub(volume.replicas_planned().max(volume.replicas_wanted()));
     if more > 0 {
-        let wish: PlacementRequest<'_> = PlacementRequest {
+        let placement: PlacementRequest<'_> = PlacementRequest {
             is_strict: volume.policy.is_strict,
             zones: &volume.policy.terms.zones,
             ..PlacementRequest::of_volume(wanted, catalogue.pool_of(volume))
         };
-        pools::check_nodes(catalogue, seen, &wish)?;
+        pools::check_nodes(catalogue, seen, &placement)?;
     }
     let command: Command = admission::count_with_witness(catalogue, seen, &group, request.replicas)
         .map_err(|why| cannot_get(name, wanted, &why))?;

@@ -26,7 +26,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::admission::{Trial, Turn, rejected, turn};
 use super::volume_leader::{self, Found, Leader};
-use super::{attach, exempt, points, sharing, snapshots};
+use super::{attach, create_snapshot, exempt, points, sharing};
 use crate::clock::now_unix_s;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{lookup, observe, on_leader, route, standing, volume_state};
@@ -243,7 +243,7 @@ pub(super) async fn revert(
     let refused: Status =
         Status::failed_precondition("it was attached again, or the snapshot was deleted, before the revert began");
     let outcome: Outcome = exempt::execute(engine, &Command::Undo(command), actor).await?;
-    snapshots::until_taken(engine, volume, outcome, refused).await?;
+    create_snapshot::until_taken(engine, volume, outcome, refused).await?;
     let undo = api::GetSnapshotRequest {
         volume: request.volume,
         name: request.undo_snapshot,
@@ -322,7 +322,7 @@ pub(super) async fn cancel(
     request: Request<api::CancelRevertRequest>,
 ) -> Result<Response<api::CancelRevertReply>, Status> {
     if request.get_ref().recorded && route::was_forwarded(&request) {
-        return turn_around(engine, request).await;
+        return cancel_on_volume_leader(engine, request).await;
     }
     on_leader!(engine, request, cancel_revert, |engine, request| record_and_cancel(
         &engine, request
@@ -358,10 +358,10 @@ async fn record_and_cancel(
         recorded: true,
         ..request
     });
-    turn_around(engine, request).await.map(Response::into_inner)
+    cancel_on_volume_leader(engine, request).await.map(Response::into_inner)
 }
 
-async fn turn_around(
+async fn cancel_on_volume_leader(
     engine: &Arc<Engine>,
     request: Request<api::CancelRevertRequest>,
 ) -> Result<Response<api::CancelRevertReply>, Status> {

@@ -65,7 +65,7 @@ pub(super) async fn volume(
         .map(|record| record.id)
         .collect();
     salvaged_copy::suspect(engine, group).await?;
-    let salvaged: Remains = have_salvaged(engine, group, survivor).await?;
+    let salvaged: Remains = salvage_on_survivor(engine, group, survivor).await?;
     salvaged_copy::clear_if_whole(engine, group, survivor).await?;
     let snapshots: Vec<SnapshotId> = salvaged.snapshots.iter().map(|(id, ..)| *id).collect();
     cancelled.retain(|snapshot| !snapshots.contains(snapshot));
@@ -223,7 +223,7 @@ fn unfinished(catalogue: &Catalogue, group: GroupId) -> impl Iterator<Item = &Sn
 }
 
 /// Has the survivor's engine do what the catalogue has begun.
-async fn have_salvaged(engine: &Arc<Engine>, group: GroupId, survivor: Member) -> Result<Remains, Status> {
+async fn salvage_on_survivor(engine: &Arc<Engine>, group: GroupId, survivor: Member) -> Result<Remains, Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let order: Option<Salvage> = view
         .volumes

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::admission::{self, Turn};
 use super::encryption::DataKey;
-use super::{bin, create, restore, settings, update};
+use super::{bin, create_volume, restore, update, volumes};
 use crate::peers::attachment::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
@@ -123,7 +123,7 @@ async fn order(
 }
 
 /// Why the volume would not sleep now if its policy were due. It is `None` without a policy.
-pub(super) async fn hindrance(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Option<String> {
+pub(super) async fn obstacle(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Option<String> {
     if volume.policy.terms.sleep_after_s == 0 || volume.policy.tier.is_asleep {
         return None;
     }
@@ -221,7 +221,7 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
         format!("{}/{}@{}", asked.target, asked.volume, asked.backup),
     );
     if volume.origin.as_ref().is_some_and(|origin| origin.name == path) {
-        return settings::present(engine, volume.group).await;
+        return volumes::after_change(engine, volume.group).await;
     }
     if asked.target.is_empty() || !(request.abandon || request.source_backup.contains(&asked.backup)) {
         return Err(Status::invalid_argument(
@@ -272,7 +272,7 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
         end_attempts(engine, volume).await?;
     }
     engine.signals.wake();
-    create::until_it_serves(engine, replaced?).await
+    create_volume::until_it_serves(engine, replaced?).await
 }
 
 async fn replace(engine: &Arc<Engine>, volume: &VolumeRecord, sleep: Sleep) -> Result<GroupId, Status> {
@@ -280,7 +280,7 @@ async fn replace(engine: &Arc<Engine>, volume: &VolumeRecord, sleep: Sleep) -> R
         .encryption
         .as_ref()
         .map(|key| DataKey::Fresh(Some(key.key_name.clone())));
-    create::commit(engine, &volume.name, key.as_ref(), |encryption| {
+    create_volume::commit(engine, &volume.name, key.as_ref(), |encryption| {
         let sleep = Sleep {
             encryption,
             ..sleep.clone()
@@ -307,7 +307,7 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
             "it fell asleep before a salvage of the meta group, so it needs `cairn volume salvage`",
         ));
     }
-    let wish: PlacementRequest<'_> = PlacementRequest {
+    let placement: PlacementRequest<'_> = PlacementRequest {
         without_room: &without_room_for(&turn.catalogue, &turn.seen, policy.restore_bytes),
         zones: &policy.terms.zones,
         is_strict: policy.is_strict,
@@ -316,8 +316,8 @@ async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) 
             policy.wanted_pool().unwrap_or_default(),
         )
     };
-    let places: Vec<(NodeId, DiskId)> =
-        pools::place_new(&turn.catalogue, turn.seen.clone(), wish, false).map_err(|status| stuck(status.message()))?;
+    let places: Vec<(NodeId, DiskId)> = pools::place_new(&turn.catalogue, turn.seen.clone(), placement, false)
+        .map_err(|status| stuck(status.message()))?;
     let sleep = Sleep {
         attempt: 0,
         backup: (origin.name.clone(), origin.backup.clone()),
@@ -356,7 +356,7 @@ async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Resu
             begin_waking(engine, group).await?;
             drop(turn);
             engine.signals.wake();
-            return create::until_it_serves(engine, group).await;
+            return create_volume::until_it_serves(engine, group).await;
         }
         if volume.policy.tier.is_asleep {
             room_on_own_disks(&turn.catalogue, &turn.seen, volume, volume.policy.restore_bytes).map_err(|why| {
@@ -371,7 +371,7 @@ async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Resu
         end_attempts(engine, volume).await?;
     }
     let group: GroupId = lookup::volume(&engine.meta.view(), &request.name)?.group;
-    settings::present(engine, group).await
+    volumes::after_change(engine, group).await
 }
 
 pub(super) async fn wake(

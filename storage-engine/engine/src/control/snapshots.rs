@@ -1,87 +1,26 @@
-//! Snapshots: create, list, show, delete.
+//! Lists, shows and deletes snapshots. [`super::create_snapshot`] takes them.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::reserved::Owner;
 use cairn_api::state::Access;
-use cairn_catalogue::limits::check_snapshot_name;
 use cairn_catalogue::{
-    Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, SnapshotRecord, UndoCommand,
-    VolumeRecord,
+    Binned, Catalogue, Command, Item, SnapshotCommand, SnapshotPhase, SnapshotRecord, UndoCommand, VolumeRecord,
 };
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{bin, exempt, hung, rewrite};
-use crate::clock::now_unix_s;
-use crate::meta::group::MetaError;
+use super::bin;
 use crate::peers::convert::{self, Space};
 use crate::peers::survey::{self, Survey};
-use crate::peers::{lookup, requests, route, snapshot_space, standing, volume_state};
+use crate::peers::{lookup, route, snapshot_space, standing, volume_state};
 use crate::state::Engine;
 
-/// How long a creation or a deletion waits for the volume's leader before it returns the snapshot as it is then.
+/// How long a deletion waits for the snapshot to disappear from the catalogue.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two questions whether a disk hangs.
-const HUNG_PAUSE: Duration = Duration::from_secs(1);
-
-/// On the meta leader: commits, and waits until the volume's leader has made it.
-pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
-    check_snapshot_name(&request.name).map_err(MetaError::from)?;
-    if Owner::of(&request.name) == Owner::PartialRound {
-        rewrite::begin(engine, &request.volume).await?;
-    }
-    let (volumes, turn) =
-        volume_state::admit_snapshots(engine, std::slice::from_ref(&request.volume), &request.name).await?;
-    let volume: &VolumeRecord = &volumes[0];
-    let command = SnapshotCommand::Create {
-        group: volume.group,
-        name: request.name.clone(),
-        created_unix_s: now_unix_s(),
-    };
-    let command: Command = requests::marked(Command::Snapshot(command), requests::id(engine, &request.request_id)?);
-    let outcome: Outcome = exempt::execute(engine, &command, request.actor()).await?;
-    drop(turn);
-    let gone = Status::not_found("the snapshot was deleted meanwhile");
-    until_taken(engine, volume, outcome, gone).await
-}
-
-/// Waits a little for the snapshot that a command has asked for. Fails with `gone` if it is deleted meanwhile.
-pub(super) async fn until_taken(
-    engine: &Arc<Engine>,
-    volume: &VolumeRecord,
-    outcome: Outcome,
-    gone: Status,
-) -> Result<api::Snapshot, Status> {
-    let Outcome::Snapshot(id) = outcome else {
-        return Err(Status::internal("a snapshot was created without a number"));
-    };
-    let deadline = Instant::now() + TIMEOUT;
-    let mut asked: Instant = Instant::now();
-    loop {
-        let view = engine.meta.view();
-        let snapshot = view
-            .snapshots
-            .get(&(volume.group, id))
-            .filter(|snapshot| snapshot.phase != SnapshotPhase::Deleting)
-            .ok_or_else(|| gone.clone())?;
-        if snapshot.phase != SnapshotPhase::Creating || Instant::now() >= deadline {
-            return Ok(convert::snapshot(&view, volume, snapshot, &BTreeMap::new()));
-        }
-        if asked.elapsed() >= HUNG_PAUSE {
-            hung::of_volume(engine, &view, volume).await?;
-            asked = Instant::now();
-        }
-        engine
-            .meta
-            .wait_for_change(&view, deadline.min(asked + HUNG_PAUSE))
-            .await;
-    }
-}
 
 /// Whether there is that volume, and its snapshot if one is named.
 fn has(catalogue: &Catalogue, volume: &str, name: &str) -> bool {

@@ -17,7 +17,7 @@ use cairn_catalogue::{Catalogue, Command, Terms, Update, VolumeRecord};
 use tonic::Status;
 
 use super::admission::{Turn, rejected, turn};
-use super::{exempt, inheritance, settings, terms};
+use super::{exempt, inheritance, terms, volumes};
 use crate::peers::survey::{self, Survey};
 use crate::peers::{feature_gates, volume_state};
 use crate::state::Engine;
@@ -119,7 +119,7 @@ async fn apply(
         engine.planning.lock_planner().await.plan_soon();
     }
     engine.signals.wake();
-    settings::present(engine, volume.group).await
+    volumes::after_change(engine, volume.group).await
 }
 
 /// Keeps a worker that was paused from giving a promoted volume the settings of an old round.

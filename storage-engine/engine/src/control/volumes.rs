@@ -1,9 +1,10 @@
-//! Volumes: list, show, delete, detach. [`super::create`] makes them.
+//! Lists, shows and deletes volumes. [`super::create_volume`] creates them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::ids::GroupId;
 use cairn_api::notes::{CLAIM, ORPHANED};
 use cairn_api::reason::Reason;
 use cairn_api::state::{Operation, Role, Verdict};
@@ -83,6 +84,21 @@ pub(super) async fn get(engine: &Arc<Engine>, name: &str) -> Result<api::Volume,
     let mut message: api::Volume = survey::describe(&catalogue, volume, &survey);
     portals.add_to(&mut message);
     Ok(message)
+}
+
+/// The volume as it is now, with the revision by which every engine has heard of its change.
+pub(super) async fn after_change(engine: &Arc<Engine>, group: GroupId) -> Result<api::Volume, Status> {
+    let view = engine.meta.view();
+    let volume = view
+        .volumes
+        .get(&group)
+        .ok_or_else(|| Status::not_found("the volume was deleted meanwhile"))?;
+    let survey = survey::survey(engine, &view, Some(volume)).await;
+    let revision = view.applied.get();
+    Ok(api::Volume {
+        revision,
+        ..survey::describe(&view, volume, &survey)
+    })
 }
 
 /// Makes the check for a loss the default. Only the engine that the caller has reached knows who that is, so that one decides. The operator

@@ -1,4 +1,4 @@
-//! Changes the size of an existing volume.
+//! Expands a volume.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use cairn_api::state::{Operation, Role};
 use cairn_catalogue::{Catalogue, Command, VolumeRecord};
 use tonic::Status;
 
-use super::{exempt, overcommit};
-use crate::peers::survey::{self, Survey};
+use super::{exempt, overcommit, volumes};
+use crate::peers::survey::Survey;
 use crate::peers::volume_state;
 use crate::state::Engine;
 
@@ -37,7 +37,7 @@ pub(super) async fn resize(engine: &Arc<Engine>, request: api::ResizeVolumeReque
     exempt::execute(engine, &Command::ResizeVolume { group, size_bytes }, request.actor()).await?;
     drop(admitted);
     engine.signals.wake();
-    present(engine, group).await
+    volumes::after_change(engine, group).await
 }
 
 /// Volumes never shrink, so a standby that is expanded could never match its primary again.
@@ -50,19 +50,4 @@ async fn refuse_standby(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &Vo
         )));
     }
     Ok(())
-}
-
-/// The volume as it is now, with the revision by which every engine has heard of its change.
-pub(super) async fn present(engine: &Arc<Engine>, group: GroupId) -> Result<api::Volume, Status> {
-    let view = engine.meta.view();
-    let volume = view
-        .volumes
-        .get(&group)
-        .ok_or_else(|| Status::not_found("the volume was deleted meanwhile"))?;
-    let survey = survey::survey(engine, &view, Some(volume)).await;
-    let revision = view.applied.get();
-    Ok(api::Volume {
-        revision,
-        ..survey::describe(&view, volume, &survey)
-    })
 }

@@ -67,7 +67,7 @@ pub(super) async fn remove(
     tracing::info!(node = node.name, id = %node.id, "a node that is gone is removed");
     let view = engine.meta.view();
     let (placed, waiting) = admission::rebuilds(&view, &observe::everything(engine, &view).await, node.id);
-    let untold = |(group, text): (GroupId, String)| {
+    let unreported = |(group, text): (GroupId, String)| {
         let volume: String = view.volumes.get(&group).map(|own| own.name.clone()).unwrap_or_default();
         let is_told: bool = lost_volumes.iter().any(|lost| lost.volume == volume);
         (!is_told).then_some(api::Finding { volume, text })
@@ -76,7 +76,7 @@ pub(super) async fn remove(
     Ok(api::RemoveNodeReply {
         disks: regions::replacements(disks.map(|replacement| convert::replacement(&view, replacement))),
         rebuilt: u32::try_from(placed).ok(),
-        waiting: waiting.into_iter().filter_map(untold).collect(),
+        waiting: waiting.into_iter().filter_map(unreported).collect(),
         lost_volumes,
     })
 }

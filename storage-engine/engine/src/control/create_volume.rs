@@ -195,7 +195,7 @@ async fn plan(
     }
     let near = convert::nodes_named(&catalogue, &request.near)?;
     let data_bytes: u64 = if turn.is_some() { request.restore_bytes } else { 0 };
-    let wish = PlacementRequest {
+    let placement = PlacementRequest {
         near: &near,
         without_room: &turn.map_or_else(Vec::new, |turn| without_room_for(&catalogue, &turn.seen, data_bytes)),
         zones: spec.zones.as_deref().unwrap_or_default(),
@@ -205,13 +205,13 @@ async fn plan(
         ..PlacementRequest::of_volume(replicas, wanted.pool())
     };
     let place = |seen: Observation, told: &[observe::Answer]| {
-        pools::place_new(&catalogue, seen.clone(), wish, request.near_only)
+        pools::place_new(&catalogue, seen.clone(), placement, request.near_only)
             .map(|places| (seen, places))
             .map_err(|status| explained(status, data_bytes, told))
     };
     let (seen, places): Placed = if let Some(turn) = turn {
         place(turn.seen.clone(), &[])?
-    } else if let Some(placed) = place_by_reports(engine, &catalogue, wish, request.near_only).await {
+    } else if let Some(placed) = place_by_reports(engine, &catalogue, placement, request.near_only).await {
         placed
     } else {
         let told: Vec<observe::Answer> = observe::ask_everyone(engine, &catalogue).await;
@@ -243,7 +243,7 @@ type Placed = (Observation, Vec<(NodeId, DiskId)>);
 async fn place_by_reports(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
-    wish: PlacementRequest<'_>,
+    placement: PlacementRequest<'_>,
     must_be_near: bool,
 ) -> Option<Placed> {
     if !quorum::is_large(catalogue) {
@@ -258,7 +258,7 @@ async fn place_by_reports(
         .await,
     );
     let reported: Observation = observe::disks(engine, catalogue, &Vec::from_iter(known));
-    let places: Vec<(NodeId, DiskId)> = pools::place_new(catalogue, reported, wish, must_be_near).ok()?;
+    let places: Vec<(NodeId, DiskId)> = pools::place_new(catalogue, reported, placement, must_be_near).ok()?;
     let answers: Vec<observe::Answer> =
         observe::ask_some(engine, catalogue, |node| places.iter().any(|(own, _)| *own == node)).await;
     let seen: Observation = observe::disks(engine, catalogue, &answers);
