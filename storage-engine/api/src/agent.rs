@@ -1,10 +1,10 @@
 //! The user on whose behalf a client claims to call, carried in the user agent. Engines write it to the audit log but never trust it.
 
 const START: &str = "cairn-for/";
-/// Characters of a name that are kept.
+/// The most characters of a user's name that are kept.
 const LENGTH_MAX: usize = 128;
 
-/// The user agent for a user. What a header cannot hold becomes `_`.
+/// The user agent that names a user. Characters that a header cannot contain become `_`.
 pub fn for_user(user: &str) -> String {
     let fit = |letter: char| if letter.is_ascii_graphic() { letter } else { '_' };
     START.chars().chain(user.chars().take(LENGTH_MAX).map(fit)).collect()

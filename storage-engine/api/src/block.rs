@@ -1,4 +1,4 @@
-//! What a block device does: the vocabulary between the frontends (NBD, later iSCSI, ublk, FUSE) and the gateway.
+//! The interface of a block device, between the frontends (such as NBD and iSCSI) and the gateway.
 //!
 //! Offsets and lengths here are **bytes** and need not be aligned: the gateway turns an unaligned write into a
 //! read-modify-write of whole blocks that is atomic against concurrent writers. Completions may come in any order.
@@ -11,7 +11,7 @@ use crate::ids::SnapshotId;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Tag(pub u64);
 
-/// What a frontend tells its client of a device.
+/// The properties of a device that a frontend reports to its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeviceInfo {
     /// The volume's name: the NBD export name.
@@ -22,9 +22,9 @@ pub struct DeviceInfo {
     pub size_bytes: u64,
     /// Writes are refused when set.
     pub read_only: bool,
-    /// Which snapshot of the volume it is; none for the volume as it is.
+    /// The snapshot that the device shows; `None` for the live volume.
     pub snapshot: Option<SnapshotId>,
-    /// Reads of the snapshot give way to other clients.
+    /// Reads of the snapshot yield to the I/O of other clients.
     pub background: bool,
     /// Its client is one of several that share the volume, and writes only while it is the volume's current writer.
     pub shared: bool,
@@ -36,7 +36,7 @@ pub const REQUEST_BYTES_MAX: u32 = 32 << 20;
 /// The longest table of persistent reservations. It fits into the header of a log entry.
 pub const RESERVATIONS_BYTES_MAX: usize = 1264;
 
-/// A request.
+/// An I/O request to a block device.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BlockOp {
     /// Read `length` bytes.
@@ -59,14 +59,14 @@ pub enum BlockOp {
     Trim {
         /// First byte.
         offset: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u64,
     },
     /// The range reads as zeros afterwards, exactly.
     WriteZeroes {
         /// First byte.
         offset: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u64,
         /// Keep the range allocated (NBD's `NO_HOLE`).
         no_hole: bool,
@@ -75,7 +75,7 @@ pub enum BlockOp {
     Status {
         /// First byte.
         offset: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u64,
         /// At most this many extents are wanted.
         extents_max: u32,
@@ -114,9 +114,9 @@ impl BlockOp {
 /// A piece of a read's answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadPiece {
-    /// These bytes.
+    /// Data that was read.
     Data(Bytes),
-    /// So many zero bytes that no media was read for.
+    /// This many zero bytes, for which no media was read.
     Zeros(u64),
 }
 
@@ -149,9 +149,9 @@ pub enum Allocation {
 /// A run of bytes of one allocation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StatusExtent {
-    /// Bytes.
+    /// Length in bytes.
     pub length: u64,
-    /// How they are stored.
+    /// Whether the run contains data, zeros or a hole.
     pub allocation: Allocation,
 }
 
@@ -171,7 +171,7 @@ pub enum BlockReply {
 /// Why a request failed. Failover is not among the reasons: it is a pause.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BlockError {
-    /// The range leaves the volume.
+    /// The range extends beyond the end of the volume.
     #[error("the range {offset}+{length} leaves the volume of {size_bytes} bytes")]
     OutOfRange {
         /// First byte asked for.
@@ -184,13 +184,13 @@ pub enum BlockError {
     /// The request is malformed or too long.
     #[error("invalid request: {0}")]
     Invalid(&'static str),
-    /// The pool has no room for new data.
+    /// A disk with one of the volume's replicas has no free space for new data.
     #[error("no space left on a disk that has a replica of the volume")]
     NoSpace,
     /// The volume was attached elsewhere: this device may not write any more.
     #[error("the volume was attached elsewhere (epoch {current}); this attachment may not write any more")]
     Fenced {
-        /// The epoch that rules now.
+        /// The volume's current attachment epoch.
         current: u64,
     },
     /// Another node holds the volume and is alive.
@@ -208,7 +208,8 @@ pub enum BlockError {
     /// The volume is going away.
     #[error("the volume is shutting down")]
     ShuttingDown,
-    /// The connection is over for good, for reads too: what its client has cached is not of the volume as it is now.
+    /// The connection is permanently invalid, also for reads: its client's cache no longer matches the volume's
+    /// content.
     #[error(
         "the volume was deleted, reverted, salvaged or rewritten by its copy after this connection was opened: connect again"
     )]
@@ -217,7 +218,7 @@ pub enum BlockError {
 
 /// A device that a frontend's session can serve. Completions come back to the session's driver, by [`Tag`].
 pub trait BlockDevice {
-    /// What the device is.
+    /// The device's name, size and mode.
     fn info(&self) -> DeviceInfo;
 
     /// Starts a request. Its completion is delivered exactly once, under `tag`.
@@ -230,7 +231,7 @@ pub trait BlockDevice {
 /// What a session wants to receive next from its connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Want {
-    /// Protocol bytes: at most this many; fewer are welcome.
+    /// Up to this many protocol bytes.
     Bytes(usize),
     /// Exactly `length` bytes of payload, as one `Bytes` that the driver allocates page-aligned; the driver may in the
     /// same receive go on with up to `then` protocol bytes.
@@ -258,26 +259,27 @@ pub trait FrontendSession: Send {
     fn received_payload(&mut self, payload: Bytes);
     /// The peer closed its side.
     fn received_end(&mut self);
-    /// Whether the peer may wait for replies although it has closed its side: it said that it was about to. One that did not is
-    /// gone.
+    /// Whether the peer announced its disconnection, and so may still wait for replies although it has closed its side.
+    /// A peer that closed without announcing it is gone.
     fn has_taken_leave(&self) -> bool;
     /// Moves requests for the device into `requests`.
     fn take_requests(&mut self, requests: &mut Vec<(Tag, BlockOp)>);
-    /// The device is larger than the client was told: requests up to its new end are good from here on. A smaller size than
-    /// is known is ignored.
+    /// Reports that the device was expanded, so that requests up to its new end are valid. A smaller size than the
+    /// known one is ignored.
     fn resized(&mut self, size_bytes: u64);
-    /// A request has ended.
+    /// Delivers the result of the request with this tag.
     fn complete(&mut self, tag: Tag, result: Result<BlockReply, BlockError>);
     /// Moves bytes to send, in order, into `output`.
     fn take_output(&mut self, output: &mut Vec<Bytes>);
-    /// The output at which it starts no more reads, if it paces itself. Its output is then taken only while less than that waits to be
-    /// sent, so that a slow link keeps no request from being heard.
+    /// The pending output at which the session starts no more reads, if it paces itself. The driver then takes its
+    /// output only while fewer bytes wait to be sent, so that a slow link does not block incoming requests.
     fn output_bytes_max(&self) -> Option<usize> {
         None
     }
     /// No request will come any more and no reply is owed; close once the output is sent.
     fn is_finished(&self) -> bool;
-    /// What was received of the next request, with which another process can go on. `None` if the session has more state than that.
+    /// The bytes received so far of the next request, from which another process can resume the session. `None` if the
+    /// session has more state than that.
     fn unfinished_request(&self) -> Option<Vec<u8>> {
         None
     }

@@ -33,8 +33,8 @@ const BOOKKEEPING: [&str; 5] = [
     "kubectl.kubernetes.io/",
 ];
 
-/// Whether a PVC that takes the place of another gets this annotation. Database operators find their PVCs by annotations, so only those
-/// are dropped that would be false.
+/// Whether a PVC that replaces another one inherits this annotation. Database operators find their PVCs by annotations,
+/// so only those that would be false are dropped.
 pub fn is_carried_over(annotation: &str) -> bool {
     !BOOKKEEPING.iter().any(|prefix| annotation.starts_with(prefix)) && ![SLEEPING, SLEEP_CHANGED].contains(&annotation)
 }

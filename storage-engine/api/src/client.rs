@@ -3,14 +3,14 @@
 //! A [`ClientId`] stands for one generation of one named client. It has to fit in a [`crate::holder::Holder`], so the name is kept as a
 //! 60-bit digest, which is enough to distinguish thousands of clients.
 
-/// The highest generation that fits.
+/// The highest client generation that fits into a holder.
 pub const GENERATION_MAX: u64 = (1 << 61) - 1;
 /// The metadata in which a refused attachment names the later generation under which the same client has the volume.
 pub const HELD_GENERATION: &str = "cairn-held-generation";
 /// The longest name, in bytes: that of a Kubernetes node.
 pub const CLIENT_NAME_BYTES_MAX: usize = 253;
 
-/// Before its node's name, the client name of a shared filesystem's file server.
+/// The client name of a shared filesystem's file server is this prefix and its node's name.
 pub const FILE_SERVER_PREFIX: &str = "file-server.";
 
 /// The client that holds a volume while it is the standby of a copy (`docs/internals/copies.md`). Its generations are random tokens without
@@ -19,26 +19,26 @@ pub const STANDBY: &str = "standby.cairn.storage";
 
 const DIGEST_BITS: u32 = 60;
 
-/// A client that named itself, in one of its generations.
+/// One generation of a named client.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ClientId {
     pub(crate) digest: u64,
     pub(crate) generation: u64,
 }
 
-/// Why a client cannot be called so.
+/// Why a client's identity is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The name.
+    /// The name is empty, too long, or has a character that is not allowed.
     #[error("'{0}' is not a valid client name: use 1 to 253 of a-z, 0-9, '.' and '-', as the name of a node")]
     Name(String),
-    /// The generation.
+    /// The generation is 0, or above [`GENERATION_MAX`].
     #[error("{0} is not a valid generation: use a number from 1 to 2305843009213693951")]
     Generation(u64),
 }
 
 impl ClientId {
-    /// The client of that name, in that generation.
+    /// Validates a client's name and generation.
     pub fn new(name: &str, generation: u64) -> Result<Self, ClientError> {
         let is_good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'.' | b'-');
         if name.is_empty() || name.len() > CLIENT_NAME_BYTES_MAX || !name.bytes().all(is_good) {
@@ -59,7 +59,7 @@ impl ClientId {
         }
     }
 
-    /// The generation.
+    /// The number that tells this attachment of the client from its others.
     pub const fn generation(self) -> u64 {
         self.generation
     }
@@ -75,7 +75,7 @@ impl ClientId {
     }
 }
 
-/// FNV-1a (Fowler, Noll, Vo), folded to the bits that there are.
+/// The FNV-1a hash (Fowler, Noll, Vo) of a name, folded to [`DIGEST_BITS`] bits.
 pub(crate) const fn digest(name: &str) -> u64 {
     let (mut hash, mut rest): (u64, &[u8]) = (0xcbf2_9ce4_8422_2325, name.as_bytes());
     while let [byte, later @ ..] = rest {

@@ -10,7 +10,7 @@
 include!("generated/cairn.control.v1.rs");
 
 impl Volume {
-    /// Its replicas that have its data: all but a witness.
+    /// The replicas that store the volume's data: all but a witness.
     pub fn data_replicas(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(|replica| !replica.witness)
     }
@@ -39,12 +39,12 @@ impl Volume {
         }
     }
 
-    /// Whether this is one of them.
+    /// Whether the node or client of this name has the volume attached.
     pub fn is_attached_to(&self, name: &str) -> bool {
         self.attached().iter().any(|own| own == name)
     }
 
-    /// The last fence of this node's mount of it as a shared filesystem.
+    /// The latest fence of this node's mount of the volume as a shared filesystem.
     pub fn fence_of(&self, node: &str) -> Option<&MountFence> {
         self.mount_fences.iter().find(|fence| fence.node == node)
     }
@@ -102,7 +102,7 @@ impl From<crate::directory::Amount> for SpaceAmount {
 }
 
 impl SpaceAmount {
-    /// What it says, if anything.
+    /// The amount, or `None` if the message sets none.
     pub fn get(self) -> Option<crate::directory::Amount> {
         Some(match self.amount? {
             space_amount::Amount::Bytes(bytes) => crate::directory::Amount::Bytes(bytes),

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use crate::units::{ByteSize, has_grown};
 
-/// Sizes are whole multiples of this.
+/// The size of a disk in a directory is a multiple of this.
 const GRAIN_BYTES: u64 = 1 << 20;
 
 /// Filesystems that lose their content, by the magic numbers of `statfs(2)`. Neither disks nor backups are put there.
@@ -16,22 +16,23 @@ pub const VOLATILE: [(u32, &str); 3] = [
     (0x794C_7630, "an overlay, which is lost with its container"),
 ];
 
-/// The disk of a directory.
+/// The path of the disk's file in a directory.
 pub fn disk_in(directory: &Path) -> PathBuf {
     directory.join("cairn.disk")
 }
 
-/// A part of a filesystem.
+/// An amount of space in a filesystem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Amount {
-    /// So many bytes.
+    /// A number of bytes.
     Bytes(u64),
-    /// A share of its size.
+    /// A percentage of the filesystem's size.
     Percent(u32),
 }
 
 impl Amount {
-    /// By default, the kubelet deletes images and evicts pods when less than 15 % is free.
+    /// The default space that is left free. By default, the kubelet deletes images and evicts pods when less than 15 %
+    /// is free.
     pub const RESERVE: Self = Self::Percent(20);
 
     /// The bytes in a filesystem of this size, rounded down to a MiB.
@@ -43,8 +44,9 @@ impl Amount {
         bytes - bytes % GRAIN_BYTES
     }
 
-    /// How a disk of `size_bytes` would have to change for this amount. A hundredth more or less is no change: no disk grows by so little.
-    /// Nor is a smaller share, since the size of a ZFS dataset falls when others in its pool grow.
+    /// How a disk of `size_bytes` would have to change to match this amount. A difference of up to 1 % is ignored,
+    /// since no disk is expanded by so little. A percentage never asks for shrinking, since the size of a ZFS dataset
+    /// falls when others in its pool grow.
     pub const fn change(self, size_bytes: u64, filesystem_bytes: u64) -> Change {
         let wanted: u64 = self.of(filesystem_bytes);
         if has_grown(size_bytes, wanted) {
@@ -60,11 +62,11 @@ impl Amount {
 /// The result of [`Amount::change`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// It has that size.
+    /// The disk has the requested size.
     None,
-    /// It is smaller than so many bytes.
+    /// The disk must be expanded to this many bytes.
     GrowTo(u64),
-    /// It is larger than so many bytes. No disk can shrink.
+    /// The disk is larger than the requested bytes, but no disk can shrink.
     ShrinkTo(u64),
 }
 

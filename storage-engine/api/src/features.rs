@@ -8,13 +8,10 @@ pub const RULES: u32 = 14;
 /// The version of the rules in the previous release, 0.1.0. An engine with a lower one is refused, so only later features need a gate.
 pub const OLDEST_RULES: u32 = 13;
 
-/// What is wrong with an engine below [`OLDEST_RULES`].
+/// The end of the message that refuses an engine below [`OLDEST_RULES`].
 pub const TOO_OLD: &str = "is older than release 0.1.0: upgrade it to 0.1.0 first";
 
 /// Refuses an engine that is older than the previous release.
-///
-/// # Errors
-/// A sentence with its name and the remedy.
 pub fn require_supported(name: &str, rules: u32) -> Result<(), String> {
     if rules >= OLDEST_RULES {
         return Ok(());
@@ -28,7 +25,7 @@ pub const fn is_unsupported(code: tonic::Code) -> bool {
     matches!(code, tonic::Code::Unimplemented)
 }
 
-/// Something that engines have from one version of the rules on.
+/// A capability that engines have from one version of the catalogue's rules on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feature {
     /// The engine that is asked passes `ReportProblems` on to all members of the meta group.
@@ -39,7 +36,7 @@ pub enum Feature {
     Readers,
     /// The call `RecordMount`.
     MountRecords,
-    /// Replicas compare themselves, and those that differ are set aside.
+    /// A volume's replicas are compared, and those that differ are set aside.
     Comparison,
     /// A volume or snapshot records the request that created it, and a recovery point is kept in the same call as its clone.
     Requests,

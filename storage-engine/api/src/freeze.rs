@@ -13,7 +13,7 @@ pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 /// The answer to a step that has succeeded.
 pub const DONE: &str = "done";
 
-/// Where the plugin listens.
+/// The socket on which the CSI plugin accepts freeze requests, beside the engine's NBD socket.
 pub fn socket(nbd_socket: &Path) -> PathBuf {
     nbd_socket.with_extension("freeze")
 }

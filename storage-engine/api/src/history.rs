@@ -9,12 +9,12 @@ const TAG_MAX: u64 = (1 << TAG_BITS) - 1;
 const POINT_PREFIX: &str = "point-";
 /// How many snapshots a volume can have, with its points and those in the bin.
 pub const SNAPSHOTS_MAX: usize = 1000;
-/// Beyond so many snapshots, a volume with points keeps none in the bin. The points of a day take about 200 of the other places, and
-/// the rest is for those before pods and rollouts.
+/// Above this many snapshots, a volume with recovery points keeps none in the bin. The points of a day take about 200
+/// of the remaining slots, and the rest is for the points before pods and rollouts.
 pub const SNAPSHOTS_BESIDE_POINTS: usize = 750;
-/// How far back points reach.
+/// How far back recovery points reach, in seconds.
 pub const POINTS_S: u64 = 86_400;
-/// Their distance beyond the last hour.
+/// The seconds between recovery points that are older than an hour.
 pub const POINT_STEP_S: u64 = 600;
 /// The start of the default name of the snapshot that undoes a revert.
 pub const UNDO_PREFIX: &str = "before-revert-";
@@ -34,7 +34,7 @@ impl Point {
         SnapshotId((1 << POINT_SHIFT) | (self.unix_s << (TAG_BITS + 2) >> 2) | (self.tag & TAG_MAX))
     }
 
-    /// `None` for any other snapshot.
+    /// The recovery point that this id encodes; `None` for any other snapshot.
     pub fn of(SnapshotId(id): SnapshotId) -> Option<Self> {
         (id >> POINT_SHIFT == 1).then_some(Self {
             unix_s: id << 2 >> (TAG_BITS + 2),
@@ -47,7 +47,7 @@ impl Point {
         crate::client::digest(pod) % TAG_MAX + 1
     }
 
-    /// What users call it, also once it is kept as a snapshot.
+    /// The point's name for users, which it retains when it is kept as a snapshot.
     pub fn name(self) -> String {
         match self.tag {
             0 => format!("{POINT_PREFIX}{}", self.unix_s),
@@ -70,9 +70,10 @@ impl Point {
 /// A revert in progress. It holds the volume like a client that cannot be detached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Revert {
-    /// The index of the snapshot that is written back.
+    /// The log index of the snapshot that is written back.
     pub target: LogIndex,
-    /// The entry that began it, which is also the snapshot of the earlier content. After a cancellation, that entry.
+    /// The log entry that began the revert, which is also the snapshot of the earlier content. After a cancellation,
+    /// the entry that cancelled it.
     pub begun: LogIndex,
 }
 
@@ -89,7 +90,7 @@ mod tests {
 
     #[test]
     fn points_are_not_confused_with_other_ids() {
-        let point: Point = Point {
+        let point = Point {
             unix_s: 1_800_000_001,
             tag: Point::tag_of("a"),
         };

@@ -56,7 +56,7 @@ impl Holder {
     /// The holder of a detached volume.
     pub const NOBODY: Self = Self([0; 16]);
 
-    /// From the stored form. Any 16 bytes are a holder.
+    /// Decodes the stored form. Any 16 bytes are a valid holder.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
@@ -80,7 +80,7 @@ impl Holder {
         }
     }
 
-    /// Which case it is. Converting the result back gives the same holder.
+    /// The holder's case. Converting the result back gives the same holder.
     #[inline]
     pub fn kind(self) -> HolderKind {
         let (upper, lower): (u64, u64) = self.halves();
@@ -110,8 +110,8 @@ impl Holder {
         self == Self::NOBODY
     }
 
-    /// The name and generation under which the control plane handed it the volume. Shared terms, standbys and expired leases have them
-    /// too, and succeed each other by the same rules as clients.
+    /// The client identity under which the control plane attached the volume. Shared terms, standbys and expired leases
+    /// have one too, and succeed each other by the same rules as clients.
     #[inline]
     pub fn client(self) -> Option<ClientId> {
         let (upper, lower): (u64, u64) = self.halves();
@@ -206,7 +206,7 @@ impl From<ClientId> for Holder {
 }
 
 impl From<Revert> for Holder {
-    /// Of the target, 56 bits are kept.
+    /// Only 56 bits of the target's index are kept.
     fn from(revert: Revert) -> Self {
         let Self(mut bytes) = Self::of_halves(revert.target.0, revert.begun.0);
         bytes[0] = std::mem::replace(&mut bytes[VERSION_BYTE], REVERT_VERSION);
@@ -249,7 +249,7 @@ pub enum AttachedTo<'a> {
 }
 
 impl<'a> AttachedTo<'a> {
-    /// From the field's text.
+    /// Parses the text of `attached_to`.
     pub fn of(text: &'a str) -> Self {
         match text {
             "" => Self::Nobody,
@@ -259,7 +259,7 @@ impl<'a> AttachedTo<'a> {
         }
     }
 
-    /// The field's text.
+    /// The text of `attached_to`.
     pub const fn as_str(self) -> &'a str {
         match self {
             Self::Nobody => "",
@@ -277,8 +277,8 @@ mod tests {
     #[test]
     fn each_case_has_its_bytes() {
         let node: &str = "0f1e2d3c-4b5a-4978-8796-a5b4c3d2e1f0";
-        let client: ClientId = ClientId::new("node-1", 7).unwrap();
-        let revert: Revert = Revert {
+        let client = ClientId::new("node-1", 7).unwrap();
+        let revert = Revert {
             target: LogIndex(0x00f1_f2f3_f4f5_f6f7),
             begun: LogIndex(u64::MAX - 9),
         };

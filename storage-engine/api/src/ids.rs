@@ -14,7 +14,7 @@ macro_rules! uuid_id {
         pub struct $name(Uuid);
 
         impl $name {
-            /// The id of nothing: what an unclaimed disk carries.
+            /// The all-zero id, which means none. An unclaimed disk carries it.
             pub const NIL: Self = Self(Uuid::nil());
 
             /// A fresh random id (UUID version 4).
@@ -89,7 +89,7 @@ macro_rules! number_id {
 }
 
 uuid_id! {
-    /// A cluster: what every disk and peer of it names, so that no stranger's data is ever mixed in.
+    /// A cluster. All its disks and peers carry this id, so that data of another cluster is never mixed in.
     ClusterId
 }
 uuid_id! {
@@ -109,7 +109,8 @@ number_id! {
     GroupId
 }
 number_id! {
-    /// One replica of one group, for ever: a replacement gets a new number. Raft's node id; never 0.
+    /// One replica of one Raft group. It is Raft's node id, is never 0, and is never reused: a replacement gets a new
+    /// one.
     ReplicaId
 }
 number_id! {
@@ -117,7 +118,7 @@ number_id! {
     Term
 }
 number_id! {
-    /// A place in a group's Raft log.
+    /// A position in a group's Raft log.
     LogIndex
 }
 number_id! {
@@ -129,16 +130,17 @@ number_id! {
     SnapshotId
 }
 
-/// The most regions of a disk.
+/// The most regions that a disk can be divided into.
 pub const REGIONS_MAX: u8 = 8;
 
-/// A disk may have several *regions*, each with a log, a thread and an id. That of the first is the disk's, a UUID of version 4. The others
-/// differ from it in their version only, 9 to 15, which no other id has: so nothing has to record which belong together.
+/// A disk may have several *regions*, each with a log, a thread and an id. The first region has the disk's id, a UUID
+/// of version 4. The ids of the others differ only in their version, 9 to 15, which no other id has. So nothing has to
+/// record which regions belong together.
 impl DiskId {
     /// The id of a region of the same disk.
     ///
     /// # Panics
-    /// From [`REGIONS_MAX`] on.
+    /// If `number` is [`REGIONS_MAX`] or more.
     #[must_use]
     pub const fn region(self, number: u8) -> Self {
         assert!(number < REGIONS_MAX, "a disk has few regions");
@@ -149,7 +151,7 @@ impl DiskId {
         Self::from_bytes(bytes)
     }
 
-    /// Which region this is.
+    /// The number of this region within its disk, from 0.
     pub const fn region_number(self) -> u8 {
         (self.to_bytes()[6] >> 4).saturating_sub(8)
     }

@@ -4,13 +4,13 @@ use std::fmt;
 
 /// The longest iSCSI name (RFC 7143, section 4.2.7.1).
 pub const NAME_BYTES_MAX: usize = 223;
-/// Portals of one multipath export.
+/// The most portals of one multipath export.
 pub const PORTALS_MAX: usize = 8;
 
 /// A CHAP user name and its secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// `CHAP_N`.
+    /// The user name, sent as `CHAP_N`.
     pub user: String,
     /// The shared secret.
     pub secret: String,
@@ -58,7 +58,7 @@ impl Export {
         self.initiators.is_empty() || self.initiators.iter().any(|name| name == initiator)
     }
 
-    /// The port of an engine, if it is one of the target's.
+    /// The target port of an engine, if that engine is one of the export's portals.
     pub fn port_of(&self, node: &str) -> Option<u8> {
         let listed: Option<&Portal> = self.portals.iter().find(|portal| portal.node == node);
         listed

@@ -5,26 +5,26 @@ use std::ops::RangeInclusive;
 
 use crate::units::ByteSize;
 
-/// Requests a second that a volume may be limited to. Below the least one request more or less is a tenth of a second's
-/// worth; the most is beyond what any disk does.
+/// The valid IOPS limits. At the minimum, one request is already a tenth of a second's allowance. The maximum exceeds
+/// what any disk does.
 pub const IOPS_RANGE: RangeInclusive<u64> = 10..=10_000_000;
-/// Bytes a second that a volume may be limited to: 1 MiB to 1 TiB. With the least the longest request that there is, of
-/// 32 MiB, takes half a minute, which is what clients' own time-outs are made for.
+/// The valid bandwidth limits: 1 MiB to 1 TiB per second. At the minimum, the longest request (32 MiB) takes half a
+/// minute, which clients' own timeouts still allow.
 pub const BYTES_PER_S_RANGE: RangeInclusive<u64> = 1 << 20..=1 << 40;
-/// Milliseconds' worth of its limits that a volume may save up while it is idle.
+/// The valid bursts: the milliseconds of unused IOPS and bandwidth that an idle volume may accumulate.
 pub const BURST_MS_RANGE: RangeInclusive<u32> = 0..=60_000;
-/// The burst of a volume for which none was asked: what a filesystem's commit or a batch of a database takes at once, and a
-/// hundredth of what is allowed within ten seconds.
+/// The default burst. It covers a filesystem's commit or a database's batch, and adds only 1 % to what the limits allow
+/// in ten seconds.
 pub const BURST_MS_DEFAULT: u32 = 100;
 
 /// The limits of a volume. Each request counts once against `iops` and with its payload against `bytes_per_s`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VolumeLimits {
-    /// Reads, writes, trims, zeroings and questions for allocation a second, within [`IOPS_RANGE`].
+    /// Reads, writes, trims, zeroings and allocation queries per second, within [`IOPS_RANGE`].
     pub iops: Option<u64>,
-    /// Bytes read and written a second, within [`BYTES_PER_S_RANGE`].
+    /// Bytes read and written per second, within [`BYTES_PER_S_RANGE`].
     pub bytes_per_s: Option<u64>,
-    /// For how many milliseconds' worth of both the volume may do at once after it was idle, within [`BURST_MS_RANGE`].
+    /// The milliseconds of both limits that the volume may use at once after it was idle, within [`BURST_MS_RANGE`].
     pub burst_ms: u32,
 }
 
@@ -38,15 +38,15 @@ impl Default for VolumeLimits {
     }
 }
 
-/// A limit that is none.
+/// A limit that is outside its valid range.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{what} is {value}: {rule}")]
 pub struct LimitError {
-    /// Which one.
+    /// The limit's name.
     pub what: &'static str,
-    /// What was given.
+    /// The rejected value.
     pub value: String,
-    /// What it may be.
+    /// A sentence that states the valid range.
     pub rule: String,
 }
 
@@ -56,10 +56,7 @@ impl VolumeLimits {
         self.iops.is_some() || self.bytes_per_s.is_some()
     }
 
-    /// Refuses what is no limit, by name and with what is allowed.
-    ///
-    /// # Errors
-    /// The first value that is out of its range.
+    /// Refuses the first limit that is out of range, and names the valid range.
     pub fn check(&self) -> Result<(), LimitError> {
         if let Some(iops) = self.iops.filter(|iops| !IOPS_RANGE.contains(iops)) {
             let rule = format!(
@@ -95,7 +92,7 @@ fn refusal(what: &'static str, value: impl fmt::Display, rule: String) -> LimitE
 
 /// How long the bin keeps what was deleted, unless set: three days.
 pub const BIN_S_DEFAULT: u64 = 3 * 86_400;
-/// The most that can be set: 365 days.
+/// The longest retention in the bin: 365 days.
 pub const BIN_S_MAX: u64 = 365 * 86_400;
 /// The longest description of a PVC that a volume keeps.
 pub const CLAIM_BYTES_MAX: usize = 4096;

@@ -7,10 +7,10 @@
 pub const PORTABLE_BYTES_MAX: usize = 128;
 /// The longest name in the catalogue, in bytes.
 pub const STORED_BYTES_MAX: usize = 253;
-/// What [`is_valid_new`] wants, for people.
+/// The rule of [`is_valid_new`], worded for error messages.
 pub const RULE: &str = "use 1 to 128 of a-z, 0-9, '-', '.' and '_', and begin with a letter or digit";
 
-/// Whether something may be given this name. No command takes it for a flag.
+/// Whether a new volume, snapshot or backup may have this name. No command can mistake such a name for a flag.
 pub fn is_valid_new(name: &str) -> bool {
     is_portable(name) && name.starts_with(|first: char| first.is_ascii_alphanumeric())
 }

@@ -14,9 +14,9 @@ pub const SNAPSHOT_SPACE: &str = "snapshot-space";
 pub const BACKUP_SPACE: &str = "backup-space";
 /// The sum of the volumes' IOPS limits.
 pub const IOPS: &str = "iops";
-/// The sum of their bandwidth limits.
+/// The sum of the volumes' bandwidth limits.
 pub const BANDWIDTH: &str = "bandwidth";
-/// All but those of single pools.
+/// All resources except the capacities of single pools.
 pub const RESOURCES: [&str; 7] = [
     VOLUMES,
     SNAPSHOTS,
@@ -27,12 +27,12 @@ pub const RESOURCES: [&str; 7] = [
     BANDWIDTH,
 ];
 
-/// Size times replicas, in one pool.
+/// The name of the resource that counts size times replicas in one pool.
 pub fn capacity_in(pool: &str) -> String {
     format!("{CAPACITY}/{pool}")
 }
 
-/// The pool of such a resource.
+/// The pool in a resource name from [`capacity_in`].
 pub fn pool_of(resource: &str) -> Option<&str> {
     resource.strip_prefix(CAPACITY)?.strip_prefix('/')
 }
@@ -58,7 +58,7 @@ pub fn exceeded(tenant: &str, resource: &str, used: u64, requested: Option<u64>,
     )
 }
 
-/// Names the first pool in a quota that is none of these.
+/// A message about the first pool that a quota names and that is not among `pools`.
 #[cfg(feature = "grpc")]
 pub fn unknown_pool(quota: &crate::control::Quota, pools: &[crate::control::Pool]) -> Option<String> {
     let names: Vec<&str> = pools.iter().map(|pool| pool.name.as_str()).collect();

@@ -1,8 +1,8 @@
 //! Keeps the generated tables of the manual's reference pages current.
 
-/// Fails if the page has another table, and writes this one there.
+/// Fails if the reference page has another table than this one, after rewriting the page.
 pub(crate) fn require_table(name: &str, table: &str) {
-    let path: String = format!("{}/../../docs/reference/{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../docs/reference/{name}", env!("CARGO_MANIFEST_DIR"));
     let page: String = std::fs::read_to_string(&path).unwrap();
     let (before, rest): (&str, &str) = page.split_once("cairn-api. -->\n").unwrap();
     let (found, behind): (&str, &str) = rest.split_once("<!-- Until here. -->").unwrap();

@@ -17,7 +17,7 @@ pub const LOST_KEY: &str = "(lost)";
 /// For whom a snapshot was taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Owner {
-    /// A user, also through a revert.
+    /// A user, directly or as the undo snapshot of a revert.
     User,
     /// A backup, which keeps it as the base of the next one.
     Backup,

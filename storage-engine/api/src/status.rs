@@ -88,7 +88,7 @@ string_enum! {
     Fate {
         /// It was declared lost by a timeout, and nobody has acknowledged that. It is used again if it returns.
         Lost = "lost",
-        /// Somebody removed it. It is used again if it returns.
+        /// A user removed it. It is used again if it returns.
         Removed = "removed",
         /// It was retired, and stays out until somebody adds it.
         Retired = "retired",

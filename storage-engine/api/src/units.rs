@@ -39,12 +39,12 @@ pub struct ByteSize(pub u64);
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not a size: write a number and a unit, such as 4096, 64MiB, 8GiB or 1TB")]
 pub struct ParseSizeError {
-    /// What was given.
+    /// The text that could not be parsed.
     pub text: String,
 }
 
 const BINARY_UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-/// Without the `B` that may follow them.
+/// The unit prefixes of sizes with their factors. A `B` may follow each.
 const PREFIXES: [(&str, u128); 13] = [
     ("", 1),
     ("k", 1000),
@@ -87,7 +87,7 @@ impl FromStr for ByteSize {
     type Err = ParseSizeError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // Whoever writes `500m` for a size means `500M`, and not half a byte.
+        // `500m` is refused: it is a typo for `500M`, and does not mean half a byte.
         thousandths(text)
             .filter(|_| !text.trim().ends_with(MILLI))
             .and_then(|amount| u64::try_from(amount.div_ceil(1000)).ok())
@@ -113,12 +113,13 @@ impl fmt::Display for ByteSize {
     }
 }
 
-/// Whether a device exceeds the disk on it by more than a hundredth. Less may be another layer's metadata at its end.
+/// Whether a device is more than 1 % larger than the disk on it. A smaller difference may be another layer's metadata
+/// at its end.
 pub const fn has_grown(disk_size: u64, device_size: u64) -> bool {
     device_size > disk_size + disk_size / 100
 }
 
-/// Units of times, each with its milliseconds. The first that fits counts.
+/// The units of durations, each with its milliseconds. The first suffix that matches is used.
 const TIME_UNITS: [(&str, u64); 5] = [
     ("ms", 1),
     ("s", 1000),
@@ -127,7 +128,7 @@ const TIME_UNITS: [(&str, u64); 5] = [
     ("d", 86_400_000),
 ];
 
-/// A whole number with a unit, or a bare number of seconds.
+/// Parses a duration: a whole number with a unit, or a bare number of seconds.
 pub fn parse_time(text: &str) -> Option<Duration> {
     let unit: Option<(&str, u64)> = TIME_UNITS
         .iter()

@@ -8,9 +8,6 @@ use cairn_api::control::{AttachVolumeRequest, Attachment};
 use tonic::{Response, Status};
 
 /// Attaches under the request's generation, or a later one if the client's last attachment needs that.
-///
-/// # Errors
-/// The engine's refusal.
 pub async fn attach_from<F: Future<Output = Result<Response<Attachment>, Status>>>(
     request: AttachVolumeRequest,
     send: impl Fn(AttachVolumeRequest) -> F,

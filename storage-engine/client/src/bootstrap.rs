@@ -18,23 +18,25 @@ use crate::failure::{Failure, Kind};
 use crate::joining;
 use crate::waiting::{Pauses, Waiting};
 
-/// The name of a cluster that was given none.
+/// The default name of a cluster.
 const NAME_DEFAULT: &str = "cairn";
-/// Members of the meta group at most: five survive the loss of two, and more only make each decision slower.
+/// The most members of the meta group: five survive the loss of two, and more only make each decision slower.
 const META_MEMBERS_MAX: usize = 5;
-/// An election among engines that all run ends sooner; without a leader by then, one of them was told only half.
+/// An election among running engines ends within this time. Without a leader by then, an engine's initialisation was
+/// interrupted.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// What an engine said of itself, and of the cluster it knows, if any.
+/// An engine's report on itself and on its cluster, if it has one.
 #[derive(Clone, Debug)]
 struct Answer {
     address: String,
     node: NodeInfo,
-    /// The cluster it belongs to, as far as it knows it.
+    /// The engine's view of the cluster that it belongs to.
     known: Option<KnownCluster>,
 }
 
-/// What an engine knows of its cluster: the catalogue once the cluster is founded, the plan it was told before that.
+/// An engine's view of its cluster: the catalogue once the cluster is founded, and before that the plan that it
+/// received.
 #[derive(Clone, Debug)]
 struct KnownCluster {
     cluster_id: String,
@@ -42,28 +44,26 @@ struct KnownCluster {
     nodes: Vec<NodeSpec>,
 }
 
-/// What is to be done.
+/// The next step of the bootstrap.
 #[derive(Clone, PartialEq, Debug)]
 enum Plan {
-    /// All engines have been told; only if they do not become a cluster by themselves must they be told again.
+    /// All engines have the plan. It is sent again only if they do not form a cluster in time.
     Wait(control::InitClusterRequest),
-    /// Send this to every engine.
+    /// Send this plan to every engine.
     Send(control::InitClusterRequest),
 }
 
-/// A cluster that is whole.
+/// The result of a bootstrap: a cluster that has a leader and reaches all its nodes.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Founded {
-    /// Whether it was made now; else it was there already.
+    /// Whether this call created the cluster, rather than finding it.
     pub created: bool,
-    /// As its engines see it.
+    /// The cluster's status.
     pub cluster: control::ClusterStatus,
 }
 
-/// Makes the engines one cluster, or finds that they are one.
-///
-/// # Errors
-/// If the engines do not allow it, with the reason; or if the cluster is not whole when the time is over.
+/// Forms a cluster of the engines, or finds that they already are one. Fails if they cannot form one, or if the cluster
+/// is not healthy by the deadline.
 pub async fn found(engines: &Engines, name: Option<&str>) -> Result<Founded, Failure> {
     let waiting = engines.begin_waiting();
     waiting.say("identifying the engines".to_owned());
@@ -87,7 +87,8 @@ pub async fn found(engines: &Engines, name: Option<&str>) -> Result<Founded, Fai
         }
     };
     waiting.say(format!("telling the engines about cluster {}", request.cluster_name));
-    // All at once: a majority that was told first would be a cluster already while the last one still prepares its disks.
+    // The plan is sent concurrently. Otherwise the first engines would have a quorum while the last one still prepares
+    // its disks.
     let told = answers.iter().map(|answer| tell(engines, answer, request.clone()));
     for result in join_all(told).await {
         result?;
@@ -99,7 +100,7 @@ pub async fn found(engines: &Engines, name: Option<&str>) -> Result<Founded, Fai
     })
 }
 
-/// Asks an engine that may be starting still.
+/// Asks an engine for its identity, and retries until the deadline, since it may still be starting.
 async fn await_answer(engines: &Engines, address: &str, waiting: &dyn Waiting) -> Result<Answer, Failure> {
     let mut pauses = Pauses::start();
     let mut earlier: Option<Failure> = None;
@@ -123,7 +124,8 @@ async fn question(engines: &Engines, address: &str) -> Result<Answer, Failure> {
     let node: NodeInfo = joining::identify(engines, address, "cannot make a cluster").await?;
     let mut known = None;
     if !node.cluster_id.is_empty() {
-        // An engine that was told half-way may not be able to answer; the plan does without.
+        // An engine whose initialisation was interrupted may be unable to answer. The plan does not depend on this
+        // reply.
         known = engines
             .ask(address, "cannot ask for the cluster", async |client| {
                 client.get_cluster(control::GetClusterRequest::default()).await
@@ -145,7 +147,7 @@ async fn question(engines: &Engines, address: &str) -> Result<Answer, Failure> {
     })
 }
 
-/// Decides from the answers. `fresh` is the id a new cluster would get.
+/// Plans the bootstrap from the engines' answers. `fresh` is the id that a new cluster would get.
 fn plan(answers: &[Answer], name: Option<&str>, fresh: ClusterId) -> Result<Plan, Failure> {
     answers
         .iter()
@@ -242,7 +244,8 @@ fn cluster_words(answer: &Answer) -> String {
     }
 }
 
-/// Init makes clusters and finishes making them; it does not add nodes to one that is whole.
+/// Refuses another set of engines than the known cluster's members. Bootstrap creates or completes a cluster, but never
+/// adds nodes to one.
 fn refuse_other_members(answers: &[Answer], known: &KnownCluster) -> Result<(), Failure> {
     let members: BTreeSet<&str> = known.nodes.iter().map(|node| node.node_id.as_str()).collect();
     let cluster = format!("cluster '{}' ({})", known.cluster_name, known.cluster_id);
@@ -328,9 +331,9 @@ fn refuse_diskless(answer: &Answer) -> Result<(), Failure> {
     ))
 }
 
-/// Engines number the meta group's replicas in the order of the request and put each on its node's first disk. So the order
-/// must be the same in a request that is repeated after a restart, whatever order the engines tell their plan in: two
-/// orders would be two meta groups.
+/// Sorts nodes and disks. Engines number the meta group's replicas in the order of the request, and put each on its
+/// node's first disk. So a repeated request must have the same order, however the engines report their plan: two orders
+/// would be two meta groups.
 fn in_order(mut nodes: Vec<NodeSpec>) -> Vec<NodeSpec> {
     nodes.sort_by(|left, right| left.name.cmp(&right.name));
     for node in &mut nodes {
@@ -339,11 +342,12 @@ fn in_order(mut nodes: Vec<NodeSpec>) -> Vec<NodeSpec> {
     nodes
 }
 
-/// The members of a new cluster, from what they say of themselves.
+/// The nodes of a new cluster, from the engines' own reports.
 fn specs(answers: &[Answer]) -> Vec<NodeSpec> {
     let mut nodes: Vec<&NodeInfo> = answers.iter().map(|answer| &answer.node).collect();
     nodes.sort_by(|left, right| left.name.cmp(&right.name));
-    // A node without disks serves volumes and has no room for a log that grows: it is a member only if there is nobody else.
+    // A node without disks only serves volumes, and has no space for a growing log. It joins the meta group only if no
+    // node has a disk.
     let has_disk = |node: &NodeInfo| node.disks.iter().any(|disk| is_claimable(disk) && disk.size_bytes > 0);
     let mut members: Vec<&NodeInfo> = nodes.iter().copied().filter(|node| has_disk(node)).collect();
     if members.is_empty() {
@@ -373,7 +377,7 @@ fn specs(answers: &[Answer]) -> Vec<NodeSpec> {
         .collect()
 }
 
-/// Chooses so many nodes, each from the zone and then the rack that has the fewest so far. Among equals, the earlier one.
+/// Chooses `count` nodes, each from the zone and then the rack that has the fewest so far. Ties go to the earlier node.
 pub fn spread<T>(mut nodes: Vec<T>, count: usize, zone_and_rack: impl Fn(&T) -> (&String, &String)) -> Vec<T> {
     let mut chosen: Vec<T> = Vec::new();
     while chosen.len() < count {
@@ -390,7 +394,8 @@ pub fn spread<T>(mut nodes: Vec<T>, count: usize, zone_and_rack: impl Fn(&T) -> 
     chosen
 }
 
-/// What of a disk never changes: its state and free space do, and would make a repeated request look like another.
+/// The fields of a disk that never change. Its state and free space do, and would make a repeated request look like
+/// another one.
 fn identity_of(disk: &control::Disk) -> control::Disk {
     control::Disk {
         disk_id: disk.disk_id.clone(),
@@ -402,7 +407,7 @@ fn identity_of(disk: &control::Disk) -> control::Disk {
     }
 }
 
-/// The largest odd number of members there can be: an even one more survives no more failures.
+/// The size of the meta group: the largest possible odd number, since one more member would survive no more failures.
 fn meta_members(nodes: usize) -> usize {
     match nodes.min(META_MEMBERS_MAX) {
         count if count.is_multiple_of(2) => count.saturating_sub(1),
@@ -429,7 +434,7 @@ async fn tell(engines: &Engines, answer: &Answer, request: control::InitClusterR
         })
 }
 
-/// Waits until the meta group leads and every node answers. `None` if there is no leader by `leader_by`.
+/// Waits until the meta group has a leader and every node answers. `None` if there is no leader by `leader_by`.
 async fn wait_until_healthy(
     engines: &Engines,
     answers: &[Answer],

@@ -5,23 +5,24 @@ use cairn_tls::Role;
 /// What a call does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Nature {
-    /// It tells something, and changes nothing. Everybody who has a certificate may, unless it is for a volume only.
+    /// The call only reads. Every role may make it, except that of a single volume's certificate.
     Reads,
-    /// It changes something on behalf of somebody. Administrators may, and these.
+    /// The call changes something. Administrators and the listed roles may make it.
     Changes(&'static [Role]),
-    /// Engines carry out with it what somebody has asked one of them for.
+    /// Only engines make the call, among themselves.
     Internal,
 }
 
 use Nature::{Changes, Internal, Reads};
 use Role::{CsiController, CsiNode, Operator};
 
-/// The call of which a worker has some for each volume, for hours. It holds one short answer at a time.
+/// The streaming call that a worker keeps open for hours, several times for each volume. It buffers only one short
+/// reply at a time.
 pub const RESTORE: &str = "RestoreVolume";
-/// The calls whose requests have no end.
+/// The calls whose requests are streams of unbounded length.
 pub const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
-/// All of them, by name.
+/// Every call of the control API, sorted by name.
 pub const CALLS: [(&str, Nature); 104] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdmitMount", Internal),
@@ -129,14 +130,14 @@ pub const CALLS: [(&str, Nature); 104] = [
     ("WhatIf", Reads),
 ];
 
-/// What the call does. One that is not known here is for administrators.
+/// The kind of a call. An unknown call is for administrators only.
 pub fn nature(call: &str) -> Nature {
     let known = CALLS.iter().find(|(name, _)| *name == call);
     known.map_or(Changes(&[]), |(_, nature)| *nature)
 }
 
 impl Nature {
-    /// Whether somebody in this role may ask for it.
+    /// Whether a caller with this role may make such a call.
     pub fn is_for(self, role: Role) -> bool {
         match (role, self) {
             (Role::Engine, _) => true,

@@ -8,7 +8,7 @@ use cairn_api::reserved::Owner;
 /// How many snapshots a member may have beside those of rounds. The rest of a volume's 1,000 is reserved for rounds and failovers.
 pub const SNAPSHOTS_MAX: usize = 990;
 
-/// Refuses a member that has, or is to get, so many snapshots that a failover could run out of them half way.
+/// Refuses a member of a copy whose snapshots, with `more` new ones, would leave too few slots for a failover.
 pub fn check_snapshots<'a>(volume: &str, names: impl Iterator<Item = &'a str>, more: usize) -> Result<(), String> {
     let is_round = |name: &&str| matches!(Owner::of(name), Owner::Round | Owner::PartialRound);
     match names.filter(|name| !is_round(name)).count() {

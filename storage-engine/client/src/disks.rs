@@ -11,7 +11,7 @@ pub const EXPORT_WAITING_MARKER: &str = "Waiting for disk ";
 /// What the cluster knows of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskStatus {
-    /// Its engine has reported this.
+    /// The disk's engine has reported this condition.
     Reported(DiskCondition),
     /// Its engine does not answer.
     Unknown,
@@ -32,14 +32,14 @@ impl DiskStatus {
     }
 }
 
-/// Whether it only serves volumes of other disks, which makes it none in the eyes of people. A record that was stored before
-/// pools existed names no pool either, but has a size.
+/// Whether this is a gateway pseudo-disk, which stores nothing and is hidden from users. A record that was stored
+/// before pools existed names no pool either, but has a size.
 pub fn is_gateway(disk: &Disk) -> bool {
     disk.pool.is_empty() && disk.size_bytes == 0 && !disk.disk_id.is_empty()
 }
 
-/// The node knows its disks' condition, and the catalogue knows which disks it ever had. A disk that the node cannot read has no id,
-/// and gets that of the recorded one at its path.
+/// Merges a node's report, which has its disks' condition, with the catalogue's record of all disks that it ever had. A
+/// disk that the node cannot read has no id, and gets that of the recorded disk at its path.
 pub fn of_node(node: &NodeStatus) -> Vec<(Disk, DiskStatus)> {
     let whole = |all: &[Disk]| regions::disks(all).into_iter().filter(|disk| !is_gateway(disk));
     let recorded = node.spec.iter().flat_map(|spec| whole(&spec.disks));

@@ -24,25 +24,26 @@ pub type Client = ControlClient;
 
 /// The largest answer that is accepted, in bytes: a catalogue of 100,000 volumes with five replicas fits.
 pub const ANSWER_BYTES_MAX: usize = 256 << 20;
-/// The longest wait for one connection: on any network worth storing over, a live engine accepts far sooner.
+/// The timeout of one connection attempt. On any network that is fit for storage, a live engine accepts far sooner.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
-/// How often a waiting request asks whether its engine is still there; more often if there is little time.
+/// How often a pending request pings its engine. The interval shrinks when the deadline is near.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// An engine that answers no ping for so long is stopped or cut off; one that is merely busy with a request still does.
+/// An engine that answers no ping for this long is stopped or partitioned. One that is merely busy still answers pings.
 const PING_TIME_MAX: Duration = Duration::from_secs(3);
-/// However little time is left: shortly before a deadline, a sound engine would else be taken for stopped.
+/// The shortest ping timeout. Without it, a healthy engine would be taken for stopped shortly before a deadline.
 const PING_TIME_MIN: Duration = Duration::from_millis(250);
-/// The pause before engines that answered "not now" are asked again: a meta election takes about a second.
+/// The pause before temporarily unavailable engines are asked again. An election in the meta group takes about a
+/// second.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
-/// For how long a meta group without a quorum is waited for: a member may be restarting.
+/// How long a call waits for a meta group without a quorum, since a member may be restarting.
 const QUORUM_GRACE: Duration = Duration::from_secs(3);
 /// Marks the refusal of an engine that reaches no quorum of the meta group, which no election will change.
 pub const NO_QUORUM: &str = "cairn-no-quorum";
 /// Marks the refusal of an engine that has forwarded a request to the only node that can serve it, and got no answer.
 pub const NODE_SILENT: &str = "cairn-node-silent";
 
-/// The engines that may be asked, and the time there is for all that is asked of them.
+/// A client for a list of engines, with one deadline for all calls.
 ///
 /// An address is `HOST:PORT`, or `unix:PATH` for an engine on this machine. A request is a closure that may be called several
 /// times; one that owns what it sends (`async move`) makes a future that may travel between threads.
@@ -60,30 +61,30 @@ pub struct Engines {
 enum Attempt {
     /// It could not be reached, or does not answer pings.
     Unreachable(String),
-    /// It works on it still, for all we know, but the command's time is over.
+    /// The engine may still be working on the request, but the command's deadline has passed.
     OutOfTime(String),
-    /// It answered that it cannot now: no leader, or no majority.
+    /// The engine is temporarily unable to serve the request, for lack of a leader or a quorum.
     NotNow(String),
-    /// It answered that too few members of the meta group are there.
+    /// The engine reaches no quorum of the meta group.
     NoQuorum(String),
-    /// It answered no.
+    /// The engine refused the request, and a retry would not help.
     Refused(Status),
 }
 
-/// How a round of asking went without an answer.
+/// The outcome of asking each engine once without success.
 #[derive(Default)]
 struct Round {
-    /// Why each engine did not do it.
+    /// The reason why each engine failed.
     reasons: Vec<String>,
-    /// Whether one of them answered at all.
+    /// Whether any engine answered at all.
     any_answered: bool,
     /// Whether the command's time ran out while an engine was being asked.
     cut_short: bool,
-    /// What the first engine said that reaches no quorum of the meta group.
+    /// The message of the first engine that reaches no quorum of the meta group.
     no_quorum: Option<String>,
-    /// Whether another one said that it cannot now, for some other reason.
+    /// Whether an engine was temporarily unavailable for another reason than a missing quorum.
     may_recover: bool,
-    /// An engine's final no.
+    /// An engine's final refusal.
     refusal: Option<Status>,
 }
 
@@ -101,21 +102,21 @@ impl Engines {
         }
     }
 
-    /// Proves to engines who asks.
+    /// Authenticates to the engines with these credentials.
     #[must_use]
     pub fn known_by(mut self, credentials: Option<Credentials>) -> Self {
         self.connector = Connector::new(credentials.map(Arc::new), false);
         self
     }
 
-    /// Tells engines for whom it asks, for their audit log.
+    /// Names the user on whose behalf the calls are made, for the engines' audit log.
     #[must_use]
     pub fn on_behalf_of(mut self, user: Option<&str>) -> Self {
         self.agent = user.map(cairn_api::agent::for_user);
         self
     }
 
-    /// Connects to engines in another way than plainly.
+    /// Uses a custom connector instead of plain TCP.
     #[must_use]
     pub fn reached_by(mut self, connector: Connector) -> Self {
         self.connector = connector;
@@ -127,14 +128,14 @@ impl Engines {
         self.connector.ends_soon_in_s()
     }
 
-    /// Shows people what is being waited for: `begin` is called at the start of each wait.
+    /// Sets the progress display: `begin` is called at the start of each wait.
     #[must_use]
     pub fn shown_by(mut self, begin: fn() -> Box<dyn Waiting>) -> Self {
         self.shown_by = begin;
         self
     }
 
-    /// The same engines, with the whole time again.
+    /// The same engines, with a fresh deadline.
     #[must_use]
     pub fn renewed(&self) -> Self {
         Self {
@@ -152,37 +153,36 @@ impl Engines {
         }
     }
 
-    /// Begins to wait for something.
+    /// Starts the progress display of a wait.
     pub fn begin_waiting(&self) -> Box<dyn Waiting> {
         (self.shown_by)()
     }
 
-    /// Where they listen.
+    /// The engines' addresses.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    /// The time the whole command was given.
+    /// The timeout of the whole command.
     pub const fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Whether the time has run out.
+    /// Whether the deadline has passed.
     pub fn is_over(&self) -> bool {
         Instant::now() >= self.deadline
     }
 
-    /// What is said when that is so, of something that has begun and goes on: `what` it is not yet, and what was `seen` last.
+    /// The failure for an operation that has begun and continues past the deadline. `what` says what has not happened
+    /// yet, and `seen` is the last observed state.
     pub fn too_late(&self, what: &str, seen: &str, remedy: &str) -> Failure {
         let colon = if seen.is_empty() { "" } else { ": " };
         let what = format!("{what} within {:?}{colon}{seen}", self.timeout);
         Failure::new(Kind::Unavailable, what, remedy)
     }
 
-    /// Asks one engine after the other until one does what is asked or refuses it for good.
-    ///
-    /// # Errors
-    /// `doing`, with the refusal, or with what each engine's problem is once the time is over.
+    /// Tries the engines in turn until one serves the request or finally refuses it. A failure's message begins with
+    /// `doing`, and has the refusal, or each engine's problem once the deadline has passed.
     pub async fn call<T>(
         &self,
         doing: &str,
@@ -190,7 +190,7 @@ impl Engines {
     ) -> Result<T, Failure> {
         let mut waiting: Option<Box<dyn Waiting>> = None;
         let mut earlier: Option<Round> = None;
-        let grace_ends: Instant = Instant::now() + QUORUM_GRACE;
+        let grace_ends = Instant::now() + QUORUM_GRACE;
         loop {
             let round = match self.round(&request).await {
                 Ok(answer) => return Ok(answer),
@@ -207,7 +207,7 @@ impl Engines {
                     &earlier.filter(|_| self.is_over()).unwrap_or(round),
                 ));
             }
-            // An engine lives but has no leader to ask: elections end, so this is worth waiting for.
+            // An engine is running but has no leader to ask. Elections end, so a retry is worthwhile.
             waiting
                 .get_or_insert_with(|| self.begin_waiting())
                 .say(round.reasons.join("; "));
@@ -216,10 +216,7 @@ impl Engines {
         }
     }
 
-    /// As [`Self::call`], without waiting for what cannot be done now.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
+    /// Like [`Self::call`], but asks each engine only once.
     pub async fn call_once<T>(
         &self,
         doing: &str,
@@ -231,12 +228,12 @@ impl Engines {
         })
     }
 
-    /// As [`Self::call`], for what the command can do without: no waiting, and no reason.
+    /// Like [`Self::call_once`], for optional information: any failure gives `None`.
     pub async fn glance<T>(&self, request: impl AsyncFn(&mut Client) -> Result<T, Status>) -> Option<T> {
         self.round(&request).await.ok()
     }
 
-    /// Asks each engine once, until one answers for good.
+    /// Asks each engine once, until one serves the request or finally refuses it.
     async fn round<T>(&self, request: &impl AsyncFn(&mut Client) -> Result<T, Status>) -> Result<T, Round> {
         let mut round = Round::default();
         for address in &self.addresses {
@@ -255,7 +252,7 @@ impl Engines {
                     round.cut_short = true;
                     round.reasons.push(format!("{address}: {reason}"));
                 }
-                // Another engine may be on the side of a partition that has one.
+                // Another engine may be on the side of a partition that has the quorum.
                 Err(Attempt::NoQuorum(reason)) => {
                     round.any_answered = true;
                     round.reasons.push(format!("{address}: {reason}"));
@@ -271,9 +268,6 @@ impl Engines {
     }
 
     /// Asks the one engine at `address`, once. It does not wait for an election, so a change that a person asks for uses [`Self::only`].
-    ///
-    /// # Errors
-    /// `doing`, with the engine's refusal, or with why it gave no answer.
     pub async fn ask<T>(
         &self,
         address: &str,
@@ -285,10 +279,7 @@ impl Engines {
             .map_err(|attempt| Self::failure(address, doing, attempt))
     }
 
-    /// A connection to the engine at `address`, for calls that outlast the time.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Connects to the engine at `address`, for calls that outlast the deadline.
     pub async fn client(&self, address: &str) -> Result<Client, Failure> {
         self.connect(address, self.timeout)
             .await
@@ -362,7 +353,7 @@ impl Engines {
             .keep_alive_timeout((time_left / 4).clamp(PING_TIME_MIN, PING_TIME_MAX));
         // The outer time limit also covers a peer that accepts the connection and never speaks.
         let connecting = async {
-            // The socket of an engine of this machine asks nobody who he is.
+            // The Unix socket of a local engine needs no TLS.
             match address.starts_with("unix:") {
                 true => endpoint.connect().await,
                 false => endpoint.connect_with_connector(self.connector.clone()).await,
@@ -382,8 +373,8 @@ impl Engines {
         }
     }
 
-    /// What is left of the time. Each engine may take all of it: one that stays silent is found out by pings, and one that
-    /// works on the request should not be disturbed.
+    /// The time until the deadline. Each engine may use all of it: pings detect an unreachable one, and one that is
+    /// working on the request should not be interrupted.
     fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
@@ -415,10 +406,11 @@ const NO_QUORUM_REMEDY: &str =
 const NOT_NOW_REMEDY: &str =
     "check that a quorum of the nodes is running (`cairn cluster status`), or wait longer with --timeout";
 
-/// What an engine says, in lower case, whose clock is not within the time of the own certificate.
+/// The TLS alert, in lower case, of an engine by whose clock the client's certificate is not valid.
 const EXPIRED: &str = "certificateexpired";
 
-/// What to answer where a connection ended because one side does not know the other. A peer's alert comes in words only.
+/// The refusal for a connection that ended because one side rejected the other's certificate. A peer's TLS alert is
+/// only available as text.
 fn certificate_refusal(address: &str, connector: &Connector, error: &(dyn Error + 'static)) -> Option<Status> {
     let cause = root_cause(error);
     let reason = if let Some((_, alert)) = cause.split_once("fatal alert: ") {
@@ -434,7 +426,8 @@ fn certificate_refusal(address: &str, connector: &Connector, error: &(dyn Error 
     Some(Status::unauthenticated(reason))
 }
 
-/// Whether the engine has ended the connection because it does not know who asks. It has no other way to say so to who speaks without TLS.
+/// Whether the engine has closed the connection because the caller has no certificate. It has no other way to tell a
+/// caller without TLS.
 fn wants_certificate(status: &Status) -> bool {
     status.code() == Code::PermissionDenied && status.message().starts_with("h2 protocol error")
 }

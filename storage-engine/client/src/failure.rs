@@ -15,9 +15,9 @@ pub enum Kind {
     NotFound,
     /// The name is taken, or the state is in conflict with what was asked.
     Conflict,
-    /// No engine answered, the cluster has no majority, or the time ran out.
+    /// No engine answered, the cluster has no quorum, or the deadline passed.
     Unavailable,
-    /// The state of things does not allow it: no cluster yet, too few nodes, a disk that does not serve.
+    /// The cluster's state does not allow the request: no cluster yet, too few nodes, or a disk that does not serve.
     Precondition,
     /// It would destroy or disturb something, unless it is forced.
     Refused,
@@ -44,13 +44,13 @@ impl Kind {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{what}")]
 pub struct Failure {
-    /// What sort it is.
+    /// The kind of failure, which decides the exit code.
     pub kind: Kind,
     /// What happened, naming the thing it happened to.
     pub what: String,
     /// What somebody at the command line can do about it; empty if `what` says it already.
     pub remedy: String,
-    /// What the engine answered, if it was an engine that refused.
+    /// The gRPC status code, if an engine refused the request.
     pub code: Option<Code>,
     /// The typed reason of that refusal, if it has one.
     pub reason: Option<Reason>,
@@ -69,7 +69,7 @@ pub const fn exit_code(kind: Kind) -> u8 {
     }
 }
 
-/// The lines for stderr.
+/// Formats a failure and its remedy for stderr.
 pub fn report(error: &Failure) -> String {
     let text: String = if error.remedy.is_empty() {
         format!("error: {}", error.what)
@@ -96,8 +96,8 @@ impl Failure {
         Self::new(Kind::Failed, what, remedy)
     }
 
-    /// What an engine answered instead of doing what was asked. Engines write whole sentences, remedy included, so there is
-    /// one of ours only where it is about the command line itself.
+    /// Converts an engine's refusal. Engines write whole sentences that include the remedy, so one is added only if it
+    /// concerns the command line itself.
     pub fn of_status(doing: &str, status: &Status) -> Self {
         let message = match status.message() {
             "" => format!("the engine answered {:?} and gave no reason", status.code()),

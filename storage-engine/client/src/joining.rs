@@ -8,18 +8,12 @@ use crate::engines::{Client, Engines};
 use crate::failure::{Failure, Kind};
 use crate::waiting::Pauses;
 
-/// The cluster as an engine sees it.
-///
-/// # Errors
-/// If none answers.
+/// Fetches the cluster's status with all its volumes.
 pub async fn cluster(engines: &Engines) -> Result<control::ClusterStatus, Failure> {
     status(engines, control::GetClusterRequest::default()).await
 }
 
-/// The same without volumes, which is told sooner: which nodes an engine hears.
-///
-/// # Errors
-/// If none answers.
+/// Fetches only the nodes, and which of them the engine reaches. That is faster than [`cluster`].
 pub async fn nodes(engines: &Engines) -> Result<control::ClusterStatus, Failure> {
     let request = control::GetClusterRequest {
         nodes_only: true,
@@ -28,7 +22,7 @@ pub async fn nodes(engines: &Engines) -> Result<control::ClusterStatus, Failure>
     status(engines, request).await
 }
 
-/// As much of the cluster's status as the request asks for.
+/// Fetches the parts of the cluster's status that the request asks for.
 pub async fn status(engines: &Engines, request: control::GetClusterRequest) -> Result<control::ClusterStatus, Failure> {
     engines
         .call("cannot ask for the cluster's status", async move |client| {
@@ -47,20 +41,17 @@ pub(crate) async fn identify(engines: &Engines, address: &str, doing: &str) -> R
         .map(Response::into_inner)
 }
 
-/// What happens if a newcomer cannot join yet, as during an election in the meta group.
+/// What happens if a new engine cannot join yet, as during an election in the meta group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
-    /// It fails. For a controller, which has other work and comes back.
+    /// The call fails. This suits a controller, which has other work and retries later.
     Never,
-    /// It is asked again until the timeout.
+    /// The call is retried until the timeout.
     UntilTimeout,
 }
 
-/// Makes the engine at `address` a member of `cluster`; one that is a member already stays one. Returns what it says of itself.
-/// If it was reinstalled, it also looks for its disks in `directories`.
-///
-/// # Errors
-/// If it does not answer, belongs to another cluster, or refuses.
+/// Makes the engine at `address` a member of `cluster`, unless it is one already, and returns its report on itself. A
+/// reinstalled engine also searches for its disks in `directories`. An engine of another cluster is refused.
 pub async fn tell(
     engines: &Engines,
     cluster: &control::ClusterStatus,
@@ -100,10 +91,8 @@ pub(crate) fn refuse_old(node: &NodeInfo) -> Result<(), Failure> {
     require_supported(&node.name, node.rules).map_err(|why| Failure::new(Kind::Precondition, why, ""))
 }
 
-/// Tells a reinstalled engine to take its identity from its disks, for a cluster that cannot be asked.
-///
-/// # Errors
-/// If its devices are not the disks of one node of that cluster, or it does not answer.
+/// Tells a reinstalled engine to take its identity from its disks, when the cluster cannot be asked. Fails unless its
+/// devices are the disks of one node of that cluster.
 pub async fn rejoin(engines: &Engines, cluster_id: &str, address: &str, directories: &[String]) -> Result<(), Failure> {
     let request = control::JoinClusterRequest {
         cluster_id: cluster_id.to_owned(),
@@ -117,10 +106,7 @@ pub async fn rejoin(engines: &Engines, cluster_id: &str, address: &str, director
         .await
 }
 
-/// Waits until the cluster knows the newcomers and they answer.
-///
-/// # Errors
-/// If the time is over before.
+/// Waits until the cluster has registered the added nodes and reaches them, or fails at the deadline.
 pub async fn wait(engines: &Engines, added: &[NodeInfo]) -> Result<control::ClusterStatus, Failure> {
     let waiting = engines.begin_waiting();
     let mut pauses = Pauses::start();
@@ -139,7 +125,7 @@ pub async fn wait(engines: &Engines, added: &[NodeInfo]) -> Result<control::Clus
                 seen = (absent.join(", "), problems(&cluster, &absent));
                 waiting.say(format!("waiting for {}", seen.0));
             }
-            // What was seen last says more than that the time is over.
+            // The last observed state is a more useful error than the timeout.
             Err(_) if engines.is_over() && !seen.0.is_empty() => {}
             Err(error) => return Err(error),
         }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::tunnel::Socket;
 
-/// The longest answer to an option, in bytes. Those of engines are texts of a line.
+/// The longest accepted reply to an NBD option, in bytes. Engines reply with one line of text at most.
 const ANSWER_BYTES_MAX: u32 = 64 << 10;
 
 /// Negotiates on a new connection, which is then ready for requests to `export`.
@@ -23,10 +23,7 @@ pub async fn enter(stream: &mut Socket, export: &str) -> io::Result<()> {
     enter_with(stream, export, Agreement::default()).await.map(drop)
 }
 
-/// As [`enter`], for a caller that speaks another dialect itself. Returns the export's size in bytes.
-///
-/// # Errors
-/// As [`enter`].
+/// Like [`enter`], for a caller that handles structured or extended replies itself. Returns the export's size in bytes.
 pub async fn enter_with(stream: &mut Socket, export: &str, agreement: Agreement) -> io::Result<u64> {
     greet(stream).await?;
     match agreement.dialect {
@@ -65,7 +62,7 @@ async fn go(stream: &mut Socket, export: &str) -> io::Result<u64> {
         .ok_or_else(|| broken("an export without a size"))
 }
 
-/// A text as options have it, behind its length.
+/// Encodes a string for an NBD option, prefixed with its length.
 fn string(text: &str) -> io::Result<Vec<u8>> {
     let length: u32 = u16::try_from(text.len()).map_err(io::Error::other)?.into();
     Ok([&length.to_be_bytes(), text.as_bytes()].concat())
@@ -107,15 +104,12 @@ pub fn refusal(kind: u32, text: &[u8]) -> io::Error {
     io::Error::new(kind, String::from_utf8_lossy(text))
 }
 
-/// Whether an engine has said that there is no such export. A socket that is missing says nothing.
+/// Whether an engine has answered that the export does not exist. A missing socket does not count.
 pub fn is_unknown(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound && error.raw_os_error().is_none()
 }
 
 /// Sends the header of a request.
-///
-/// # Errors
-/// If the connection is broken.
 pub async fn send(stream: &mut (impl AsyncWrite + Unpin), request: &Request) -> io::Result<()> {
     let mut header = BytesMut::new();
     request.encode(Dialect::Simple, &mut header);
@@ -125,16 +119,13 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), request: &Request) -> 
 /// The header of a reply. The data of a read follows if there is no error.
 #[derive(Clone, Copy, Debug)]
 pub struct Reply {
-    /// 0 for none.
+    /// The NBD error number, or 0 for success.
     pub error: u32,
-    /// The request's.
+    /// The cookie of the request that this reply answers.
     pub cookie: u64,
 }
 
 /// Receives the header of a reply.
-///
-/// # Errors
-/// If the connection is broken.
 pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Reply> {
     if stream.read_u32().await? != SIMPLE_REPLY_MAGIC {
         return Err(broken("no reply"));
@@ -146,9 +137,6 @@ pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Reply>
 }
 
 /// Reads the first block, to see that the export serves.
-///
-/// # Errors
-/// If it does not.
 pub async fn probe(stream: &mut Socket) -> io::Result<()> {
     let mut block: Vec<u8> = vec![0; 4096];
     let read = Request {

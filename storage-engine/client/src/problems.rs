@@ -4,20 +4,20 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-/// How soon somebody has to look, the most urgent first.
+/// How urgent a problem is, the most urgent first.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Data is out of reach, or soon will be.
+    /// Data is unavailable, or soon will be.
     Critical,
-    /// Somebody should look today.
+    /// An administrator should investigate today.
     Warning,
-    /// It matters to who waits for it.
+    /// It only matters to a user who is waiting for the result.
     Notice,
 }
 
 impl Severity {
-    /// As alerts and tables have it.
+    /// The severity's name in alerts and tables.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Critical => "critical",
@@ -27,13 +27,13 @@ impl Severity {
     }
 }
 
-/// A rule of Prometheus; empty for one that the chart defines.
+/// A Prometheus alerting rule; empty for one that the chart defines.
 #[derive(Serialize, Deserialize, Default, PartialEq, Eq, Debug)]
 #[serde(default, deny_unknown_fields)]
 pub struct Alert {
-    /// What holds while the problem lasts.
+    /// The PromQL expression that is true while the problem lasts.
     pub expr: String,
-    /// How long it has to hold.
+    /// How long the expression must be true before the alert fires.
     #[serde(rename = "for")]
     pub lasting: String,
     /// A template that names what has the problem.
@@ -45,22 +45,22 @@ pub struct Alert {
 #[derive(Serialize, Deserialize, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Runbook {
-    /// Its name.
+    /// The problem's name.
     pub id: String,
     /// How urgent it is.
     pub severity: Severity,
-    /// What it means.
+    /// A sentence that describes the problem.
     pub sentence: String,
-    /// The first thing to run.
+    /// The first command that the user should run.
     pub command: String,
-    /// What to do.
+    /// Advice on how to fix the problem.
     pub advice: String,
-    /// The resources whose conditions may have it as their reason.
+    /// The Kubernetes resources whose conditions may have this problem as their reason.
     #[serde(default)]
     pub resources: Vec<String>,
-    /// That reason, if it is not the id.
+    /// The reason in those conditions, if it differs from the id.
     pub reason: Option<String>,
-    /// Its alert.
+    /// The problem's Prometheus alert, if it has one.
     pub alert: Option<Alert>,
 }
 
@@ -69,7 +69,7 @@ struct Catalogue {
     problem: Vec<Runbook>,
 }
 
-/// All of them, those of engines first.
+/// All runbooks, beginning with those for the engines' problems.
 pub fn all() -> &'static [Runbook] {
     #[expect(clippy::expect_used, reason = "the text is part of the program, and a test reads it")]
     static ALL: LazyLock<Catalogue> =
@@ -77,7 +77,7 @@ pub fn all() -> &'static [Runbook] {
     &ALL.problem
 }
 
-/// By its id, the reason of a condition or the name of an alert, in any case.
+/// Finds a runbook by its id, a condition's reason or an alert's name, ignoring case.
 pub fn named(name: &str) -> Option<&'static Runbook> {
     let name: String = name.to_ascii_lowercase();
     let name: &str = name.strip_prefix("cairn").unwrap_or(&name);

@@ -11,7 +11,8 @@ pub fn whole(id: &str) -> String {
         .map_or_else(|_| id.to_owned(), |region: DiskId| region.whole().to_string())
 }
 
-/// Sums up the regions of each disk. It is in the state of its worst one: a volume cannot use the room of another.
+/// Sums up the regions of each disk. A disk has the state of its worst region, since a volume cannot use the free space
+/// of another region.
 pub fn disks(regions: &[Disk]) -> Vec<Disk> {
     let rank = |disk: &Disk| match disk.condition() {
         DiskCondition::Failed | DiskCondition::Unresponsive | DiskCondition::Unclaimed | DiskCondition::Unspecified => {

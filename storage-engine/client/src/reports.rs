@@ -29,7 +29,7 @@ pub fn has_failed_backup<'a>(labels: impl LabelMap<'a>, now_s: u64) -> bool {
     FAILED_BACKUPS.members(labels).next().is_some() || BACKUP_DUE.values(labels).any(|due_s| now_s > due_s)
 }
 
-/// The volumes of each copy.
+/// Groups the volumes by the copy that they are in.
 pub(crate) fn copies(volumes: &[Volume]) -> impl Iterator<Item = Vec<&Volume>> {
     let mut all: BTreeMap<&str, Vec<&Volume>> = BTreeMap::new();
     for (copy, volume) in volumes.iter().filter_map(|own| Some((copy_of(&own.labels)?, own))) {

@@ -12,17 +12,14 @@ fn doing(volume: &str) -> String {
     format!("cannot revert volume '{volume}'")
 }
 
-/// What a revert to the snapshot or point `to` would change, or else to the last one by `unix_s`.
-///
-/// # Errors
-/// The engine's refusal.
+/// Plans a revert to the snapshot or recovery point `to`, or else to the last one at or before `unix_s`.
 pub async fn plan(engines: &Engines, volume: &str, to: &str, unix_s: Option<u64>) -> Result<RevertPlan, Failure> {
-    let mut sum: RevertPlan = RevertPlan {
+    let mut sum = RevertPlan {
         to: to.to_owned(),
         ..RevertPlan::default()
     };
     loop {
-        let request: PlanRevertRequest = PlanRevertRequest {
+        let request = PlanRevertRequest {
             volume: volume.to_owned(),
             to: sum.to,
             unix_s: unix_s.filter(|_| sum.next_byte == 0),
@@ -47,10 +44,7 @@ pub async fn plan(engines: &Engines, volume: &str, to: &str, unix_s: Option<u64>
     }
 }
 
-/// Whether the revert could begin once the volume is detached.
-///
-/// # Errors
-/// The plan's obstacle.
+/// Fails with the plan's obstacle if the revert could not begin even once the volume is detached.
 pub fn check(volume: &str, plan: &RevertPlan) -> Result<(), Failure> {
     match plan.obstacle.as_str() {
         "" => Ok(()),
@@ -62,13 +56,10 @@ pub fn check(volume: &str, plan: &RevertPlan) -> Result<(), Failure> {
     }
 }
 
-/// Makes sure that the plan's target is a snapshot.
-///
-/// # Errors
-/// If the point is gone.
+/// Keeps the plan's target as a snapshot if it is a recovery point. Fails if the point is gone.
 pub async fn keep(engines: &Engines, volume: &str, plan: &RevertPlan) -> Result<(), Failure> {
     if plan.is_point {
-        let request: CreateSnapshotRequest = CreateSnapshotRequest {
+        let request = CreateSnapshotRequest {
             volume: volume.to_owned(),
             name: plan.to.clone(),
             ..CreateSnapshotRequest::default()
@@ -84,13 +75,10 @@ pub async fn keep(engines: &Engines, volume: &str, plan: &RevertPlan) -> Result<
 }
 
 /// Begins the revert, unless one has begun with the snapshot `undo`.
-///
-/// # Errors
-/// The engine's refusal.
 pub async fn begin(engines: &Engines, volume: &str, plan: &RevertPlan, undo: &str) -> Result<RevertProgress, Failure> {
-    // A point that is kept no longer gives way, so a refusal has to come first.
+    // Keeping a recovery point cannot be undone, so the revert is checked first.
     if plan.is_point {
-        let check: RevertPlan = RevertPlan {
+        let check = RevertPlan {
             to: String::new(),
             ..plan.clone()
         };
@@ -101,9 +89,6 @@ pub async fn begin(engines: &Engines, volume: &str, plan: &RevertPlan, undo: &st
 }
 
 /// Begins a revert whose target is kept. `reserved_by` is the uid of the volume's reservation, or empty.
-///
-/// # Errors
-/// The engine's refusal.
 pub async fn request(
     engines: &Engines,
     volume: &str,
@@ -111,7 +96,7 @@ pub async fn request(
     undo: &str,
     reserved_by: &str,
 ) -> Result<RevertProgress, Failure> {
-    let request: RevertVolumeRequest = RevertVolumeRequest {
+    let request = RevertVolumeRequest {
         reserved_by: reserved_by.to_owned(),
         volume: volume.to_owned(),
         to: plan.to.clone(),
@@ -128,12 +113,12 @@ pub async fn request(
         .map(Response::into_inner)
 }
 
-/// How far that revert is.
+/// The progress of the revert whose undo snapshot is `undo`.
 ///
 /// # Errors
 /// [`crate::Kind::Conflict`] if it has not begun, or was cancelled.
 pub async fn progress(engines: &Engines, volume: &str, undo: &str) -> Result<RevertProgress, Failure> {
-    let request: GetSnapshotRequest = GetSnapshotRequest {
+    let request = GetSnapshotRequest {
         volume: volume.to_owned(),
         name: undo.to_owned(),
     };

@@ -6,9 +6,6 @@ use cairn_api::spec::VolumeSpec;
 use tonic::{Response, Status};
 
 /// Gives a volume the settings that `change` names. Repeating it succeeds.
-///
-/// # Errors
-/// The engine's refusal.
 pub async fn update(client: &mut ControlClient, name: &str, change: &VolumeSpec) -> Result<Response<Volume>, Status> {
     client.update_volume(change.update(name)).await
 }

@@ -6,23 +6,23 @@ use std::path::{Path, PathBuf};
 
 use cairn_api::units::ByteSize;
 
-/// Devices that are never disks: memory, what is read with a laser or a floppy's head, flash without a controller, and network
-/// block devices, which are volumes of ours.
+/// Devices that are never disks: RAM disks, optical and floppy drives, raw flash, and NBD and ublk devices, which are
+/// Cairn's own volumes.
 const NEVER: [&str; 7] = ["ram", "zram", "nbd", "sr", "fd", "mtdblock", "ublkb"];
-/// What the path of the file behind a loop device has in it if that is another device, which the kubelet gives to a pod.
+/// Parts of a loop device's backing path which show that it maps a device that the kubelet gives to a pod.
 const VOLUMES: [&str; 3] = ["csi.cairn.storage", "/kubernetes.io/", "/volumeDevices/"];
-/// How the name of that file begins if it is a volume of ours. The driver mounts it where nobody else sees it.
+/// The prefix of a loop device's backing file if that is a Cairn volume. The driver mounts it in a private place.
 const VOLUME_FILE: &str = "cairn-";
-/// Devices that stand for something elsewhere, or that a driver makes for each volume.
+/// Devices of other storage systems, which are remote or created for each volume.
 const MADE: [&str; 4] = ["rbd", "drbd", "zd", "bcache"];
 /// A smaller device is more likely a boot area, a configuration drive or a firmware's scratch space than a disk for data.
 const UNNAMED_BYTES_MIN: u64 = 256 << 20;
 /// `/sys` counts in sectors of this size, whatever the device's own are.
 const SECTOR_BYTES: u64 = 512;
-/// Devices may stand on devices that stand on devices; no sane stack is deeper.
+/// The deepest stack of layered devices that is followed.
 const STACK_MAX: usize = 8;
 
-/// Where the kernel tells of devices; elsewhere in tests.
+/// The mount points of the kernel's device information. Tests use other directories.
 #[derive(Clone, Debug)]
 pub struct Places {
     /// `/sys`
@@ -50,20 +50,20 @@ impl Default for Places {
     }
 }
 
-/// A device as the kernel tells of it.
+/// A block device as sysfs describes it.
 #[derive(Clone, Default, Debug)]
 pub struct KernelDevice {
-    /// Its name.
+    /// The kernel's name for the device, such as `sda`.
     pub name: String,
     /// Its folder below `/sys`.
     pub folder: PathBuf,
-    /// `major:minor`
+    /// The device number, as `major:minor`.
     pub number: String,
     /// Its size.
     pub size_bytes: u64,
     /// Whether the kernel refuses writes to it.
     pub read_only: bool,
-    /// Whether it has platters.
+    /// Whether it is a rotating disk.
     pub rotational: bool,
     /// Its model, or the file behind a loop device.
     pub model: String,
@@ -73,13 +73,14 @@ pub struct KernelDevice {
     pub backing: Option<String>,
     /// Names of its partitions.
     pub partitions: Vec<String>,
-    /// Of a partition: the `major:minor` and the folder of each other partition of its disk.
+    /// For a partition: the `major:minor` and the folder of each other partition of its disk.
     pub siblings: Vec<(String, PathBuf)>,
-    /// The loop device that stands on it: pods get devices so.
+    /// The loop device that maps this device, which is how the kubelet gives devices to pods.
     pub loop_on_it: Option<String>,
-    /// Which of the devices that stand there is this: another one of the same name has another number. Since Linux 5.15.
+    /// The kernel's `diskseq`, which distinguishes successive devices of the same name. It exists since Linux 5.15.
     pub sequence: String,
-    /// Why it is not what a machine has as its own disk, but is made or attached for somebody.
+    /// Why the device is not a plain local disk, such as being a partition, a logical volume or attached over a
+    /// network.
     pub made_for: Option<String>,
 }
 
@@ -92,7 +93,7 @@ impl KernelDevice {
     }
 }
 
-/// The text of a small file, without what surrounds it; empty if there is none.
+/// The trimmed text of a small file; empty if it cannot be read.
 pub fn text(path: &Path) -> String {
     let text = fs::read(path).unwrap_or_default();
     String::from_utf8_lossy(&text)
@@ -160,7 +161,7 @@ fn has_number(name: &str, prefix: &str) -> bool {
     rest.is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// Whether the device is a volume, or stands on one.
+/// Whether the device is a volume, or is layered on one.
 fn is_volume(places: &Places, name: &str, depth: usize) -> bool {
     let folder = places.sys.join("block").join(name);
     let backing = text(&folder.join("loop/backing_file"));
@@ -178,7 +179,8 @@ fn is_volume(places: &Places, name: &str, depth: usize) -> bool {
     depth < STACK_MAX && below.iter().any(|lower| is_volume(places, lower, depth + 1))
 }
 
-/// The devices that loop devices stand on, by their numbers, each with the loop device's name. `below` asks one of them.
+/// Maps the number of each device that backs a loop device to that loop device's name. `below` returns that number for
+/// a loop device's node.
 pub fn below_loops(places: &Places, below: impl Fn(&Path) -> Option<String>) -> BTreeMap<String, String> {
     let block = places.sys.join("block");
     let loops = names(&block).into_iter().filter(|name| has_number(name, "loop"));
@@ -188,7 +190,7 @@ pub fn below_loops(places: &Places, below: impl Fn(&Path) -> Option<String>) -> 
         .collect()
 }
 
-/// What speaks against a machine's own disk: its name, its kind, or the network between.
+/// Why a device is not a plain local disk, judged by its name, its kind and its transport.
 fn made_for(name: &str, folder: &Path, depth: usize) -> Option<String> {
     if MADE.iter().any(|prefix| has_number(name, prefix)) {
         return Some("belongs to another storage system".to_owned());

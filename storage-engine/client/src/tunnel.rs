@@ -9,20 +9,17 @@ use tonic::{Status, Streaming};
 
 use crate::Client;
 
-/// About what a socket holds.
+/// The largest tunnel message, which is about the size of a socket's buffer.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
-/// The client's end.
+/// The client's end of a tunnel.
 #[cfg(unix)]
 pub type Socket = tokio::net::UnixStream;
-/// The client's end.
+/// The client's end of a tunnel.
 #[cfg(not(unix))]
 pub type Socket = tokio::io::DuplexStream;
 
-/// A connection to the engine, which begins with its greeting.
-///
-/// # Errors
-/// The engine's refusal.
+/// Opens an NBD connection to the engine. The first bytes on it are the engine's greeting.
 pub async fn open(client: &mut Client) -> Result<Socket, Status> {
     #[cfg(unix)]
     let (near, far) = Socket::pair()?;
@@ -34,7 +31,7 @@ pub async fn open(client: &mut Client) -> Result<Socket, Status> {
     Ok(near)
 }
 
-/// What comes from a socket, until it ends.
+/// Streams the bytes from a socket as messages, until the socket is closed.
 pub fn messages(socket: impl AsyncRead + Unpin + Send + 'static) -> impl Stream<Item = NbdBytes> + Send + 'static {
     futures::stream::unfold(socket, |mut socket| async move {
         let mut data: Vec<u8> = Vec::with_capacity(MESSAGE_BYTES_MAX);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// Is told what is being waited for, until it is dropped.
+/// A progress display for one wait, which ends when it is dropped.
 pub trait Waiting: Send + Sync {
-    /// What is being waited for now.
+    /// Reports what is currently being waited for.
     fn say(&self, what: String);
 }
 
-/// Nobody wants to know.
+/// A progress display that shows nothing.
 #[derive(Debug, Clone, Copy)]
 pub struct Silence;
 
@@ -16,7 +16,7 @@ impl Waiting for Silence {
     fn say(&self, _what: String) {}
 }
 
-/// The pauses between two looks at what is being waited for: short at first, since most of it is there at once.
+/// Exponential backoff between polls. It starts short, since most waits end at once.
 #[derive(Debug)]
 pub struct Pauses(Duration);
 
@@ -24,12 +24,12 @@ impl Pauses {
     const FIRST: Duration = Duration::from_millis(10);
     const LONGEST: Duration = Duration::from_millis(250);
 
-    /// The first one is the shortest.
+    /// Starts with the shortest pause.
     pub const fn start() -> Self {
         Self(Self::FIRST)
     }
 
-    /// Sleeps.
+    /// Sleeps for the current pause, and doubles the next one up to a limit.
     pub async fn next(&mut self) {
         tokio::time::sleep(self.0).await;
         self.0 = (self.0 * 2).min(Self::LONGEST);

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control::{Volume, WatchVolumesReply, WatchVolumesRequest};
 
-/// Everything is read again so often, for details whose change nobody reports, such as the name of a client.
+/// The interval of full resyncs, which pick up details whose change is not reported, such as the name of a client.
 const RESYNC_PAUSE: Duration = Duration::from_secs(600);
 
-/// After so long the engines have reported a change, and an update includes it.
+/// The time within which the engines report a change, so that an update includes it.
 pub const LAG: Duration = Duration::from_secs(3);
 
-/// See the module. An update that is abandoned changes nothing.
+/// A cached list of volumes, updated page by page. An update that is abandoned changes nothing.
 #[derive(Default, Debug)]
 pub struct VolumeWatch {
     volumes: BTreeMap<u64, Volume>,
@@ -68,7 +68,7 @@ impl VolumeWatch {
         self.page("", usize::MAX)
     }
 
-    /// The first of those after a name.
+    /// Up to `length_max` volumes whose names sort after `after`, by name.
     #[must_use]
     pub fn page(&self, after: &str, length_max: usize) -> Vec<Volume> {
         let mut volumes: Vec<&Volume> = self
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn pages_of_two_leaders_are_never_mixed_and_no_change_between_pages_is_skipped() {
         let ids = |watch: &VolumeWatch| Vec::from_iter(watch.volumes().iter().map(|volume| volume.volume_id));
-        let mut watch: VolumeWatch = VolumeWatch::default();
+        let mut watch = VolumeWatch::default();
         assert_eq!(watch.take(page(1, 10, 2, 0)), None);
         assert_eq!(
             watch
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_page_continues_after_a_name() {
-        let mut watch: VolumeWatch = VolumeWatch::default();
+        let mut watch = VolumeWatch::default();
         let named = |name: &str| Volume {
             name: name.to_owned(),
             ..Volume::default()

@@ -3,7 +3,7 @@
 use cairn_api::control::Volume;
 use cairn_api::notes::CLAIM;
 
-/// Seconds in the largest unit of which they are at least two.
+/// Formats seconds in the largest unit that gives a count of at least two, such as `3h`.
 pub fn span(seconds: u64) -> String {
     let units: [(u64, &str); 3] = [(86_400, "d"), (3600, "h"), (60, "m")];
     let (length, unit) = units
@@ -13,7 +13,7 @@ pub fn span(seconds: u64) -> String {
     format!("{}{unit}", seconds / length)
 }
 
-/// What is said of something that ends in so many seconds, which are negative after its end.
+/// Describes an expiry that is `in_s` seconds away, or past if that is negative.
 pub fn expiry(in_s: i64) -> String {
     u64::try_from(in_s).map_or_else(
         |_| "has expired".to_owned(),
@@ -21,12 +21,12 @@ pub fn expiry(in_s: i64) -> String {
     )
 }
 
-/// Somebody else's text, without what a terminal would take for a command.
+/// Replaces the control characters in untrusted text, which a terminal would interpret.
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }
 
-/// The same for text that may have several lines.
+/// Like [`printable`], but keeps line breaks.
 pub fn printable_lines(text: &str) -> String {
     Vec::from_iter(text.split('\n').map(printable)).join("\n")
 }
@@ -36,7 +36,8 @@ pub fn claim_of(volume: &Volume) -> Option<String> {
     CLAIM.text(&volume.labels).map(printable)
 }
 
-/// What to write for a volume in a command: its PVC, if that leads to it and needs no quotes.
+/// The argument that names a volume in a suggested command: its PVC, if that resolves to the volume and needs no
+/// quotes, or else its name.
 pub fn argument<'a>(name: &'a str, claim: Option<&'a str>, is_orphaned: bool) -> &'a str {
     let is_plain = |claim: &&str| {
         let is_part = |part: &str| {
@@ -50,7 +51,7 @@ pub fn argument<'a>(name: &'a str, claim: Option<&'a str>, is_orphaned: bool) ->
     claim.filter(|_| !is_orphaned).filter(is_plain).unwrap_or(name)
 }
 
-/// Why a node does not answer, without the number of the error.
+/// Removes the trailing `(os error N)` from an error message.
 pub fn without_errno(text: &str) -> &str {
     text.split(" (os error").next().unwrap_or(text)
 }

@@ -1,4 +1,4 @@
-//! Makes calls over a channel.
+//! The client side of gRPC calls over a channel.
 
 use std::pin::Pin;
 

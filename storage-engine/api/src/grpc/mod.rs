@@ -1,4 +1,4 @@
-//! What the generated client and server of the control API are made of.
+//! The runtime support of the control API's generated client and server.
 //!
 //! Tonic's own generator instantiates all of tonic's framing for each pair of messages, in every crate that makes or serves the call.
 //! With a hundred calls that is a third of the engine's code. Here a unary call is encoded to bytes first, so the framing exists once,

@@ -1,4 +1,4 @@
-//! Answers calls.
+//! The server side of gRPC calls: decodes a request, runs the service's method, and encodes the reply.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -54,7 +54,7 @@ impl Service<http::Request<Body>> for Echo {
     }
 
     fn call(&mut self, call: http::Request<Body>) -> Answer {
-        let limits: Limits = Limits {
+        let limits = Limits {
             decoding: Some(REQUEST_BYTES_MAX),
             encoding: Some(REPLY_BYTES_MAX),
         };
@@ -67,7 +67,7 @@ impl Service<http::Request<Body>> for Echo {
 
 async fn serve() -> Channel {
     let listener: TcpListener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address: String = format!("http://{}", listener.local_addr().unwrap());
+    let address = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(
         Server::builder()
             .add_service(Echo)
@@ -101,7 +101,7 @@ async fn both_clients_get_the_same_replies_also_to_an_empty_message() {
 
 #[tokio::test]
 async fn an_interceptor_s_metadata_travels_both_ways() {
-    let mut caller: Caller = Caller::new(serve().await, |mut request| {
+    let mut caller = Caller::new(serve().await, |mut request| {
         request.metadata_mut().insert("mark", 7.into());
         Ok(request)
     });
@@ -111,7 +111,7 @@ async fn an_interceptor_s_metadata_travels_both_ways() {
 
 #[tokio::test]
 async fn unknown_calls_and_malformed_messages_fail_with_the_codes_of_grpc() {
-    let mut caller: Caller = Caller::new(serve().await, Ok);
+    let mut caller = Caller::new(serve().await, Ok);
     assert_eq!(ask(&mut caller, "/test.Echo/Later", "").await, Err(Code::Unimplemented));
     let bad_request: Reply<'_, String> = caller.unary(TWICE, Request::new(vec![0xff_u8]));
     assert_eq!(bad_request.await.unwrap_err().code(), Code::Internal);
@@ -121,7 +121,7 @@ async fn unknown_calls_and_malformed_messages_fail_with_the_codes_of_grpc() {
 
 #[tokio::test]
 async fn each_side_enforces_its_limits() {
-    let mut caller: Caller = Caller::new(serve().await, Ok);
+    let mut caller = Caller::new(serve().await, Ok);
     let fits: String = "x".repeat(700);
     assert_eq!(ask(&mut caller, TWICE, &fits).await, Ok(fits.repeat(2)));
     for bytes in [REPLY_BYTES_MAX / 2 + 1, REQUEST_BYTES_MAX + 1] {

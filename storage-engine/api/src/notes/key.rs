@@ -65,7 +65,8 @@ impl<T: Display + ?Sized> Note<T> {
         (self.key().to_owned(), String::new())
     }
 
-    /// The change that stores this value, or removes the label for `None`, unless these labels are so already.
+    /// The change that stores this value, or removes the label for `None`. There is no change if the labels already
+    /// match.
     pub fn update<'a>(&self, labels: impl LabelMap<'a>, value: Option<&T>) -> Option<Change> {
         let text: Option<String> = value.map(T::to_string);
         (self.text(labels) != text.as_deref()).then(|| (self.key().to_owned(), text.unwrap_or_default()))

@@ -21,7 +21,7 @@ pub const OWN_PREFIX: &str = "cairn.storage/";
 
 /// NAMESPACE/NAME of the PVC that has the volume, or had it last.
 pub const CLAIM: Note<str> = Note::new("cairn.storage/claim");
-/// The StorageClass of that PVC.
+/// The StorageClass of the PVC in [`CLAIM`].
 pub const CLASS: Note<str> = Note::new("cairn.storage/class");
 /// The time since when no PVC wants the volume.
 pub const ORPHANED: Note<i64> = Note::new("cairn.storage/orphaned");
@@ -42,11 +42,12 @@ pub const LAST_BACKUP: Note<LastBackup> = Note::new("cairn.storage/last-backup")
 pub const FAILED_BACKUPS: Family<str> = Family::new("cairn.storage/failed-");
 /// Ends the value of one of [`FAILED_BACKUPS`] if the backup has failed before it had a snapshot.
 pub const UNOPENED: &str = "unopened";
-/// By [`short`] repository id: the time after which a running backup has died.
+/// By [`short`] repository id: the time after which a running backup is presumed dead.
 pub const BACKUP_DUE: Family<u64> = Family::new("cairn.storage/backup-due-");
 /// By [`backup_lease`]: the time until which a worker needs a snapshot.
 pub const BACKUP_LEASES: Family<u64> = Family::new("cairn.storage/backup-lease-");
-/// By snapshot name, which is also the value: the backups whose instant was told to a caller before their commit.
+/// By snapshot name, which is also the value: the backups whose point in time was reported to a caller before they were
+/// committed.
 pub const CUTS: Family<str> = Family::new("cairn.storage/cut-");
 /// By [`short`] repository id: the time up to which the scrub of the volume's backups has done its work.
 pub const SCRUBBED: Family<u64> = Family::new("cairn.storage/backups-scrubbed-");
@@ -69,8 +70,8 @@ pub const COPY_MARKS: Family<str> = Family::new("cairn.storage/copy.");
 pub const MARK_OWN: &str = "own";
 /// The mark of a standby that has no complete round.
 pub const MARK_NO_ROUND: &str = "no-round";
-/// By generation: a salvage began it from a replica which a copy's worker had fenced, and which may contain half a round. A worker
-/// removes the label once it has checked the volume.
+/// By salvage generation: that salvage started from a replica which a copy's worker had fenced, and which may contain
+/// half a round. A worker removes the label once it has checked the volume.
 pub const COPY_SALVAGED: Family<str> = Family::new("cairn.storage/copy-salvaged.");
 /// The value of each of [`COPY_SALVAGED`].
 pub const UNCHECKED: &str = "unchecked";
@@ -107,7 +108,7 @@ pub fn short(id: impl Display) -> String {
     format!("{:.8}", id.to_string())
 }
 
-/// The one of [`FAILED_BACKUPS`] for such a failure with this repository.
+/// The note in [`FAILED_BACKUPS`] for this kind of failure and this repository.
 pub fn failed_backup(at: FailedAt, repository: impl Display) -> Note<str> {
     let word: &str = match at {
         FailedAt::Backup => "backup",
@@ -117,7 +118,7 @@ pub fn failed_backup(at: FailedAt, repository: impl Display) -> Note<str> {
     FAILED_BACKUPS.of(format!("{word}-{}", short(repository)))
 }
 
-/// The one of [`BACKUP_LEASES`] for this snapshot.
+/// The note in [`BACKUP_LEASES`] for this repository and snapshot.
 pub fn backup_lease(repository: impl Display, snapshot_id: u64) -> Note<u64> {
     BACKUP_LEASES.of(format!("{}-{snapshot_id}", short(repository)))
 }
@@ -137,7 +138,7 @@ pub fn copy_of<'a>(labels: impl LabelMap<'a>) -> Option<&'a str> {
     COPY.text(labels).filter(|_| !COPY_LEFT.is_set(labels))
 }
 
-/// The name of that copy.
+/// The name of the copy that a volume is in, without its repository.
 pub fn copy_name<'a>(labels: impl LabelMap<'a>) -> Option<&'a str> {
     copy_of(labels)?.split('@').next()
 }

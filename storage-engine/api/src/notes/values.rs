@@ -11,7 +11,7 @@ use crate::ids::SnapshotId;
 /// Which recovery point lies between two revisions of a workload.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Rollout {
-    /// The last point before a pod that was considered.
+    /// The last recovery point before a pod's start that has been considered.
     pub seen: SnapshotId,
     /// When a pod without a revision, such as a Job's, last started; 0 if none has since `point`.
     pub job_unix_s: u64,
@@ -50,7 +50,7 @@ impl Decode for Rollout {
 /// The newest backup that was committed for a volume, to any target.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LastBackup {
-    /// The volume that it is of. A note that was copied to another volume does not count there.
+    /// The volume that was backed up. A note that was copied to another volume does not count there.
     pub volume_id: u64,
     /// The snapshot's position in the volume's log, which orders backups without a clock.
     pub index: u64,
@@ -60,7 +60,7 @@ pub struct LastBackup {
     pub snapshot: String,
     /// The part of the backup's handle after the `@`.
     pub name: String,
-    /// Unlike the index, it also rises across a salvage. Notes of earlier releases lack it.
+    /// The snapshot's id. Unlike the index, it also rises across a salvage. Notes of earlier releases lack it.
     pub snapshot_id: Option<u64>,
 }
 
@@ -104,12 +104,13 @@ pub enum FailedAt {
     Target,
 }
 
-/// The engines fence a primary unless its lease changes in time.
+/// The lease of a copy's primary. The engines fence the primary unless the lease is renewed in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopyLease {
-    /// How long it lasts.
+    /// The lease's duration.
     pub seconds: u64,
-    /// `None` if that part is malformed. Only an engine that has not seen the previous lease needs it.
+    /// When the lease was written, or `None` if that is malformed. Only an engine that has not seen the previous lease
+    /// needs it.
     pub written_unix_s: Option<u64>,
 }
 

@@ -5,7 +5,7 @@ use crate::control::{CreateVolumeRequest, UpdateVolumeRequest, Volume, VolumeLim
 use crate::limits::BURST_MS_DEFAULT;
 
 impl From<&Volume> for VolumeSpec {
-    /// All of its settings. A cold volume's pool is the one that it returns to.
+    /// All settings of a volume. A cold volume's pool is the one that it returns to.
     fn from(volume: &Volume) -> Self {
         let limits: VolumeLimits = volume.limits.unwrap_or_default();
         let pool: &String = Some(&volume.warm_pool)
@@ -15,7 +15,7 @@ impl From<&Volume> for VolumeSpec {
         Self {
             size_bytes: Some(volume.size_bytes),
             pool: Some(pool.clone()),
-            // An even number is one on its way to another.
+            // Without a witness, an even count is on its way to the next odd one.
             replicas: Some(volume.replica_count()),
             spread: Some(volume.strict_spread),
             encrypted: Some(volume.encryption.is_some()),

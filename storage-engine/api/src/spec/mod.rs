@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 use crate::notes::OWN_PREFIX;
 pub use table::{PLACEMENTS, SETTINGS, VolumeSpec};
 
-/// Before a label's key, among the names of settings.
+/// The prefix that marks a label's key among the names of settings.
 const LABEL_PREFIX: &str = "label:";
 
 /// How a setting of an existing volume changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutability {
-    /// Never.
+    /// It cannot be changed.
     Fixed,
     /// By an update, atomically with the others that it names.
     InPlace,
@@ -34,7 +34,8 @@ pub enum Mutability {
 pub enum Inheritance {
     /// Every restore, and a standby in every round.
     Always,
-    /// It names something of a cluster. A restore or a standby takes it if its own cluster has that.
+    /// The setting refers to a cluster's own pools, zones or keys. A restore or a standby takes it only if its cluster
+    /// has them.
     Placement,
 }
 
@@ -51,18 +52,18 @@ pub enum Storage {
 /// A setting's StorageClass parameter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Parameter {
-    /// It has none.
+    /// The setting has no parameter.
     Absent,
     /// It is read when the volume is created.
     Immutable(&'static str),
-    /// The same, and the setting has no flag, because only the CSI driver acts on it.
+    /// Like `Immutable`, but the setting has no flag, because only the CSI driver acts on it.
     ClassOnly(&'static str),
     /// A VolumeAttributesClass can change it.
     Mutable(&'static str),
 }
 
 impl Parameter {
-    /// Its name in a class.
+    /// The parameter's name in a StorageClass.
     pub const fn name(self) -> Option<&'static str> {
         match self {
             Self::Absent => None,
@@ -76,21 +77,21 @@ impl Parameter {
 pub struct Setting {
     /// Its name in requests and backups, and that of its flag.
     pub name: &'static str,
-    /// What it does, and what it may be.
+    /// The help text: the setting's effect and its valid values.
     pub help: &'static str,
     /// The placeholder for its value.
     pub value_name: &'static str,
     /// The value of a new volume that does not name it; `None` if it must be named.
     pub default: Option<&'static str>,
-    /// How it changes.
+    /// Whether and how the setting changes on an existing volume.
     pub mutability: Mutability,
-    /// Who takes it from a source.
+    /// Which restores and standbys inherit the setting.
     pub inheritance: Inheritance,
-    /// Where it is kept.
+    /// Where the catalogue stores the setting.
     pub storage: Storage,
-    /// What a StorageClass calls it.
+    /// The setting's StorageClass parameter.
     pub parameter: Parameter,
-    /// The settings without which it makes no sense.
+    /// The names of the settings that must be given together with this one.
     pub needs: &'static [&'static str],
     /// Its value in a specification, as text.
     pub get: fn(&VolumeSpec) -> Option<String>,
@@ -128,7 +129,7 @@ impl VolumeSpec {
 
     /// Reads the settings of a request. The error names the first that is unknown or invalid.
     pub fn parse(texts: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>) -> Result<Self, String> {
-        let mut spec: Self = Self::default();
+        let mut spec = Self::default();
         for (name, text) in texts {
             spec.set(name.as_ref(), text.as_ref())?;
         }
@@ -137,7 +138,7 @@ impl VolumeSpec {
 
     /// Reads stored settings, without those that only a later release understands.
     pub fn read_known(texts: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>) -> Self {
-        let mut spec: Self = Self::default();
+        let mut spec = Self::default();
         for (name, text) in texts {
             let _ = spec.set(name.as_ref(), text.as_ref());
         }
@@ -162,7 +163,7 @@ impl VolumeSpec {
         (setting.set)(self, text).map_err(|rule| format!("{name} is '{text:.80}': {rule:.200}"))
     }
 
-    /// The settings that it names, by their names.
+    /// The name and text of each setting and label that is set.
     pub fn texts(&self) -> impl Iterator<Item = (String, String)> {
         let settings = SETTINGS
             .iter()
@@ -171,15 +172,15 @@ impl VolumeSpec {
         settings.chain(labels.map(|(key, value)| (format!("{LABEL_PREFIX}{key}"), value.clone())))
     }
 
-    /// Whether it names nothing.
+    /// Whether no setting and no label is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Its labels, and the settings that pass a test.
+    /// A copy with all labels, and only the settings that `keep` accepts.
     #[must_use]
     pub fn only(&self, keep: impl Fn(&Setting) -> bool) -> Self {
-        let mut kept: Self = Self {
+        let mut kept = Self {
             labels: self.labels.clone(),
             ..Self::default()
         };
@@ -189,9 +190,10 @@ impl VolumeSpec {
         kept
     }
 
-    /// What every restore and standby takes from it, and what they take only if their cluster allows it.
+    /// Splits the settings into those that every restore and standby inherits, and the placement, which they inherit
+    /// only if their cluster allows it.
     pub fn by_inheritance(&self) -> (Self, Self) {
-        let placement: Self = Self {
+        let placement = Self {
             labels: BTreeMap::new(),
             ..self.only(|setting| setting.inheritance == Inheritance::Placement)
         };
@@ -201,7 +203,7 @@ impl VolumeSpec {
         )
     }
 
-    /// With the settings of `base` that it does not name.
+    /// Fills in the settings and labels that are not set from `base`.
     #[must_use]
     pub fn or(mut self, base: &Self) -> Self {
         for setting in SETTINGS {
@@ -213,7 +215,7 @@ impl VolumeSpec {
         self
     }
 
-    /// As a change that a user makes: a limit that it names no longer follows the volume's size.
+    /// Adds to a user's change that an IOPS or bandwidth limit which it names stops scaling with the volume's size.
     #[must_use]
     pub fn with_fixed_limits(self) -> Self {
         Self {
@@ -223,7 +225,7 @@ impl VolumeSpec {
         }
     }
 
-    /// What it names, and `present` has otherwise.
+    /// The settings and labels that are set here and have another value in `present`.
     #[must_use]
     pub fn changes_from(&self, present: &Self) -> Self {
         let mut changes: Self = self.only(|setting| (setting.get)(self) != (setting.get)(present));

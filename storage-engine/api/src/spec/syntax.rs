@@ -11,13 +11,13 @@ const PERIOD_DAYS_MAX: u64 = 3660;
 
 /// A kind of value. `parse` reads whatever `print` writes.
 pub trait Syntax {
-    /// Its type.
+    /// The type of a parsed value.
     type Value;
     /// Its placeholder in a command's help.
     const NAME: &'static str;
-    /// Reads one. The error is a sentence that says what is allowed.
+    /// Parses a value. The error is a sentence that says what is allowed.
     fn parse(text: &str) -> Result<Self::Value, String>;
-    /// Writes one.
+    /// Formats a value.
     fn print(value: &Self::Value) -> String;
 }
 
@@ -81,9 +81,9 @@ syntax! {
 /// A limit that grows with the volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PerGib {
-    /// For each GiB that is begun.
+    /// The limit for each started GiB of the volume's size.
     pub each: u64,
-    /// Where it stops growing.
+    /// The upper bound of the limit.
     pub most: Option<u64>,
 }
 
@@ -162,7 +162,7 @@ fn is_none(text: &str) -> bool {
 }
 
 fn check(iops: Option<u64>, bytes_per_s: Option<u64>) -> Result<(), String> {
-    let limits: VolumeLimits = VolumeLimits {
+    let limits = VolumeLimits {
         iops,
         bytes_per_s,
         ..VolumeLimits::default()
@@ -195,7 +195,7 @@ fn burst(text: &str) -> Result<u32, String> {
         .ok_or_else(|| {
             format!("'{text}' is not a time: write a whole number and a unit, such as 100ms or 2s, up to 60s")
         })?;
-    let limits: VolumeLimits = VolumeLimits {
+    let limits = VolumeLimits {
         burst_ms,
         ..VolumeLimits::default()
     };

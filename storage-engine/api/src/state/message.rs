@@ -7,12 +7,12 @@ use crate::notes::copy_of;
 use crate::reserved::LOST_KEY;
 
 impl Volume {
-    /// What it is attached to.
+    /// What the volume is attached to.
     pub fn attachment(&self) -> AttachedTo<'_> {
         AttachedTo::of(&self.attached_to)
     }
 
-    /// The revert that has reserved it.
+    /// The revert that has reserved the volume, if any.
     pub fn reservation(&self) -> Option<&RevertRecord> {
         self.reverts.iter().find(|own| own.stage() == RevertStage::Reserved)
     }

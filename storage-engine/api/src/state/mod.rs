@@ -30,28 +30,28 @@ pub enum Life {
 /// Where a volume's data is, and whether it is of one instant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Content {
-    /// Its replicas have all of it.
+    /// The replicas have all of the volume's data.
     #[default]
     Complete,
     /// A clone that still reads from its source.
     Flattening,
-    /// Only a backup has it.
+    /// The data is archived, and only a backup has it.
     Asleep,
-    /// It is being fetched from the backup of its sleep.
+    /// The data is being recalled from the backup that the volume slept in.
     Waking,
-    /// It is being fetched from a backup.
+    /// The data is being restored from a backup.
     Restoring,
     /// A snapshot is being written back, so it is a mixture of two instants.
     Reverting,
     /// A copy's worker is writing a round, so it is a mixture of two rounds.
     ApplyingRound,
-    /// The same, and no snapshot has a complete round. A forced clone is the last resort for its data.
+    /// A round is being applied, and no snapshot has a complete round. A forced clone is the last resort for the data.
     WithoutRound,
     /// A salvage has found it only on the disks. It may be ciphertext, for which the catalogue has no key.
     KeyLost,
 }
 
-/// What a volume is to a copy in another cluster.
+/// A volume's role in a copy, which is asynchronous replication to another cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Role {
     /// It is in no copy.
@@ -66,10 +66,10 @@ pub enum Role {
 /// Who may write to a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Access {
-    /// No client has it.
+    /// No client has the volume attached.
     #[default]
     Free,
-    /// One node or client has it.
+    /// One node or client has the volume attached.
     Exclusive,
     /// It has a shared attachment.
     Shared,
@@ -84,19 +84,19 @@ pub enum Access {
 /// The state of a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct State {
-    /// Its place between creation and deletion.
+    /// The volume's stage between creation and deletion.
     pub life: Life,
     /// The condition of its data.
     pub content: Content,
-    /// Its part in a copy.
+    /// The volume's role in a copy.
     pub role: Role,
-    /// Its writers.
+    /// Who may write to the volume.
     pub access: Access,
 }
 
 macro_rules! operations {
     ($($(#[$doc:meta])* $name:ident $verb:literal,)*) => {
-        /// What is asked of a volume.
+        /// An operation on a volume, which its state admits or refuses.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Operation { $($(#[$doc])* $name),* }
 
@@ -104,7 +104,7 @@ macro_rules! operations {
             /// In the order of the table's columns.
             const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// Follows "the volume cannot".
+            /// The words that complete "the volume cannot" in a refusal.
             const fn verb(self) -> &'static str {
                 match self { $(Self::$name => $verb),* }
             }
@@ -127,7 +127,7 @@ operations! {
     Clone "be cloned",
     /// A revert to a snapshot or a recovery point.
     Revert "be reverted",
-    /// Its replacement by a backup.
+    /// Archiving the volume in a backup, which frees its space.
     Sleep "sleep",
     /// Its enrolment in a copy.
     JoinCopy "join a copy",
@@ -149,11 +149,11 @@ operations! {
     Demote "be demoted",
     /// Making its cluster the primary of its copy.
     Promote "be promoted",
-    /// Leaving its copy without the bucket.
+    /// Taking the volume out of its copy without access to the bucket.
     Release "be released",
 }
 
-/// What a state says to an operation, from the most to the least permissive.
+/// A state's verdict on an operation, from the most to the least permissive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verdict {
     /// It is allowed.

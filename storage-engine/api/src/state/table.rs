@@ -5,7 +5,7 @@ use super::{Access, Content, Life, Operation, Role};
 
 pub(super) struct Row {
     pub(super) verdicts: [Verdict; Operation::ALL.len()],
-    /// Follows "it is".
+    /// The words that complete "it is" in a refusal.
     pub(super) what: &'static str,
     /// How a user ends the state. `VOLUME` stands for the name.
     pub(super) exit: &'static str,

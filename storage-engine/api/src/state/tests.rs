@@ -9,12 +9,12 @@ use super::*;
 
 #[test]
 fn the_strictest_part_decides_and_names_its_exit() {
-    let standby: State = State {
+    let standby = State {
         role: Role::Standby,
         access: Access::Fenced,
         ..State::default()
     };
-    let applying: State = State {
+    let applying = State {
         content: Content::ApplyingRound,
         ..standby
     };
@@ -57,7 +57,7 @@ fn every_state_that_restricts_anything_has_an_exit() {
 /// The states that restrict any of these operations.
 fn table_of(operations: &[Operation]) -> String {
     let names: Vec<String> = operations.iter().map(|operation| format!("{operation:?}")).collect();
-    let mut table: String = format!(
+    let mut table = format!(
         "| the volume is | {} |\n|{}\n",
         names.join(" | "),
         "---|".repeat(names.len() + 1)

@@ -8,19 +8,19 @@ use serde::Serialize;
 use crate::problems::{self, Severity};
 use crate::words;
 
-/// Volumes that a sentence names.
+/// The most volumes that one problem's sentence names.
 const NAMED_MAX: usize = 3;
 
 /// Something that is wrong now.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
-    /// That of its runbook.
+    /// The id of the problem's runbook.
     pub id: &'static str,
     /// How urgent it is.
     pub severity: Severity,
-    /// What is wrong, and with what.
+    /// A sentence that names the problem and the affected objects.
     pub sentence: String,
-    /// The first thing to run.
+    /// The first command that the user should run.
     pub command: String,
 }
 
@@ -28,7 +28,7 @@ pub struct Problem {
 pub(super) struct Found(pub(super) Vec<Problem>);
 
 impl Found {
-    /// `places` fill in the runbook's command.
+    /// Adds a problem. `places` maps the placeholders in its runbook's command to their values.
     pub(super) fn add(&mut self, id: &str, sentence: String, places: &[(&str, &str)]) {
         let Some(runbook) = problems::named(id) else {
             unreachable!("{id} is not in the catalogue")
@@ -56,7 +56,7 @@ impl Found {
         self.add_volumes_with(id, verb, volumes, |_| String::new());
     }
 
-    /// The same, with a remark after each name.
+    /// Like [`Self::add_volumes`], with a remark after each volume's name.
     pub(super) fn add_volumes_with<'a>(
         &mut self,
         id: &str,
@@ -73,7 +73,7 @@ impl Found {
             names += &format!(" and {} more", all.len() - NAMED_MAX);
         }
         let verb: &str = verb[usize::from(all.len() > 1)];
-        let sentence: String = format!("{} {verb}: {names}", counted(all.len(), "volume"));
+        let sentence = format!("{} {verb}: {names}", counted(all.len(), "volume"));
         self.add(id, sentence, &[("VOLUME", argument(first))]);
     }
 }

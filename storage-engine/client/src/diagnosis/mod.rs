@@ -36,7 +36,8 @@ fn kept_versions(volume: &Volume) -> String {
     }
 }
 
-/// A replica that campaigns beside a leader answers on the control network, and does not hear from that leader.
+/// A remark that names the replicas which the leader cannot reach. A replica that campaigns although there is a leader
+/// answers on the control network, but does not hear from that leader.
 fn broken_links(volume: &Volume) -> String {
     let is_cut_off = |replica: &&Replica| {
         replica
@@ -62,7 +63,7 @@ fn broken_links(volume: &Volume) -> String {
 
 /// A cluster's problems, the most urgent first.
 pub fn diagnose(seen: &Observation) -> Vec<Problem> {
-    let mut found: Found = Found::default();
+    let mut found = Found::default();
     let with = |holds: fn(&Volume) -> bool| seen.cluster.volumes.iter().filter(move |volume| holds(volume));
     let unavailable = with(|volume| volume.health == VolumeHealth::Unavailable && !volume.witness_full);
     found.add_volumes_with(
@@ -100,14 +101,14 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
         broken_links,
     );
     if let Some(first) = seen.health.waiting.first() {
-        let sentence: String = format!("Replicas cannot be placed as required: {}", first.text);
+        let sentence = format!("Replicas cannot be placed as required: {}", first.text);
         found.add("VolumesWaiting", sentence, &[]);
     }
     procedures::all(&mut found, seen);
     for tenant in &seen.tenants {
         let high: Vec<String> = nearly_used(tenant, tenant.quota.iter().flat_map(|quota| &quota.limits));
         if !high.is_empty() {
-            let sentence: String = format!("Tenant {} is at or near its quota for {}", tenant.name, high.join(", "));
+            let sentence = format!("Tenant {} is at or near its quota for {}", tenant.name, high.join(", "));
             found.add("QuotaNearlyUsed", sentence, &[]);
         }
     }
@@ -119,7 +120,7 @@ pub fn diagnose(seen: &Observation) -> Vec<Problem> {
             &[],
         );
     }
-    // Another problem is the likely cause.
+    // Missing answers are reported only if nothing else is wrong, since another problem would be their likely cause.
     if seen.is_partial && found.0.is_empty() {
         let sentence: &str = "The engines did not answer every request, so there may be problems that are not shown";
         found.add("DiagnosisIncomplete", sentence.to_owned(), &[]);
@@ -138,7 +139,8 @@ pub fn nearly_used<'a>(tenant: &Tenant, limits: impl IntoIterator<Item = (&'a St
     BTreeMap::from_iter(limits).into_iter().filter_map(describe).collect()
 }
 
-/// What the operator and workers have found. A worker reports on its copy here only until that has a volume to carry the report.
+/// Adds the problems that the operator and workers have reported. A worker's report on a copy counts only until the
+/// copy has a volume whose labels carry it.
 fn reported(found: &mut Found, seen: &Observation) {
     for report in &seen.health.reported {
         if seen
@@ -167,9 +169,9 @@ fn losses(found: &mut Found, seen: &Observation) {
     ];
     found.add_volumes("RecoveryPointsLost", verb, short);
     for name in &seen.cluster.deleted_with_losses {
-        let sentence: String = format!("What is kept of the deleted volume {name} has lost blocks");
+        let sentence = format!("What is kept of the deleted volume {name} has lost blocks");
         found.add("BlocksLost", sentence, &[]);
-        // It cannot be shown.
+        // The runbook's usual command would fail, since a deleted volume cannot be shown.
         if let Some(problem) = found.0.last_mut() {
             problem.command = "cairn runbook BlocksLost".to_owned();
         }
@@ -186,7 +188,7 @@ fn rebuilds(found: &mut Found, seen: &Observation) {
     }
 }
 
-/// A portal whose engine is only silent is that engine's problem.
+/// Finds dead iSCSI portals. A portal whose engine is merely unreachable is reported as that engine's problem instead.
 fn portals(found: &mut Found, seen: &Observation) {
     let listening: BTreeSet<&str> = (seen.cluster.nodes.iter())
         .filter(|node| node.info.as_ref().and_then(|info| info.iscsi_address.as_deref()) != Some(""))
@@ -211,7 +213,7 @@ fn salvages(found: &mut Found, seen: &Observation) {
     for name in &seen.health.salvaging {
         let volume: Option<&Volume> = seen.cluster.volumes.iter().find(|volume| volume.name == *name);
         let word: &str = volume.map_or(name, argument);
-        let sentence: String = format!("The salvage of volume {word} is not complete");
+        let sentence = format!("The salvage of volume {word} is not complete");
         found.add("SalvageUnfinished", sentence, &[("VOLUME", word)]);
     }
     for info in seen.cluster.nodes.iter().filter_map(|node| node.info.as_ref()) {
@@ -220,7 +222,7 @@ fn salvages(found: &mut Found, seen: &Observation) {
             let (Some(disk), Some(first)) = (disk, fenced.volumes.first()) else {
                 continue;
             };
-            let sentence: String = format!(
+            let sentence = format!(
                 "Disk {} of node {} may have writes that a salvage has lost, until its fenced replicas are deleted: {}",
                 disk.path,
                 info.name,

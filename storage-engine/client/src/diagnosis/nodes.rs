@@ -14,7 +14,7 @@ use crate::disks::{self, DiskStatus};
 use crate::words::{span, without_errno};
 
 const DAY_S: u64 = 86_400;
-/// These three are those of the alerts.
+/// These three thresholds match those of the Prometheus alerts.
 const ENDS_WITHIN_S: i64 = 7 * 86_400;
 const FULL_WITHIN_S: u64 = 5 * DAY_S;
 const FULL_FROM_PERCENT: u64 = 60;
@@ -30,13 +30,13 @@ pub(super) fn present(found: &mut Found, seen: &Observation) {
     for (NodeSpec { name, node_id, .. }, node) in nodes {
         let health: Option<&NodeHealth> = seen.health.nodes.iter().find(|health| health.node_id == *node_id);
         if !node.reachable {
-            let mut sentence: String = format!("Node {name} does not answer");
+            let mut sentence = format!("Node {name} does not answer");
             let silent_s: u64 = health.map_or(0, |health| health.silent_ms / 1000);
             sentence.extend((silent_s > 0).then(|| format!(", for {}", span(silent_s))));
             sentence.extend((!node.problem.is_empty()).then(|| format!(": {}", without_errno(&node.problem))));
             found.add("EngineSilent", sentence, &[]);
         } else if health.is_some_and(|health| health.isolated_ms > 0) {
-            let sentence: String = format!("Node {name} answers, but is unreachable on the replication network");
+            let sentence = format!("Node {name} answers, but is unreachable on the replication network");
             found.add("EngineSilent", sentence, &[]);
         }
         for (one, status) in disks::of_node(node) {
@@ -53,12 +53,12 @@ pub(super) fn lost(found: &mut Found, cluster: &ClusterStatus) {
     let present: BTreeSet<&String> = present.flat_map(|node| &node.spec).map(|spec| &spec.name).collect();
     let lost = cluster.former_nodes.iter().filter(|former| former.fate == Fate::Lost);
     for name in BTreeSet::from_iter(lost.map(|former| &former.name)).difference(&present) {
-        let sentence: String = format!("Node {name} stopped answering, and was declared lost");
+        let sentence = format!("Node {name} stopped answering, and was declared lost");
         found.add("NodeLost", sentence, &[("NODE", name)]);
     }
 }
 
-/// Seconds until so much is used up at this pace.
+/// The seconds until the free space is used up at this rate of growth.
 pub fn full_in_s(free_bytes: u64, growth_bytes_per_s: f64) -> Option<u64> {
     #[expect(clippy::cast_possible_truncation, reason = "it saturates")]
     (growth_bytes_per_s > 0.0).then(|| (free_bytes as f64 / growth_bytes_per_s) as u64)

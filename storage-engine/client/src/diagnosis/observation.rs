@@ -7,7 +7,7 @@ use tonic::Response;
 
 use crate::engines::Engines;
 
-/// A cluster at one instant. What engines without a quorum cannot tell is empty.
+/// A cluster's state at one instant. The parts that need a quorum are empty without one.
 #[derive(Clone, Default, Debug)]
 pub struct Observation {
     /// Its nodes and volumes.
@@ -33,16 +33,16 @@ pub async fn activity(engines: &Engines, request: api::GetActivityRequest) -> ap
 }
 
 impl Observation {
-    /// Asks the meta leader for the rest.
+    /// Completes an observation with the health and the tenants, which only the meta leader knows.
     pub async fn complete(engines: &Engines, cluster: api::ClusterStatus, activity: api::Activity) -> Self {
-        let mut seen: Self = Self {
+        let mut seen = Self {
             cluster,
             engines: activity.engines,
             login_ends_in_s: engines.login_ends_in_s(),
             unix_s: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
             ..Self::default()
         };
-        // An engine has only a second for that.
+        // Each engine has only a second to report its measurements, so missing ones are requested again.
         if seen.lacks_activity() {
             let mut late: Vec<api::EngineActivity> = self::activity(engines, api::GetActivityRequest::default())
                 .await
@@ -51,10 +51,10 @@ impl Observation {
             seen.engines.extend(late);
         }
         seen.engines.sort_by(|one, other| one.node.cmp(&other.node));
-        // Without one, each engine would look for a leader for seconds.
+        // Without a meta leader, each engine would search for one for seconds.
         if !seen.cluster.meta_leader.is_empty() {
-            // The alert also takes snapshot space from the last sample.
-            let request: api::ListTenantsRequest = api::ListTenantsRequest {
+            // Snapshot space comes from the last usage sample, as it does for the alert.
+            let request = api::ListTenantsRequest {
                 name: String::new(),
                 without_space: true,
             };

@@ -1,4 +1,4 @@
-//! Backups, copies, restores and reverts that have failed or do not go on.
+//! Problems of backups, copies, restores and reverts that have failed or stalled.
 
 use cairn_api::control::{Volume, VolumeState};
 use cairn_api::notes::{
@@ -12,9 +12,9 @@ use super::observation::Observation;
 use crate::reports::{self, Replication, newest_report};
 use crate::words::span;
 
-/// Workers confirm a sleeping volume's backup daily, and may miss a day or two.
+/// How long a sleeping volume's backup may stay unconfirmed. Workers confirm it daily, and may miss a day or two.
 const UNCONFIRMED_S_MAX: u64 = 3 * 86_400;
-/// A backup at the start of every month keeps the scrub within this.
+/// How long a volume's backups may stay unscrubbed. A backup at the start of every month stays within this.
 const UNSCRUBBED_S_MAX: u64 = 35 * 86_400;
 
 pub(super) fn all(found: &mut Found, seen: &Observation) {
@@ -37,7 +37,7 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
     );
     let mut left: Vec<&Volume> = volumes().filter(|volume| COPY_LEFT.is_set(&volume.labels)).collect();
     volumes().for_each(|volume| revert(found, volume));
-    // Otherwise workers cannot renew their reports, and their silence means nothing.
+    // Without a meta leader, workers cannot renew their reports, so a late report means nothing.
     if !seen.cluster.meta_leader.is_empty() {
         let verb: [&str; 2] = ["waits for a worker to restore it", "wait for a worker to restore them"];
         let stalled = volumes().filter(|volume| is_restore_stalled(volume, seen.unix_s));
@@ -63,7 +63,7 @@ pub(super) fn all(found: &mut Found, seen: &Observation) {
     found.add_volumes("VolumeLeftFenced", verb, fenced);
 }
 
-/// Backups that no worker looks after.
+/// Finds backups that no worker has confirmed or scrubbed in time.
 fn unwatched<'a>(found: &mut Found, volumes: impl Iterator<Item = &'a Volume> + Clone, now_s: u64) {
     let is_older = |time: u64, age_s: u64| now_s.saturating_sub(time) > age_s;
     let unconfirmed = volumes.clone().filter(|volume| {
@@ -111,7 +111,7 @@ fn revert(found: &mut Found, volume: &Volume) {
         .flat_map(|own| &own.status);
     if let Some(leader) = replicas.find(|own| own.role == MemberRole::Leader && !own.revert_obstacle.is_empty()) {
         let word: &str = argument(volume);
-        let sentence: String = format!("The revert of volume {word} cannot go on: {}", leader.revert_obstacle);
+        let sentence = format!("The revert of volume {word} cannot go on: {}", leader.revert_obstacle);
         found.add("RevertStalled", sentence, &[("VOLUME", word)]);
     }
 }

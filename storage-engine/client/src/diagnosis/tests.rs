@@ -148,7 +148,7 @@ fn healthy() -> Observation {
         free_bytes: 300_000,
         ..Default::default()
     }];
-    let node: api::NodeStatus = api::NodeStatus {
+    let node = api::NodeStatus {
         reachable: true,
         spec: Some(api::NodeSpec {
             disks: disks.clone(),

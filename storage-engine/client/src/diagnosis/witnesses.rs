@@ -46,7 +46,7 @@ pub(super) fn all(found: &mut Found, cluster: &ClusterStatus) {
                 .filter(|bytes| **bytes > disk.free_bytes)
             {
                 let name: &str = node.spec.as_ref().map_or("", |spec| &spec.name);
-                let sentence: String = format!(
+                let sentence = format!(
                     "The witnesses on disk {} of node {name} store {}, and have {} left",
                     disk.path,
                     ByteSize(bytes),

@@ -15,13 +15,13 @@ use crate::metrics::Harm;
 use crate::peers::gather;
 use crate::state::Engine;
 
-/// How long an engine may take to tell what it has in memory, and to read its audit log.
+/// How long another engine may take to report its metrics, and to read its audit log.
 const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(1);
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGES_DEFAULT: u32 = 100;
 const CHANGES_MAX: u32 = 1000;
 
-/// Of all engines that answer.
+/// Serves `GetActivity` with the metrics of every engine that answers.
 pub(super) async fn get(engine: &Arc<Engine>, request: &Request<api::GetActivityRequest>) -> api::Activity {
     let others = gather::others(engine, request, ACTIVITY_TIMEOUT, |mut client, request| {
         Box::pin(async move { client.get_activity(request).await })
@@ -90,7 +90,8 @@ fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity
     }
 }
 
-/// The newest of all engines that answer, each aged by its own engine's clock.
+/// Serves `ListChanges` with the newest audit log entries of every engine that answers. Each entry's age is measured by
+/// its own engine's clock.
 pub(super) async fn changes(
     engine: &Arc<Engine>,
     request: &Request<api::ListChangesRequest>,
@@ -111,7 +112,7 @@ pub(super) async fn changes(
         Box::pin(async move { client.list_changes(request).await })
     });
     let (others, mut reply) = (others.await, api::ListChangesReply::default());
-    // An audit log on a filesystem that hangs is like none.
+    // An audit log on a hung filesystem is treated as missing.
     let own = tokio::time::timeout(CHANGES_TIMEOUT, own).await.unwrap_or(Ok(Ok(None)));
     match own.map_err(|error| Status::internal(error.to_string()))? {
         Ok(Some(changes)) => reply.changes = changes,

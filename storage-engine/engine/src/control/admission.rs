@@ -14,17 +14,17 @@ use tonic::Status;
 use crate::peers::{observe, route};
 use crate::state::Engine;
 
-/// While this lives, no other work is admitted.
+/// The admission lock, with the state that the request is judged by. No other work is admitted until it is dropped.
 pub(super) struct Turn<'a> {
-    /// With all that was admitted before.
+    /// The catalogue, including all work that was admitted earlier.
     pub(super) catalogue: Arc<Catalogue>,
-    /// From before the wait for the turn, so that nobody waits for a silent node twice. Work that was admitted since has written
-    /// nothing by it, and counts in full.
+    /// The cluster as observed before waiting for the lock, so that no request waits twice for an unreachable node.
+    /// Work that was admitted since then had written nothing at that time, and counts in full.
     pub(super) seen: Observation,
     _held: MutexGuard<'a, ()>,
 }
 
-/// On the meta leader: looks at the cluster, and waits for the turn.
+/// On the meta leader: observes the cluster, and then takes the admission lock.
 pub(super) async fn turn(engine: &Arc<Engine>) -> Result<Turn<'_>, Status> {
     let seen: Observation = observe::everything(engine, &*engine.meta.barrier().await?).await;
     let held: MutexGuard<'_, ()> = engine.planning.lock_admission().await;

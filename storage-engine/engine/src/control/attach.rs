@@ -20,13 +20,13 @@ use crate::peers::survey::{Survey, survey};
 use crate::peers::{lookup, route, standing, volume_state};
 use crate::state::Engine;
 
-/// The name of the client in the name of an export.
+/// Extracts the client's name from an export name.
 fn client_in(export: &str) -> Option<&str> {
     let (_, rest) = export.split_once(",client=")?;
     Some(rest.split_once(',')?.0)
 }
 
-/// Gives a volume to a client that names itself.
+/// Attaches a volume to a named client.
 pub(super) async fn attach(
     engine: &Arc<Engine>,
     request: &api::AttachVolumeRequest,
@@ -81,7 +81,7 @@ async fn admit_and_wake(engine: &Arc<Engine>, request: &api::AttachVolumeRequest
     super::sleep::awake(engine, &request.name, known).await
 }
 
-/// The later generation of `client` that has the volume, if one does.
+/// The later generation of `client` that holds the volume, if there is one.
 async fn successor(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -99,7 +99,7 @@ async fn successor(
         .filter(|holder| client.precedes(*holder))
 }
 
-/// A client connects: it may if the volume is its own still.
+/// Admits a client's new connection, provided that the client still holds the attachment.
 pub(crate) async fn renew(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,

@@ -1,4 +1,4 @@
-//! The bin: how long something stays, listing, undeleting, and a volume's own settings.
+//! The recycle bin: retention times, listing and undeleting, and a volume's protection settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use crate::peers::survey::{self, Survey};
 use crate::peers::{route, standing, volume_state};
 use crate::state::Engine;
 
-/// A creation could not be completed in the bin. A restore keeps the pin on its backup there, and a worker resumes it after an undeletion.
+/// The period that a deleted item stays in the bin, or `None` if the bin cannot take it. An unfinished creation could
+/// not be completed there. A restore can: it keeps the pin on its backup, and a worker resumes it after an undeletion.
 fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool, seconds: u64) -> Option<Binned> {
     let now: u64 = now_unix_s();
     // The catalogue undeletes a snapshot with its volume if their times are equal, so separate deletions must differ.
@@ -41,12 +42,12 @@ fn stay_for(catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool, sec
         .filter(|_| seconds > 0 && !volume.deleting && volume.has_majority())
 }
 
-/// How long the volume and its snapshots stay. With 0, somebody has asked for deletions to be permanent.
+/// How long the deleted volume and its snapshots stay in the bin. With 0, deletions are permanent.
 pub(super) fn retention_s(engine: &Engine, volume: &VolumeRecord) -> u64 {
     volume.policy.protection.bin_s.unwrap_or(engine.config.bin_retention_s)
 }
 
-/// For the volume or a snapshot of it that is deleted now; `None` if it bypasses the bin.
+/// The period in the bin of the volume, or of one of its snapshots, if deleted now; `None` if it bypasses the bin.
 pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord, is_snapshot: bool) -> Option<Binned> {
     stay_for(catalogue, volume, is_snapshot, retention_s(engine, volume))
 }
@@ -58,7 +59,7 @@ pub(super) fn irreversible(why: &str) -> Status {
     ))
 }
 
-/// What these volumes count for in the overcommit limits of their pools.
+/// The bytes that these volumes count towards the overcommit limit of each pool.
 fn provisioned<'a>(catalogue: &Catalogue, volumes: impl Iterator<Item = &'a VolumeRecord>) -> BTreeMap<String, u64> {
     let mut pools: BTreeMap<String, u64> = BTreeMap::new();
     for volume in volumes {
@@ -68,7 +69,7 @@ fn provisioned<'a>(catalogue: &Catalogue, volumes: impl Iterator<Item = &'a Volu
     pools
 }
 
-/// For a volume that must not be deleted otherwise.
+/// The period in the bin of a volume that must not be deleted permanently, even if its retention is 0.
 pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Result<Binned, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let choices: [u64; 3] = [
@@ -110,7 +111,8 @@ pub(super) async fn list(engine: &Arc<Engine>, tenant: &str) -> Result<api::BinE
     Ok(api::BinEntries { entries })
 }
 
-/// On the meta leader. A repetition after a failure halfway finds the first volumes undeleted, and goes on.
+/// Serves `UndeleteVolumes` on the meta leader. A retry after a partial failure skips the volumes that are back
+/// already.
 pub(super) async fn undelete_all(
     engine: &Arc<Engine>,
     request: api::UndeleteVolumesRequest,
@@ -126,9 +128,9 @@ pub(super) async fn undelete_all(
         drop(overcommit::admit(engine, |_| Some((pool, more))).await?);
     }
     let mut volumes: Vec<api::UndeleteRequest> = Vec::new();
-    let mut trial: Trial = Trial::new(&catalogue);
+    let mut trial = Trial::new(&catalogue);
     for id in request.replaced_ids {
-        let binned: Binned = Binned {
+        let binned = Binned {
             deleted_unix_s: 0,
             until_unix_s: 0,
         };
@@ -159,7 +161,6 @@ pub(super) async fn undelete_all(
     Ok(api::UndeleteReply {})
 }
 
-/// On the meta leader.
 pub(super) async fn undelete(
     engine: &Arc<Engine>,
     request: api::UndeleteRequest,
@@ -168,7 +169,7 @@ pub(super) async fn undelete(
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let found: Option<&VolumeRecord> = catalogue.volumes.get(&GroupId(request.volume_id));
     if let Some(volume) = found {
-        // To its callers, a volume that was purged is gone.
+        // A volume that was purged is reported as not found.
         let admitted: Result<(), Status> = volume_state::check(engine, &catalogue, volume, Operation::Undelete).await;
         admitted.map_err(|status| Status::not_found(status.message()))?;
     }
@@ -193,10 +194,10 @@ pub(super) async fn undelete(
         let is_binned: bool = catalogue.bin_of(item.group).any(|(_, own)| own == item);
         volume_state::check_reserve(&catalogue, volume, usize::from(is_binned))?;
     }
-    // Several volumes have been admitted as a whole.
+    // Volumes that are undeleted together have already passed the overcommit limit together.
     let returning = found.filter(|own| own.binned.is_some() && item.snapshot.is_none() && actor != api::Actor::Cairn);
     let _admitted = overcommit::admit(engine, |view| provisioned(view, returning.into_iter()).pop_first()).await?;
-    let mut command: Command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
+    let mut command = Command::Undo(UndoCommand::Undelete(item, request.name.clone()));
     if actor == api::Actor::Cairn {
         command = Command::Exempt(command.into());
     }
@@ -218,8 +219,9 @@ pub(super) async fn undelete(
     Ok(api::UndeleteReply {})
 }
 
-/// The command drops the lease, although the other cluster may have been promoted. So the volume is fenced before it, unless it has no
-/// quorum, and gets its lease back after it. A primary's worker renews that, and lifts the fence.
+/// Undeletes a copy's primary that had a lease. The command drops the lease, although the other cluster may have been
+/// promoted. So the volume is first fenced, unless it has no quorum, and gets its lease back afterwards. If this
+/// cluster is still the primary, its worker renews the lease and lifts the fence.
 async fn undelete_leased(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -241,7 +243,6 @@ async fn undelete_leased(
     Ok(api::UndeleteReply {})
 }
 
-/// On the meta leader.
 pub(super) async fn leave_copy(engine: &Engine, request: api::LeaveCopyRequest) -> Result<api::LeaveCopyReply, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let named = catalogue.volumes.with(VolumeKey::Named(request.name.as_str().into()));
@@ -253,13 +254,12 @@ pub(super) async fn leave_copy(engine: &Engine, request: api::LeaveCopyRequest) 
     Ok(api::LeaveCopyReply {})
 }
 
-/// On the meta leader.
 pub(super) async fn protect(engine: &Arc<Engine>, request: api::ProtectVolumeRequest) -> Result<api::Volume, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let group: GroupId = volume_state::admit(engine, &catalogue, &request.name, Operation::Change)
         .await?
         .group;
-    let change: Protection = Protection {
+    let change = Protection {
         bin_s: request.bin_s,
         points: request.recovery_points,
         claim: request.claim_manifest,

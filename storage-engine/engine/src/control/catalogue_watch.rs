@@ -16,14 +16,14 @@ use crate::peers::hops;
 use crate::peers::route;
 use crate::state::Engine;
 
-/// With more volumes, only a few engines at a time are sent the whole catalogue.
+/// Above this many volumes, only a few engines at a time are sent the whole catalogue.
 const SMALL_VOLUMES_MAX: usize = 5000;
 
 const PIECE_BYTES: usize = if cfg!(test) { 256 } else { 1 << 20 };
 
 pub(crate) type Pieces = tokio_stream::Iter<Box<dyn Iterator<Item = Result<api::CataloguePiece, Status>> + Send>>;
 
-/// A member that does not lead waits by its own log, and then asks the leader.
+/// Streams the catalogue or its changes. A follower waits for a change in its own log, and then asks the leader.
 pub(crate) async fn serve(
     engine: &Arc<Engine>,
     request: &Request<api::WatchCatalogueRequest>,
@@ -76,7 +76,8 @@ pub(crate) async fn serve(
     ))
 }
 
-/// A follower's journal may end before the leader's catalogue. From there on, the two are compared.
+/// The records that changed after `known`. If a follower's journal ends before the leader's catalogue, the rest is
+/// found by comparing the two catalogues.
 fn changes(meta: &Meta, known: LogIndex, latest: &Catalogue) -> Option<BTreeSet<RecordId>> {
     meta.changes_between(known, latest.applied).or_else(|| {
         let own: Arc<Catalogue> =

@@ -24,7 +24,7 @@ use crate::peers::route::refuse;
 use crate::peers::{lookup, pools, volume_state};
 use crate::state::Engine;
 
-/// What is asked for, with what the source says where the request does not.
+/// The requested clone, with the source's values where the request names none.
 struct AskedClone {
     source: Source,
     size_bytes: u64,
@@ -66,7 +66,7 @@ impl AskedClone {
                 volume.shape().data
             )));
         }
-        // Who does not name a size, and asks again after the source has grown, means the clone that is there.
+        // A retry without a size refers to the existing clone, even if the source has been expanded since.
         let existing = catalogue.volume_by_name(&request.name);
         let existing = existing.filter(|existing| check_same(existing, Some(&source)).is_ok());
         let size_bytes = spec
@@ -83,7 +83,8 @@ impl AskedClone {
     }
 }
 
-/// Refuses a source that is not of one instant. Only half a round can be forced, since nothing better may be left.
+/// Refuses a source whose content is not crash-consistent. Only a partly applied round of a copy can be forced, since
+/// nothing better may be left.
 async fn admit_content(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -103,7 +104,7 @@ async fn admit_content(
     }
 }
 
-/// What is to be made of the source that a request names, or the clone that is there already.
+/// Plans a clone of the request's source, or finds the identical clone that exists already.
 pub(super) async fn plan(engine: &Arc<Engine>, turn: &Turn<'_>, wanted: &WantedVolume<'_>) -> Result<Creation, Status> {
     let WantedVolume { request, spec, .. } = wanted;
     let catalogue: &Catalogue = &turn.catalogue;
@@ -170,7 +171,8 @@ pub(super) async fn plan(engine: &Arc<Engine>, turn: &Turn<'_>, wanted: &WantedV
     })))
 }
 
-/// Whether what a clone stands on is made: from then on it is the source as it was at one moment. Of other volumes, always.
+/// Whether the snapshot that a clone is based on has been taken, which fixes the clone's content. True for a volume
+/// that is no clone.
 pub(super) fn is_there(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
     let Some(origin) = &volume.origin else { return true };
     let snapshot = catalogue.snapshots.get(&(origin.group, origin.snapshot));

@@ -1,4 +1,4 @@
-//! The cluster as the catalogue and the engines see it.
+//! Reports the cluster's status, from the catalogue and from every engine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::peers::{convert, node, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// How long a name may take to be resolved.
+/// The timeout for resolving a host name.
 const NAME_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The catalogue, and what each engine says of itself now.
+/// Serves `GetCluster`: the catalogue, and each engine's current report on itself.
 pub(super) async fn status(engine: &Arc<Engine>, asked: api::GetClusterRequest) -> Result<api::ClusterStatus, Status> {
     route::require_cluster(engine)?;
     let own = engine.meta.view();
-    // Who is reachable from here is asked when somebody is silent: then nobody may wait for him who is.
+    // Callers ask for the nodes alone when an engine is unreachable, so the answer must not wait for that engine.
     let catalogue = match asked.nodes_only && own.cluster.is_some() {
         true => own,
         false => route::catalogue_soon(engine).await?,
@@ -65,7 +65,7 @@ pub(super) async fn status(engine: &Arc<Engine>, asked: api::GetClusterRequest) 
     })
 }
 
-/// Every engine of the catalogue, asked at once.
+/// Asks all engines of the catalogue for their status, concurrently.
 async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::NodeStatus> {
     let asked: Vec<_> = catalogue
         .nodes
@@ -105,7 +105,7 @@ pub(super) async fn ask_node(engine: &Arc<Engine>, record: &NodeRecord) -> Resul
     route::probe(Arc::clone(engine), record.control_address.clone()).await
 }
 
-/// Whether a name leads anywhere, as seen from here.
+/// Whether this node can resolve the address's host name.
 async fn is_resolved(address: &str) -> bool {
     let found = tokio::time::timeout(NAME_TIMEOUT, tokio::net::lookup_host(address)).await;
     found.is_ok_and(|found| found.is_ok_and(|mut all| all.next().is_some()))

@@ -23,14 +23,14 @@ use crate::state::attempts::SnapshotAttempt;
 
 /// How long a creation waits for the volume's leader before it returns the snapshot unfinished.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two questions whether a disk hangs.
+/// The pause between two checks for hung disks.
 const HUNG_PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves `CreateSnapshot`.
 pub(super) async fn single(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
     let volumes: &[String] = std::slice::from_ref(&request.volume);
     requests::admit_snapshots(engine, volumes, &request.name, &request.request_id).await?;
-    // A retry must not see the snapshot before its mark: its caller would discard it.
+    // A retry must not see the snapshot before it is marked as frozen: its caller would discard it.
     let attempt: Option<SnapshotAttempt<'_>> = engine.snapshot_attempts.begin_single(&request.volume, &request.name);
     if attempt.is_none() && request.freeze() == api::Freeze::Required {
         return Err(Status::aborted(format!(
@@ -62,7 +62,7 @@ pub(super) async fn group(
     })
 }
 
-/// On the meta leader: commits, and waits until the volume's leader has made it.
+/// Commits the snapshot's record, and waits until the volume's leader has taken the snapshot.
 async fn commit(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
     check_snapshot_name(&request.name).map_err(MetaError::from)?;
     if Owner::of(&request.name) == Owner::PartialRound {
@@ -83,7 +83,7 @@ async fn commit(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Re
     until_taken(engine, volume, outcome, gone).await
 }
 
-/// Waits a little for the snapshot that a command has asked for. Fails with `gone` if it is deleted meanwhile.
+/// Waits up to [`TIMEOUT`] for the snapshot that a command has requested. Fails with `gone` if it is deleted meanwhile.
 pub(super) async fn until_taken(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,
@@ -94,7 +94,7 @@ pub(super) async fn until_taken(
         return Err(Status::internal("a snapshot was created without a number"));
     };
     let deadline = Instant::now() + TIMEOUT;
-    let mut asked: Instant = Instant::now();
+    let mut asked = Instant::now();
     loop {
         let view = engine.meta.view();
         let snapshot = view

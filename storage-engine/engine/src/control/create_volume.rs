@@ -36,16 +36,16 @@ use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause between two questions for the leader of a new volume, which the catalogue does not record.
+/// The pause between two polls for the leader of a new volume, which the catalogue does not record.
 const PAUSE: Duration = Duration::from_millis(20);
-/// After so long somebody may be away, and engines are asked.
+/// After this time a node may be unreachable, so the engines are asked about the new replicas.
 const USUAL_MAX: Duration = Duration::from_secs(2);
-/// The pause between two looks from then on.
+/// The pause between two polls once [`USUAL_MAX`] has passed.
 const LATE_PAUSE: Duration = Duration::from_millis(250);
-/// How often the creation of an encrypted volume is done again because other volumes were created meanwhile.
+/// How often the creation of an encrypted volume is retried because other volumes were created meanwhile.
 const RACES_MAX: u32 = 16;
 
-/// On the meta leader: makes the volume that is asked for, unless it is there.
+/// Serves `CreateVolume` on the meta leader. A retry finds the existing volume.
 pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
     let id: Option<RequestId> = requests::admit_volume(engine, &request).await?;
     let wanted = WantedVolume::new(engine, &*engine.meta.barrier().await?, &request)?;
@@ -85,7 +85,7 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
     })
 }
 
-/// The plan for the kind of volume that is asked for, with the turn if that copies data.
+/// Plans a restore, a clone or an empty volume. The first two copy data, so they also return the admission lock.
 async fn plan_any<'a>(
     engine: &'a Arc<Engine>,
     wanted: &WantedVolume<'_>,
@@ -106,7 +106,8 @@ async fn plan_any<'a>(
     }
 }
 
-/// Commits a new volume. A clone's caller has the turn, so clones of one filesystem freeze it one after the other.
+/// Commits a new volume. For a clone the caller holds the admission lock, so clones of one filesystem freeze it one at
+/// a time.
 async fn record(
     engine: &Arc<Engine>,
     volume: &NewVolume,
@@ -162,7 +163,7 @@ async fn admit_size<'a>(
 /// in which the point is kept.
 async fn keep_source(engine: &Arc<Engine>, wanted: &WantedVolume<'_>) -> Result<(), Status> {
     let request: &api::CreateVolumeRequest = wanted.request;
-    let point: api::CreateSnapshotRequest = api::CreateSnapshotRequest {
+    let point = api::CreateSnapshotRequest {
         volume: request.source_volume.clone(),
         name: request.source_snapshot.clone(),
         ..Default::default()
@@ -176,7 +177,7 @@ async fn keep_source(engine: &Arc<Engine>, wanted: &WantedVolume<'_>) -> Result<
     points::keep(engine, point).await.map(drop)
 }
 
-/// Where a volume that is no clone is to be made, or the one that is the same.
+/// Places an empty or restored volume, or finds the identical one that exists already.
 async fn plan(
     engine: &Arc<Engine>,
     wanted: &WantedVolume<'_>,
@@ -200,7 +201,8 @@ async fn plan(
         without_room: &turn.map_or_else(Vec::new, |turn| without_room_for(&catalogue, &turn.seen, data_bytes)),
         zones: spec.zones.as_deref().unwrap_or_default(),
         is_strict: spec.spread == Some(true),
-        // Thin volumes fit anywhere, but whoever only prefers a node does not want to crowd it.
+        // A thin volume fits anywhere, but a node that is only preferred is skipped unless it has space for the whole
+        // volume.
         size_bytes: if request.near_only { 0 } else { size_bytes },
         ..PlacementRequest::of_volume(replicas, wanted.pool())
     };
@@ -236,7 +238,7 @@ async fn plan(
     })))
 }
 
-/// What was seen of the chosen disks at least, and the choice.
+/// An observation that covers at least the chosen disks, and those disks.
 type Placed = (Observation, Vec<(NodeId, DiskId)>);
 
 /// In a large cluster the engines' reports choose the nodes, and only those are asked to confirm.
@@ -268,7 +270,7 @@ async fn place_by_reports(
         .then_some((seen, places))
 }
 
-/// A refusal for want of disks, with what else bears on it: a backup's data, and disks that hang.
+/// Adds two possible causes to a refusal for lack of disks: the size of the backup, and hung disks.
 fn explained(status: Status, data_bytes: u64, told: &[observe::Answer]) -> Status {
     if status.code() != tonic::Code::FailedPrecondition {
         return status;
@@ -284,7 +286,8 @@ fn explained(status: Status, data_bytes: u64, told: &[observe::Answer]) -> Statu
     Status::failed_precondition(Vec::from_iter(parts).join("; "))
 }
 
-/// Makes the volume's record. A key is wrapped for the number that the volume will get, so that it is of no use to any other.
+/// Commits the volume's record. Its data key is wrapped for the id that the volume will get, so no other volume can use
+/// it.
 pub(super) async fn commit(
     engine: &Arc<Engine>,
     name: &str,
@@ -303,7 +306,7 @@ pub(super) async fn commit(
         let encrypted: Command = command(Some(planned));
         purge::make_room(engine, &encrypted).await;
         match engine.meta.execute(&encrypted).await {
-            // Another volume has got the number: the key that was wrapped for it is nobody's, and is forgotten.
+            // Another volume has taken the id, so the key that was wrapped for it is discarded.
             Err(MetaError::Refused(Refusal::Precondition(_))) if next_number(&engine.meta.view()) != number => {}
             verdict => return number_of(&verdict?),
         }
@@ -338,8 +341,8 @@ fn number_of(outcome: &Outcome) -> Result<GroupId, Status> {
     }
 }
 
-/// The volume once all its replicas are made and one of them leads, or as it is when patience ends. Replicas whose engines do not answer are not waited
-/// for: they are made when those are back, and a majority serves until then.
+/// Waits until all replicas are created and one of them leads, or until the timeout, and returns the volume. Replicas
+/// on unreachable engines are not waited for: they are created when those return, and a quorum serves until then.
 pub(super) async fn until_it_serves(engine: &Arc<Engine>, group: GroupId) -> Result<api::Volume, Status> {
     let begun = Instant::now();
     loop {
@@ -351,7 +354,8 @@ pub(super) async fn until_it_serves(engine: &Arc<Engine>, group: GroupId) -> Res
         let is_over = volume.deleting || begun.elapsed() >= TIMEOUT;
         let is_there = clones::is_there(&view, volume);
         let is_late = begun.elapsed() >= USUAL_MAX;
-        // Engines are asked only when all of it is made, or that takes long: a hundred creations at once would keep them busy with questions.
+        // Engines are polled only once the catalogue shows the volume as ready, or after a delay. Otherwise a hundred
+        // concurrent creations would keep them busy with polls.
         if is_over || is_late || (volume.phase() == VolumePhase::Ready && is_there) {
             let survey = survey::survey(engine, &view, Some(volume)).await;
             let message = survey::describe(&view, volume, &survey);

@@ -10,7 +10,7 @@ use super::bin;
 use crate::peers::lookup;
 use crate::state::Engine;
 
-/// On the meta leader, whose default retention counts.
+/// Serves `PlanDeletion` on the meta leader, because that engine's default retention applies.
 pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanDeletionRequest) -> Result<api::DeletionPlan, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let stay: Option<Binned> = if request.snapshot.is_empty() {

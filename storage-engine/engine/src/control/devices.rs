@@ -31,13 +31,13 @@ use crate::peers::{convert, lookup, node, observe, route};
 use crate::state::Engine;
 use crate::state::channels::Client;
 
-/// How long the reply waits for an empty disk to serve. It is added whether it does by then or not.
+/// How long the reply waits for a new disk to serve. The disk stays added if that takes longer.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the reply waits for the catalogue to hear of a new disk, or of another pool.
+/// How long the reply waits for the catalogue to record a new disk, or a disk's new pool.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The engine that a request is for, if that is another one.
+/// A client for the engine of `node`, or `None` if the request is for this engine.
 pub(super) fn other_engine<T>(engine: &Engine, request: &Request<T>, node: &str) -> Result<Option<Client>, Status> {
     if node.is_empty() || node == engine.config.name {
         return Ok(None);
@@ -55,7 +55,8 @@ pub(super) fn other_engine<T>(engine: &Engine, request: &Request<T>, node: &str)
         .map(Some)
 }
 
-/// Says that the [other engine](other_engine) has not answered, if that is the failure. Callers would blame this one, and wait for it.
+/// Rewrites a transport error to name the [other engine](other_engine). Callers would otherwise blame this engine, and
+/// retry.
 pub(super) fn name_silent(node: &str, status: Status) -> Status {
     if std::error::Error::source(&status).is_none() {
         return status;
@@ -99,7 +100,7 @@ async fn probe_devices(engine: &Engine) -> Result<Vec<Device>, Status> {
     devices.map_err(|error| Status::internal(format!("the devices of this machine cannot be listed: {error}")))
 }
 
-/// Whether the cluster never uses the disk again.
+/// Whether the disk was permanently removed from the cluster.
 fn is_out(view: &Catalogue, disk: DiskId) -> bool {
     convert::regions_of(view, disk)
         .into_iter()
@@ -172,7 +173,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
     Ok(wait(engine, disk).await)
 }
 
-/// Formats, records and starts it, as far as that is left to do.
+/// Formats, records and starts the disk, skipping the steps that are done already.
 async fn format_and_start(engine: &Arc<Engine>, target: Target, pool: String, count: u8) -> Result<DiskId, Status> {
     if let Some(view) = &target.own {
         if view.config.pool != pool {
@@ -216,7 +217,7 @@ async fn format_and_start(engine: &Arc<Engine>, target: Target, pool: String, co
     Ok(label.disk)
 }
 
-/// Refuses a disk that the cluster never uses again.
+/// Refuses a disk that was permanently removed or replaced.
 fn check_in_service(engine: &Engine, disk: DiskId, path: &Path, is_in_directory: bool) -> Result<(), Status> {
     let path = path.display();
     let view: Arc<Catalogue> = engine.meta.view();
@@ -236,7 +237,7 @@ fn check_in_service(engine: &Engine, disk: DiskId, path: &Path, is_in_directory:
     )))
 }
 
-/// Puts a disk into another pool. The planner then moves its replicas back into their own.
+/// Assigns a disk to another pool. The planner then moves the disk's replicas back to their volumes' pools.
 async fn change_pool(
     engine: &Arc<Engine>,
     own: Option<DiskView>,
@@ -284,7 +285,7 @@ async fn change_pool(
     Ok(wait(engine, disk).await)
 }
 
-/// Waits a little for the catalogue to have the disk in this pool, so that the next command can use it.
+/// Waits briefly until the catalogue has the disk in this pool, so that the user's next command can use it.
 async fn until_registered(engine: &Engine, disk: DiskId, pool: &str) {
     let is_known = |view: &Arc<Catalogue>| view.disk(disk).is_some_and(|known| known.pool == pool);
     if engine.cluster().is_some() {
@@ -292,19 +293,19 @@ async fn until_registered(engine: &Engine, disk: DiskId, pool: &str) {
     }
 }
 
-/// What a path leads to.
+/// The device or file that is to become a disk.
 struct Target {
-    /// The name by which it is remembered.
+    /// The path under which the engine records it.
     path: PathBuf,
     /// Its superblock, if it is a Cairn disk.
     label: Option<DiskLabel>,
-    /// If it is a disk of this engine.
+    /// Its state, if it is already a disk of this engine.
     own: Option<DiskView>,
 }
 
 impl Target {
-    /// Finds a device by any of its names, or a file; refuses what is in use or holds something, and what may be somebody's if nobody has
-    /// named it.
+    /// Finds a file, or a device by any of its names. Refuses one that is in use or contains data. If it was selected
+    /// automatically (`unnamed`), also refuses one that may belong to something else.
     async fn find(engine: &Engine, path: &Path, unnamed: bool) -> Result<Self, Status> {
         let refuse = |reason: &str| Status::failed_precondition(format!("'{}' {reason}", path.display()));
         let place = path.canonicalize().ok().filter(|_| path.is_absolute()).ok_or_else(|| {
@@ -331,7 +332,8 @@ impl Target {
         Ok(found)
     }
 
-    /// It keeps the path as it was given: a link in it may lead elsewhere once a filesystem is mounted.
+    /// Finds or creates the disk file in a directory. The path is not canonicalised: a link in it may lead elsewhere
+    /// once a filesystem is mounted.
     fn in_directory(engine: &Engine, directory: &DirectoryDisk, unnamed: bool) -> Result<Self, Status> {
         let known: Vec<DiskView> = engine.disks.views();
         directory.provide(&known, &engine.config.data_dir)?;
@@ -385,7 +387,7 @@ impl Target {
         .unless(problem.as_deref(), refuse)
     }
 
-    /// The target, unless there is a problem with it. That it is this engine's disk already is none.
+    /// Refuses the target if it has a problem, unless it is already a disk of this engine.
     fn unless(self, problem: Option<&str>, refuse: impl FnOnce(&str) -> Status) -> Result<Self, Status> {
         match problem {
             Some(problem) if self.own.is_none() => Err(refuse(problem)),
@@ -394,14 +396,15 @@ impl Target {
     }
 }
 
-/// A disk that is missing counts, so that it returns to its own pool.
+/// This engine's disk with that label. A missing disk counts, so that it returns to its former pool.
 fn own(engine: &Engine, label: Option<&DiskLabel>) -> Option<DiskView> {
     let disk = label?.disk;
     let mut views = engine.disks.views().into_iter();
     views.find(|view| view.id().or(view.expected) == Some(disk))
 }
 
-/// The disk once it serves, or as it is after a while. Without a cluster it waits for one.
+/// Waits up to [`START_TIMEOUT`] until the disk serves, and returns its status. It cannot serve before the engine is in
+/// a cluster.
 async fn wait(engine: &Engine, disk: DiskId) -> api::Disk {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {

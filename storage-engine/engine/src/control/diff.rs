@@ -27,15 +27,14 @@ use crate::peers::{lookup, route, standing, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// How long a core may take for one part.
+/// How long a disk's core may take to list one part of the changes.
 const PART_TIMEOUT: Duration = Duration::from_secs(5);
-/// Parts that wait for a slow receiver, each of at most some 100 KiB.
+/// How many parts are buffered for a slow receiver. Each has at most about 100 KiB.
 const PARTS_WAITING: usize = 4;
 
-/// The answer to a request for changes.
 pub(super) type DiffStream = Pin<Box<dyn Stream<Item = Result<api::DiffSnapshotsReply, Status>> + Send>>;
 
-/// Streams what changed.
+/// Serves `DiffSnapshots` on any engine.
 pub(super) async fn diff(
     engine: &Arc<Engine>,
     request: Request<api::DiffSnapshotsRequest>,
@@ -69,7 +68,7 @@ pub(super) async fn diff(
     from_another(engine, &catalogue, volume, &request).await
 }
 
-/// The bytes of data in a snapshot, if a replica tells them soon.
+/// The bytes of data in a snapshot, or `None` if no replica reports them within [`PART_TIMEOUT`].
 pub(super) async fn data_bytes(engine: &Arc<Engine>, volume: &str, snapshot: &str) -> Option<u64> {
     let request = api::DiffSnapshotsRequest {
         volume: volume.to_owned(),
@@ -91,7 +90,7 @@ pub(super) async fn data_bytes(engine: &Arc<Engine>, volume: &str, snapshot: &st
     tokio::time::timeout(PART_TIMEOUT, count).await.ok()?
 }
 
-/// What is asked of the core, if it makes sense.
+/// Validates the request, and converts it into the core's form.
 fn check(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
@@ -130,7 +129,7 @@ fn check(
     })
 }
 
-/// A snapshot that can be read.
+/// Finds a snapshot by name, and refuses it unless it is ready.
 fn ready<'a>(catalogue: &'a Catalogue, volume: &VolumeRecord, name: &str) -> Result<&'a SnapshotRecord, Status> {
     let snapshot = lookup::snapshot(catalogue, volume, name)?;
     let refuse = |how: &str| {
@@ -157,7 +156,7 @@ async fn ask_for(disks: &DiskSet, disk: DiskId, wanted: ChangesRequest) -> Resul
     }
 }
 
-/// The disk here with a replica that has the snapshots, and the first part that it tells.
+/// Finds a local disk whose replica has both snapshots, and returns it with the first part of the changes.
 async fn replica_here(engine: &Arc<Engine>, wanted: ChangesRequest) -> Option<(DiskId, ChangesPart)> {
     for (disk, _) in survey::local_groups(engine, Some(&[wanted.group].into())).await {
         if let Ok(first) = ask_for(&engine.disks, disk, wanted).await {
@@ -178,7 +177,7 @@ fn stream(
         let mut told = Ok(first);
         loop {
             let next = told.as_ref().ok().and_then(|part| part.next);
-            // Nobody listens any more, or there is nothing more to say.
+            // The stream ends when the receiver is gone, or after the last part.
             if sender.send(told.map(|part| describe(&part))).await.is_err() {
                 return;
             }
@@ -192,7 +191,7 @@ fn stream(
     Box::pin(ReceiverStream::new(receiver))
 }
 
-/// Why a stream breaks off, if it is that a snapshot was deleted meanwhile.
+/// The error for a stream that broke off because its volume or a snapshot was deleted meanwhile.
 fn because_it_is_gone(meta: &Meta, request: &api::DiffSnapshotsRequest) -> Option<Status> {
     let view = meta.view();
     lookup::volume_or_kept(&view, &request.volume)
@@ -213,7 +212,7 @@ fn describe(part: &ChangesPart) -> api::DiffSnapshotsReply {
     }
 }
 
-/// Passes on what an engine with a replica tells.
+/// Relays the stream from another engine that has a replica.
 async fn from_another(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,

@@ -13,7 +13,8 @@ use crate::clock::now_unix_s;
 use crate::peers::{feature_gates, on_leader, purge};
 use crate::state::Engine;
 
-/// Tells the meta leader what a volume's leader has found. The core repeats its report until the catalogue has it.
+/// Reports to the meta leader that a volume's leader has found differing replicas. The core repeats its report until
+/// the catalogue has it.
 pub(crate) async fn report(engine: &Arc<Engine>, group: GroupId, by: ReplicaId, difference: &Difference) {
     let request = api::ReportDifferenceRequest {
         volume_id: group.get(),
@@ -45,9 +46,10 @@ async fn record(engine: &Engine, request: api::ReportDifferenceRequest) -> Resul
     };
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::Comparison).await?;
     if let Some(volume) = catalogue.volumes.get(&group).filter(|own| own.is_news(by, &difference)) {
-        // The command is not refused if the snapshot that keeps the versions has no place, but goes without it.
+        // At the snapshot limit the command would succeed without the snapshot that keeps the versions, so a slot is
+        // freed first.
         if catalogue.versions_snapshot(volume).is_none() {
-            let trial: Command = Command::Snapshot(SnapshotCommand::Create {
+            let trial = Command::Snapshot(SnapshotCommand::Create {
                 group,
                 name: format!("trial-{}", uuid::Uuid::new_v4()),
                 created_unix_s: 0,

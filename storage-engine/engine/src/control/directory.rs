@@ -61,7 +61,7 @@ impl DirectoryDisk {
         self.refuse(format_args!("cannot be used: {error}"))
     }
 
-    /// Creates the file, unless it is there. It blocks.
+    /// Creates the disk's file unless it exists. This call blocks.
     pub(super) fn provide(&self, known: &[DiskView], data_dir: &Path) -> Result<(), Status> {
         let file: PathBuf = self.file();
         let length: Option<u64> = match file.metadata() {
@@ -127,7 +127,7 @@ impl DirectoryDisk {
         Ok(())
     }
 
-    /// Brings the disk to the size that was asked for.
+    /// Expands the disk to the requested size, and allocates any holes in its file. Shrinking is refused.
     pub(super) async fn resize(&self, engine: &Arc<Engine>, disk: DiskId, size_bytes: u64) -> Result<(), Status> {
         let file: PathBuf = self.file();
         let (space, allocated_bytes): (Space, u64) =

@@ -29,7 +29,8 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
     }
     let is_done: bool = regions.iter().all(|region| catalogue.is_taken_out(*region));
     if request.cancel {
-        // A region that is out already stays out, unless all are: then the refusal says so.
+        // Regions that are already removed are skipped. If all are, the command is sent, so that its refusal explains
+        // that.
         for region in regions
             .iter()
             .filter(|region| is_done || !catalogue.is_taken_out(**region))
@@ -67,12 +68,12 @@ fn last_copy(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> O
     reasons_to_keep(regions, |region| donors::last_copies(catalogue, seen, region)).next()
 }
 
-/// Refuses to part with a disk that may have the last copy of a block or write.
+/// Refuses to remove a disk that may have the last copy of a block or write.
 pub(super) fn refuse_last_copy(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> Result<(), Status> {
     last_copy(catalogue, seen, regions).map_or(Ok(()), |why| Err(Reason::NeedsForce.refusal(why)))
 }
 
-/// Why a leaving disk without members is not taken out, if that will not end automatically.
+/// Why a disk that has no replicas left is not removed yet, if the user has to act.
 async fn held_up(engine: &Arc<Engine>, view: &Catalogue, regions: &[DiskId]) -> Option<String> {
     let leaving: DiskId = regions.iter().copied().find(|region| view.is_leaving(*region))?;
     let seen: Observation = observe::around(engine, view, view.node_of(leaving)?.id).await;

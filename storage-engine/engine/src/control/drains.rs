@@ -14,7 +14,7 @@ use crate::meta::group::{Meta, MetaError};
 use crate::peers::{lookup, observe};
 use crate::state::Engine;
 
-/// Long enough for a reboot with an update of the firmware.
+/// The default validity of a drain request: long enough for a reboot with a firmware update.
 const VALID_S_DEFAULT: u32 = 1800;
 
 async fn node_id(engine: &Engine, asked: &str) -> Result<NodeId, Status> {
@@ -22,7 +22,7 @@ async fn node_id(engine: &Engine, asked: &str) -> Result<NodeId, Status> {
     Ok(lookup::node(&catalogue, asked)?.id)
 }
 
-/// A holder has one request, so its drain would end its retirement without a word.
+/// Refuses a drain that would silently cancel a retirement, since each holder has only one request for a node.
 fn keep_retirement(meta: &Meta, id: NodeId, asked: &api::DrainNodeRequest) -> Result<(), Status> {
     let view = meta.view();
     let known: Option<&DrainRequest> = view
@@ -38,7 +38,7 @@ fn keep_retirement(meta: &Meta, id: NodeId, asked: &api::DrainNodeRequest) -> Re
     Ok(())
 }
 
-/// Notes the request, and says whether the node may stop now.
+/// Records a drain request, and reports whether the node may stop now.
 pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) -> Result<api::Drain, Status> {
     let id: NodeId = node_id(engine, &asked.node).await?;
     let valid_s: u32 = match asked.valid_s {
@@ -73,14 +73,15 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
 }
 
 async fn approve(engine: &Arc<Engine>, id: NodeId, asked: &api::DrainNodeRequest) -> Result<api::Drain, Status> {
-    // Before the replicas are observed, since a key service may take seconds. A retired node is not restarted.
+    // Keys are checked before the replicas are observed, since a key service may take seconds. A retiring node is not
+    // restarted, and needs no check.
     let obstacle: Option<String> = match engine.meta.view().nodes.get(&id) {
         Some(node) if !node.drain.is_permitted && !node.drain.retires() => {
             encryption::restart_obstacle(engine, node).await
         }
         _ => None,
     };
-    // A permit that is due is committed, and then judged like one that was there.
+    // An approval that is due is committed first, and the next iteration checks it like an existing one.
     loop {
         let catalogue = engine.meta.view();
         let node = lookup::node(&catalogue, &id.to_string())?;
@@ -112,7 +113,7 @@ async fn approve(engine: &Arc<Engine>, id: NodeId, asked: &api::DrainNodeRequest
     }
 }
 
-/// Ends a request, and with the last one the permit.
+/// Ends a drain request. The node's drain approval ends with its last request.
 pub(super) async fn end(engine: &Engine, asked: api::ReturnNodeRequest) -> Result<api::ReturnNodeReply, Status> {
     let node: NodeId = node_id(engine, &asked.node).await?;
     let command = MaintenanceCommand::SetDrain {
@@ -124,7 +125,7 @@ pub(super) async fn end(engine: &Engine, asked: api::ReturnNodeRequest) -> Resul
     Ok(api::ReturnNodeReply {})
 }
 
-/// Notes a node's zone and rack.
+/// Records a node's zone and rack.
 pub(super) async fn locate(engine: &Engine, asked: api::LocateNodeRequest) -> Result<api::LocateNodeReply, Status> {
     let node: NodeId = node_id(engine, &asked.node).await?;
     let domain = Domain {

@@ -26,7 +26,8 @@ impl From<KeyError> for Status {
     fn from(error: KeyError) -> Self {
         match error {
             KeyError::Refused { .. } => Reason::KeyRefused.refusal(error.to_string()),
-            // Not `unavailable`: another engine would be asked, and the leader is who has to be able to.
+            // Not `unavailable`: the client would try another engine, but it is the meta leader that needs the key
+            // service.
             _ => Self::failed_precondition(error.to_string()),
         }
     }
@@ -52,7 +53,7 @@ fn check_key_name(name: Option<&str>) -> Result<Option<&str>, Status> {
     }
 }
 
-/// Who a volume's key belongs to.
+/// The cluster and volume that a wrapped data key is bound to.
 pub fn owner(catalogue: &Catalogue, volume: GroupId) -> Result<Owner, Status> {
     let cluster = catalogue.cluster.as_ref();
     let cluster = cluster.ok_or_else(|| Status::failed_precondition("the cluster is not initialized yet"))?;
@@ -64,14 +65,14 @@ pub fn owner(catalogue: &Catalogue, volume: GroupId) -> Result<Owner, Status> {
 
 /// The data key of a new volume, and the name of the master key that is to wrap it, if one is named.
 pub(super) enum DataKey {
-    /// Its own.
+    /// A newly generated key.
     Fresh(Option<String>),
-    /// That of its source, whose blocks it shares.
+    /// The key of a clone's source, whose blocks the clone shares.
     Source(Owner, WrappedKey, Option<String>),
 }
 
 impl DataKey {
-    /// That of a clone: it shares its source's, if that is encrypted.
+    /// The data key of a clone, which is its source's; `None` if the source is not encrypted.
     pub(super) fn of_clone(
         catalogue: &Catalogue,
         source: &VolumeRecord,
@@ -86,7 +87,7 @@ impl DataKey {
         )))
     }
 
-    /// The key, wrapped for the volume of that number.
+    /// Wraps the key with the master key, bound to this volume.
     pub(super) async fn wrap(&self, engine: &Engine, volume: Owner) -> Result<WrappedKey, KeyError> {
         match self {
             Self::Fresh(key_name) => engine.keys.create(volume, key_name.as_deref()).await,
@@ -95,7 +96,7 @@ impl DataKey {
     }
 }
 
-/// On the meta leader: wraps a volume's key anew.
+/// On the meta leader: rewraps a volume's data key.
 pub(super) async fn rewrap(
     engine: &Arc<Engine>,
     request: &api::RewrapVolumeRequest,
@@ -147,7 +148,7 @@ fn is_kept(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
         && (catalogue.has_visible_snapshots(volume.group) || catalogue.has_in_bin(volume.group))
 }
 
-/// Names in the bin are not unique.
+/// The name under which a deleted volume is listed. Names in the bin are not unique, so those get the volume's id.
 fn kept_name(catalogue: &Catalogue, volume: &VolumeRecord) -> String {
     match catalogue.has_visible_snapshots(volume.group) {
         true => volume.name.clone(),
@@ -155,8 +156,8 @@ fn kept_name(catalogue: &Catalogue, volume: &VolumeRecord) -> String {
     }
 }
 
-/// The master keys that volumes depend on, with the number of volumes under each version. A deleted volume that is there for clones only is opened by
-/// nobody: they have keys of their own.
+/// The master keys that volumes depend on, with the number of volumes for each version. A deleted volume that remains
+/// only for its clones does not count, since the clones have their own wrapped keys.
 fn in_use(catalogue: &Catalogue) -> MasterKeys {
     let mut keys = MasterKeys::new();
     let is_opened = |volume: &VolumeRecord| !volume.hidden || is_kept(catalogue, volume);
@@ -197,7 +198,7 @@ pub(super) async fn status(engine: &Arc<Engine>, request: api::GetKeyStatusReque
     })
 }
 
-/// Why a node's restart would cost it an open volume. One that does not answer raises no objection.
+/// Why a node could not reopen one of its encrypted volumes after a restart. An unreachable node raises no objection.
 pub(super) async fn restart_obstacle(engine: &Engine, node: &NodeRecord) -> Option<String> {
     if node.id == engine.node() {
         return engine.keys.restart_obstacle(&engine.meta.view(), OTHERS_TIMEOUT).await;
@@ -218,7 +219,7 @@ pub(super) async fn restart_obstacle(engine: &Engine, node: &NodeRecord) -> Opti
     Some(reply.restart_obstacle).filter(|why| !why.is_empty())
 }
 
-/// The key services as they are reached from here, and what volumes depend on.
+/// The key services as this engine reaches them, and the master keys that volumes depend on.
 async fn survey(engine: &Arc<Engine>, request: api::GetKeyStatusRequest) -> Result<api::KeyStatus, Status> {
     route::require_cluster(engine)?;
     let catalogue = route::catalogue_soon(engine).await?;
@@ -283,7 +284,7 @@ async fn survey(engine: &Arc<Engine>, request: api::GetKeyStatusRequest) -> Resu
     })
 }
 
-/// The master keys as other engines have them. Who does not answer is left out.
+/// Asks the other engines for the state of their master keys. Unreachable engines are left out.
 async fn ask_others(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::EngineMasterKeys> {
     let others = catalogue.nodes.values().filter(|node| node.id != engine.node());
     let clients = others.filter_map(|node| engine.channels.client(&node.control_address).ok());

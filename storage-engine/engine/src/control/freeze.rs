@@ -3,7 +3,8 @@
 //! A snapshot is marked as frozen only if it did not exist once the freeze had begun, was complete before the thaw was requested, the
 //! node confirms that the freeze lasted until that request, and the attachment is the same. No clocks are compared.
 //!
-//! A clone of a volume's present content stands on a hidden snapshot. That is frozen where possible, and never marked: nobody can see it.
+//! A clone of a volume's current content is based on a hidden snapshot. The filesystem is frozen for that snapshot
+//! where possible, but the snapshot is never marked, since no user can see it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -29,7 +30,7 @@ use crate::state::Engine;
 use crate::state::freezes::Key;
 use crate::tasks::SpawnBoxed as _;
 
-/// Longer than the other engine waits, so that its reason arrives.
+/// The timeout of a freeze or thaw. It exceeds the other engine's own, so that its error message arrives.
 const TIMEOUT: Duration = ANSWER_TIME_MAX.saturating_add(Duration::from_millis(500));
 
 /// A volume and the node that has mounted it.
@@ -55,7 +56,7 @@ enum FreezeError {
     },
 }
 
-/// On the engine of that node.
+/// Serves `FreezeVolume` on the node that has mounted the volume.
 pub(super) async fn serve(
     engine: &Engine,
     request: api::FreezeVolumeRequest,
@@ -213,10 +214,11 @@ async fn freeze(engine: Arc<Engine>, mounted: Mounted) -> Result<Mounted, Freeze
     Ok(mounted)
 }
 
-/// Returns the snapshot if it is marked.
+/// Thaws the filesystem, and marks the snapshot as frozen if the freeze lasted. Returns the snapshot's id if it was
+/// marked.
 async fn thaw_and_mark(engine: Arc<Engine>, mounted: Mounted, snapshot: Option<SnapshotId>) -> Option<SnapshotId> {
     ask(&engine, &mounted, true).await.ok()?;
-    let command: Command = Command::Undo(UndoCommand::Frozen(mounted.volume.group, snapshot?));
+    let command = Command::Undo(UndoCommand::Frozen(mounted.volume.group, snapshot?));
     holder(&engine, &mounted.volume)
         .await
         .filter(|client| *client == mounted.client)?;
@@ -224,7 +226,7 @@ async fn thaw_and_mark(engine: Arc<Engine>, mounted: Mounted, snapshot: Option<S
 }
 
 async fn ask(engine: &Engine, mounted: &Mounted, thaw: bool) -> Result<(), Status> {
-    let request: api::FreezeVolumeRequest = api::FreezeVolumeRequest {
+    let request = api::FreezeVolumeRequest {
         volume: mounted.volume.name.clone(),
         token: mounted.token,
         thaw,

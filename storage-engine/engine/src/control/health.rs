@@ -16,7 +16,7 @@ use crate::peers::{convert, data_probe, lookup, observe};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// Waiting volumes that are told at each look: when there are many, they wait for the same.
+/// The most waiting volumes in one reply. When there are many, they usually wait for the same reason.
 const WAITING_MAX: usize = 100;
 
 fn count(number: usize) -> u32 {
@@ -45,13 +45,13 @@ fn fenced_replicas((disk, volumes): (DiskId, BTreeSet<&str>)) -> api::FencedRepl
     }
 }
 
-/// The vote and the planner's findings; no other engine is asked.
+/// Serves `GetHealth` from the vote on unreachable nodes and the planner's findings, without asking another engine.
 pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
     let catalogue = engine.meta.barrier().await?;
     Ok(describe(engine, &catalogue).await)
 }
 
-/// Without a meta leader there is no vote, so the nodes are asked.
+/// Serves `GetHealth` without a meta leader. There is no vote on unreachable nodes then, so each node is asked.
 pub(super) async fn get_here(engine: &Arc<Engine>, view: Arc<Catalogue>, why: String) -> Result<api::Health, Status> {
     let probe = |node: NodeRecord| spawn_boxed(async move { data_probe::reaches(&node).await });
     let probes: Vec<JoinHandle<bool>> = view.nodes.values().cloned().map(probe).collect();
@@ -129,7 +129,7 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
     }
 }
 
-/// Why a volume is as it is. `no_leader` says why no planner runs.
+/// Explains a volume's placement and what the planner will do about it. `no_leader` says why no planner runs.
 pub(super) async fn explain(
     engine: &Arc<Engine>,
     catalogue: Arc<Catalogue>,
@@ -151,7 +151,7 @@ pub(super) async fn explain(
     })
 }
 
-/// What would be without some nodes.
+/// Predicts which volumes would stop, degrade or move if some nodes were lost or drained.
 pub(super) async fn what_if(
     engine: &Arc<Engine>,
     catalogue: Arc<Catalogue>,

@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::peers::observe::{self, Answer};
 use crate::state::Engine;
 
-/// The disks that their engines call unresponsive, each with a sentence.
+/// The disks that their engines report as unresponsive, each with a description for an error message.
 pub(super) fn among(told: &[Answer]) -> BTreeMap<DiskId, String> {
     let mut hung: BTreeMap<DiskId, String> = BTreeMap::new();
     for info in told.iter().flat_map(|(_, info)| info) {

@@ -51,7 +51,7 @@ fn with_pool(catalogue: &Catalogue, mut spec: VolumeSpec, inherited: &VolumeSpec
     if spec.pool.is_some() || pool == DEFAULT_POOL || pools.iter().all(|own| *own == DEFAULT_POOL) {
         return Ok(spec);
     }
-    let trial: VolumeSpec = VolumeSpec {
+    let trial = VolumeSpec {
         replicas: spec.replicas,
         pool: Some(pool.clone()),
         ..VolumeSpec::default()
@@ -84,7 +84,7 @@ fn with_what_fits(config: &Config, catalogue: &Catalogue, mut spec: VolumeSpec, 
     spec
 }
 
-/// The cluster as it would be with all its nodes up and its disks empty.
+/// An observation of the cluster as if all its nodes were up and all its disks empty.
 fn all_up(catalogue: &Catalogue) -> Observation {
     let empty = |node: &NodeRecord| NodeReport {
         node: node.id,
@@ -140,8 +140,9 @@ pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, named: &VolumeSp
     let Some(volume) = catalogue.volumes.get(&group) else {
         return Ok(());
     };
-    // Limits were compared with their tenant's defaults, and a strict spread is granted.
-    let compared: VolumeSpec = VolumeSpec {
+    // The limits were already compared, with the tenant's defaults filled in. A strict spread is applied instead of
+    // compared.
+    let compared = VolumeSpec {
         iops: None,
         bandwidth: None,
         spread: named.spread.filter(|is_strict| !is_strict),

@@ -22,7 +22,7 @@ use crate::peers::{lookup, route, standing, volume_state};
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
-/// Engines without a replica become portals until a target has so many.
+/// Engines without a replica become portals until a target has this many portals.
 const PORTALS_WANTED: usize = 3;
 
 /// Lets `asking` serve the export, unless another engine still does.
@@ -44,7 +44,7 @@ pub(super) async fn choose_engine(
             control_address: node.control_address.clone(),
         });
     }
-    let change: SharingChange = SharingChange::Serve {
+    let change = SharingChange::Serve {
         engine: asking.clone(),
         term: before.sharing.term,
     };
@@ -68,7 +68,7 @@ pub(super) async fn check_before_waking(
     };
     portals(engine, &catalogue, volume).await?;
     let export: Box<Export> = settings(&catalogue, volume, Epoch(0), request.clone()).into();
-    let mut trial: Trial = Trial::new(&catalogue);
+    let mut trial = Trial::new(&catalogue);
     trial.run(&TenancyCommand::Wake(volume.group).into())?;
     trial.run(&Command::Share(volume.group, SharingChange::Export(Some(export))))?;
     match request.ignore_sector_size {
@@ -77,7 +77,7 @@ pub(super) async fn check_before_waking(
     }
 }
 
-/// `ExportVolume`.
+/// Serves `ExportVolume`, which creates, changes or removes a volume's iSCSI target.
 pub(super) async fn export(
     engine: &Arc<Engine>,
     listener: &mpsc::Sender<Tunnelled>,
@@ -131,8 +131,8 @@ pub(super) async fn export(
     })
 }
 
-/// The epoch under which a revert, a copy's round or a salvage last replaced the content; 0 if none has. None can under an export, whose
-/// target is named already.
+/// The attachment epoch in which a revert, a copy's round or a salvage last replaced the volume's content, or 0. It is
+/// only needed to name a new target: the content cannot be replaced while the volume is exported.
 async fn history_of(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<Epoch, Status> {
     let recorded: Option<Standing> = match volume.sharing.iscsi.is_none() && standing::is_kept(engine, catalogue) {
         true => standing::account(engine, volume, None).await?.standing,
@@ -141,9 +141,9 @@ async fn history_of(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecor
     Ok(first_epoch(volume.member_changes.generation()).max(recorded.unwrap_or_default().rewritten_at))
 }
 
-/// A valid iSCSI name (RFC 7143, section 4.2.7). Its end keeps an initiator that logs in again from reaching another volume, or another
-/// history of this one with its old cache.
-/// The stored exports of older builds have underscores, and a disk's identifier follows from the name, so only a disk with NAA type 6 loses them.
+/// Builds a valid iSCSI name (RFC 7143, section 4.2.7). Its suffix keeps a returning initiator from using its old cache
+/// on another volume, or on replaced content of this one. Exports stored by older builds have underscores, and a disk's
+/// identifier derives from the name, so underscores are only replaced for disks with NAA type 6.
 fn target_name(volume: Option<&str>, cluster: &str, (group, history): (GroupId, Epoch), has_naa6: bool) -> String {
     let end: String = match history.get() {
         0 => format!("{cluster:.8}-{group}"),
@@ -158,8 +158,8 @@ fn target_name(volume: Option<&str>, cluster: &str, (group, history): (GroupId, 
     name + &end
 }
 
-/// Whether a request removes the list of initiators that hides a target with its volume's name. In [`target_name`], only such a one has
-/// a dot after the colon.
+/// Whether a request removes the list of initiators that hides a target which is named after its volume. Only such a
+/// name from [`target_name`] has a dot after the colon.
 fn would_reveal_name(before: &Export, request: &api::ExportVolumeRequest) -> bool {
     let is_named: bool = before.target.split_once(':').is_some_and(|(_, own)| own.contains('.'));
     is_named && !before.initiators.is_empty() && request.initiators.is_empty() && !request.keep
@@ -183,7 +183,8 @@ fn settings(catalogue: &Catalogue, volume: &VolumeRecord, history: Epoch, reques
     }
     // Discovery needs no secret, so without a list of initiators anybody can read the target's name.
     let shown: Option<&str> = (!export.initiators.is_empty()).then_some(volume.name.as_str());
-    // Initiators know a disk by its target's name. Nobody can have logged in to one that is too long.
+    // Initiators identify a disk by its target's name, so that is kept, unless it is too long for any to have logged
+    // in.
     export.target = match volume.sharing.iscsi.as_deref() {
         Some(before) if before.target.len() <= NAME_BYTES_MAX => before.target.clone(),
         _ => target_name(shown, &cluster, (volume.group, history), export.has_naa6),
@@ -191,7 +192,8 @@ fn settings(catalogue: &Catalogue, volume: &VolumeRecord, history: Epoch, reques
     export
 }
 
-/// The portals that the export has, unless their nodes are gone or no longer listen; then the replicas' engines; then others.
+/// Chooses the export's portals: first its existing ones, unless their nodes are gone or have stopped listening, then
+/// the engines with replicas, then other engines.
 async fn portals(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<Vec<Portal>, Status> {
     let before: &[Portal] = volume.sharing.iscsi.as_ref().map_or(&[], |export| &export.portals);
     let mut probes: JoinSet<(NodeRecord, Option<String>)> = JoinSet::new();
@@ -252,12 +254,12 @@ mod tests {
             (Some("payroll"), 0, 0, false, false),
             (None, 1, 0, false, false),
         ] {
-            let before: Export = Export {
+            let before = Export {
                 target: target_name(volume, "0123abcd-ef", (GroupId(2), Epoch(0)), true),
                 initiators: vec!["iqn.2026-12.test:host".to_owned(); had],
                 ..Export::default()
             };
-            let request: api::ExportVolumeRequest = api::ExportVolumeRequest {
+            let request = api::ExportVolumeRequest {
                 initiators: vec!["iqn.2026-12.test:other".to_owned(); wanted],
                 keep,
                 ..Default::default()

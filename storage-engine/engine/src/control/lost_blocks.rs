@@ -1,4 +1,4 @@
-//! Which blocks volumes have lost, and marking those that a backup lacks in the volume that it is written to.
+//! Lists the lost blocks of volumes, and marks blocks as lost when the backup that a volume is written from lacks them.
 
 use std::sync::Arc;
 
@@ -44,7 +44,8 @@ fn source_of<'a>(catalogue: &'a Catalogue, clone: &VolumeRecord) -> Option<&'a V
     catalogue.volumes.get(&origin.group)
 }
 
-/// Without a leader, an empty answer would mean nothing.
+/// The lost blocks that the volume's leader lists. Fails without a leader, since an empty answer would then be
+/// misleading.
 async fn listed(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -104,7 +105,7 @@ pub(super) async fn mark(
         return Err(Status::not_found(format!("volume '{}' was deleted", asked.name)));
     }
     let blocks = asked.block..asked.block + asked.blocks;
-    let step: RestoreStep = RestoreStep::MarkLost { blocks, standby };
+    let step = RestoreStep::MarkLost { blocks, standby };
     restore::ask_leader(&leader.thread, leader.volume.group, step).await?;
     Ok(Response::new(api::MarkLostReply {}))
 }

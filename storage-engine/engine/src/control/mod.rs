@@ -77,7 +77,7 @@ use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 pub use tunnel::{Forwarded, Tunnelled};
 
-/// The service.
+/// An engine's implementation of the control API.
 #[derive(Clone)]
 pub struct ControlService {
     engine: Arc<Engine>,
@@ -87,7 +87,8 @@ pub struct ControlService {
 }
 
 impl ControlService {
-    /// Of `engine`. NBD connections that come as calls go to `tunnels`, and iSCSI sessions to `forwarded`.
+    /// Creates the service. Tunnelled NBD connections are passed to `tunnels`, and forwarded iSCSI sessions to
+    /// `forwarded`.
     pub fn new(engine: Arc<Engine>, tunnels: mpsc::Sender<Tunnelled>, forwarded: mpsc::Sender<Forwarded>) -> Self {
         Self {
             engine,
@@ -204,7 +205,7 @@ impl Control for ControlService {
             return reply.map_err(|status| devices::name_silent(&request.get_ref().node, status));
         }
         let engine = Arc::clone(&self.engine);
-        // It goes on if whoever asked goes away: a disk that is half there is of no use to anybody.
+        // The task continues if the caller disconnects, so that no disk is left half added.
         let task = spawn_boxed(async move { devices::add(&engine, request.get_ref()).await });
         let added = task
             .await
@@ -742,7 +743,8 @@ impl Control for ControlService {
     }
 }
 
-/// Continues if the caller disconnects, which would otherwise leave filesystems frozen and writes held until they time out.
+/// Runs `work` to its end even if the caller disconnects. Otherwise filesystems would stay frozen, and writes held,
+/// until they time out.
 async fn uncancellable<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {

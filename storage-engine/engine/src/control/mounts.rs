@@ -44,12 +44,13 @@ pub(super) async fn fence(
     Ok(api::FenceMountReply {})
 }
 
-/// Tries each node's name, because a report of the holder may be outdated, and a detachment without a name could hit another kind of client.
+/// Detaches the volume's file server. It tries the server name of each node, because a report of the holder may be
+/// outdated, and a detachment without a name could hit another kind of client.
 async fn detach_server(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Status> {
     let mut nodes: Vec<&NodeRecord> = catalogue.nodes.values().collect();
     nodes.sort_by_key(|node| !volume.data_replicas().any(|replica| replica.node == node.id));
     for node in nodes {
-        let request: api::DetachVolumeRequest = api::DetachVolumeRequest {
+        let request = api::DetachVolumeRequest {
             name: volume.name.clone(),
             force: true,
             client: format!("{FILE_SERVER_PREFIX}{}", node.name),
@@ -86,7 +87,7 @@ pub(super) async fn record(
 ) -> Result<api::RecordMountReply, Status> {
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::MountRecords).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
-    let change: SharingChange = SharingChange::RecordMount {
+    let change = SharingChange::RecordMount {
         node: Sharer {
             name: request.node,
             generation: request.sequence,

@@ -1,4 +1,4 @@
-//! Requests to move a volume or to change its policy. All of it runs on the meta leader.
+//! Moves a volume to another pool, or one of its replicas to another node. All of it runs on the meta leader.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::meta::group::MetaError;
 use crate::peers::{lookup, pools, volume_state};
 use crate::state::Engine;
 
-/// Begins a move, or calls one off.
+/// Serves `MoveVolume`, which starts or cancels a move.
 pub(super) async fn request(engine: &Arc<Engine>, asked: api::MoveVolumeRequest) -> Result<api::Volume, Status> {
     let catalogue = engine.meta.barrier().await?;
     differences::refuse(volume_state::admit(engine, &catalogue, &asked.name, Operation::Change).await?)?;
@@ -58,7 +58,7 @@ async fn to_pool(
     }
     let turn: Turn<'_> = turn(engine).await?;
     let mut _admitted: Option<MutexGuard<'_, ()>> = None;
-    // The way back is always open.
+    // A move back to the pool that the volume came from needs no admission.
     if !is_there && policy.settled_pool.as_deref() != Some(pool) {
         let placement = PlacementRequest {
             is_strict: policy.is_strict,
@@ -77,7 +77,7 @@ async fn to_pool(
     if !["", pool].contains(&policy.terms.cold_pool.as_str()) {
         engine.metrics.count_move(group.id);
     }
-    let change: PolicyChange = PolicyChange {
+    let change = PolicyChange {
         pool: Some(pool.to_owned()),
         ..PolicyChange::default()
     };
@@ -103,7 +103,7 @@ async fn to_node(
         Some(lookup::node(catalogue, to)?.id)
     };
     let is_planned = |node: NodeId| group.planned().any(|member| member.node == node);
-    // Asked again, while it moves or when it has.
+    // This is a retry: the move is under way or complete.
     if !is_planned(old) && new.map_or(group.is_on(old), is_planned) {
         return Ok(());
     }
@@ -123,7 +123,7 @@ async fn to_node(
     Ok(())
 }
 
-/// Cancels what is under way. No engine is asked, so it does not matter which are down.
+/// Cancels the volume's moves and added replicas. No engine is asked, so it works while some are down.
 async fn cancel(engine: &Engine, group: &Group<'_>) -> Result<(), Status> {
     let Some(volume) = group.volume else { return Ok(()) };
     let is_pool_move: bool = volume.policy.pool.is_some();
@@ -151,7 +151,7 @@ async fn cancel(engine: &Engine, group: &Group<'_>) -> Result<(), Status> {
         let (id, joining) = (group.id, own.joining.replica);
         let command: Command = PlacementCommand::CancelMoves { group: id, joining }.into();
         match engine.meta.execute(&command).await {
-            // That replica arrives, and the planner brings it back.
+            // It is too late to cancel this replica's move. It completes, and the planner moves the replica back.
             Err(MetaError::Refused(_)) if is_pool_move => {}
             Err(error) => return Err(error.into()),
             Ok(_) => {}

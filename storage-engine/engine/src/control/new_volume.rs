@@ -7,33 +7,33 @@ use cairn_catalogue::{Catalogue, Command, PlannedEncryption, Source, TenancyComm
 
 use super::encryption::DataKey;
 
-/// What a request comes to.
+/// The plan for a creation request.
 pub(super) enum Creation {
-    /// The volume is there already.
+    /// An identical volume exists already.
     Exists(GroupId),
-    /// This one is to be made.
+    /// A new volume must be created.
     New(Box<NewVolume>),
 }
 
-/// A volume that is to be made.
+/// The record of a volume that is about to be created.
 pub(super) struct NewVolume {
     pub(super) name: String,
     pub(super) size_bytes: u64,
     pub(super) places: Vec<(NodeId, DiskId)>,
     pub(super) limits: VolumeLimits,
-    /// For an encrypted one.
+    /// The data key, if the volume is encrypted.
     pub(super) key: Option<DataKey>,
-    /// For a clone.
+    /// The volume, snapshot or backup that its content comes from.
     pub(super) source: Option<Source>,
     pub(super) policy: VolumePolicy,
-    /// What its smallest disk holds, if that is less than its size.
+    /// The capacity of its smallest disk, if that is less than the volume's size.
     pub(super) writable_bytes: Option<u64>,
 }
 
 impl NewVolume {
-    /// What makes its record; an encrypted one's key is wrapped.
+    /// The command that creates the record. `encryption` is the wrapped data key of an encrypted volume.
     pub(super) fn command(&self, encryption: Option<PlannedEncryption>) -> Command {
-        let create: Command = Command::CreateVolume {
+        let create = Command::CreateVolume {
             name: self.name.clone(),
             size_bytes: self.size_bytes,
             places: self.places.clone(),
@@ -45,7 +45,7 @@ impl NewVolume {
     }
 }
 
-/// What the smallest of these disks holds, if that is less than `size_bytes`.
+/// The capacity of the smallest of these disks, if that is less than `size_bytes`.
 pub(super) fn writable_bytes(seen: &Observation, places: &[(NodeId, DiskId)], size_bytes: u64) -> Option<u64> {
     let capacities = places.iter().filter_map(|(_, disk)| seen.capacities.get(disk).copied());
     capacities.filter(|bytes| (1..size_bytes).contains(bytes)).min()

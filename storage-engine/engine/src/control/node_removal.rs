@@ -52,7 +52,7 @@ pub(super) async fn remove(
     }
     fates::note(engine, node.id, Fate::Removed).await?;
     for disk in &node.disks {
-        // One that another disk replaces already needs nothing more.
+        // A disk that is already being replaced by another one is not declared lost.
         if engine
             .meta
             .view()

@@ -1,8 +1,8 @@
-//! The overcommit limit: the sizes of a pool's replicas may add up to only so much of its capacity.
+//! The overcommit limit: the sizes of a pool's replicas may add up to at most a configured percentage of its capacity.
 //!
-//! It holds for what people ask for. Rebuilds and the planner's moves are exempt, since data would be at risk otherwise. A deleted
-//! volume does not count, so its undeletion is admitted like a creation.
-//! A volume counts in a pool from the moment it is sent there. Disks that do not answer count neither with their capacity nor with their replicas.
+//! It applies to users' requests. Rebuilds and the planner's moves are exempt, since data would be at risk otherwise. A
+//! deleted volume does not count, so its undeletion is admitted like a creation. A volume counts in a pool from the
+//! moment it is sent there. Unreachable disks count neither with their capacity nor with their replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ struct LimitExceeded {
     capacity: ByteSize,
 }
 
-/// On the meta leader: admits what `wanted` adds to a pool, by the catalogue of that moment. The caller keeps the result until that is in
-/// the catalogue, so that two requests never count on the same bytes.
+/// On the meta leader: admits the pool and bytes that `wanted` computes from the current catalogue. The caller holds
+/// the returned lock until its change is committed, so that two requests never count on the same bytes.
 pub(super) async fn admit<'a>(
     engine: &'a Arc<Engine>,
     wanted: impl FnOnce(&Catalogue) -> Option<(String, u64)>,

@@ -24,13 +24,13 @@ use crate::peers::{lookup, on_leader, purge, route};
 use crate::reconcile::points::take;
 use crate::state::Engine;
 
-/// By how much a client's clock may be ahead.
+/// How many seconds a client's clock may be ahead of the engine's.
 const SKEW_S: u64 = 60;
 
-/// A point or a visible snapshot.
+/// A recovery point or a visible snapshot.
 pub(super) type Moment = (SnapshotId, api::RecoveryPoint);
 
-/// In the order of the log.
+/// The volume's recovery points and visible snapshots, in log order.
 async fn moments(leader: &Leader) -> Result<Vec<Moment>, Status> {
     let CommandReply::Snapshots(all) = leader.ask(CoreCommand::Snapshots(leader.volume.group)).await? else {
         return Err(Status::internal("the disk does not list its snapshots"));
@@ -55,16 +55,17 @@ async fn moments(leader: &Leader) -> Result<Vec<Moment>, Status> {
     Ok(moments.collect())
 }
 
-/// By name, or else the last one before the first that is too late. So a leader whose clock was behind adds no later writes.
+/// Chooses a revert's target by name, or else by time. By time it takes the last moment before the first one that is
+/// too late, so a leader whose clock was behind cannot add later writes.
 pub(super) async fn choose(leader: &Leader, name: &str, unix_s: Option<u64>) -> Result<Moment, Status> {
     let (mut all, volume): (Vec<Moment>, &str) = (moments(leader).await?, &leader.volume.name);
     let keepable: Option<SnapshotId> = leader.catalogue.keepable(leader.volume.group, name).map(|own| own.id);
     if let Some(named) = all.iter().find(|(id, own)| own.name == name || Some(*id) == keepable) {
         return Ok(named.clone());
     }
-    // No client has seen their content at their time.
+    // Partial rounds and diverged snapshots are skipped: no client saw their content at the time that they carry.
     all.retain(|(_, own)| !matches!(Owner::of(&own.name), Owner::PartialRound | Owner::Diverged));
-    let hint: String = format!("see `cairn snapshot list {volume}` and `cairn volume points {volume}`");
+    let hint = format!("see `cairn snapshot list {volume}` and `cairn volume points {volume}`");
     match unix_s {
         None => Err(Status::not_found(format!(
             "'{name}' is neither a snapshot of the volume nor a time such as 2026-03-01T14:30Z or '15m ago': {hint}"
@@ -103,7 +104,8 @@ fn crosses_gap(volume: &VolumeRecord, moment: u64, time: u64) -> bool {
     moment < time && gaps.any(|gap| moment < gap.until_unix_s && gap.from_unix_s < time)
 }
 
-/// Points give way oldest first. So behind one that is still there, a gap in the last day means that no client has written.
+/// The moment that covers `time`, or else the name of the last earlier one. Points are dropped oldest first, so after a
+/// point that still exists, a gap within the last day means that no client has written.
 fn by_time(all: &[Moment], time: u64, now: u64) -> Result<&Moment, Option<&str>> {
     let earlier: &[Moment] = &all[..all.iter().take_while(|(_, own)| own.unix_s <= time).count()];
     let last: &Moment = earlier.last().ok_or(None)?;
@@ -156,7 +158,7 @@ pub(super) async fn create(
     Ok(Response::new(api::CreatePointReply {}))
 }
 
-/// Otherwise any node could push a volume's points out with new ones.
+/// Refuses a node that has not attached the volume. Otherwise any node could displace a volume's points with new ones.
 async fn require_attached(engine: &Arc<Engine>, name: &str, node: &str) -> Result<(), Status> {
     let catalogue: Arc<Catalogue> = route::catalogue_with_volume(engine, name).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, name)?;
@@ -174,7 +176,8 @@ fn is_user(volume: &VolumeRecord, holder: &str, node: &str) -> bool {
         || volume.sharing.clients().any(|own| own.name == node)
 }
 
-/// A pod that gets no point, for lack of space, ends what is known of the workload's revisions.
+/// Takes the recovery point before a pod starts. If there is no space for it, the note on the workload's revisions is
+/// cleared.
 async fn before_pod(engine: &Arc<Engine>, leader: &Leader, tag: u64) -> Result<(), Status> {
     let is_own = |(_, own): &Moment| Point::named(&own.name).is_some_and(|point| point.tag == tag);
     if leader.ask(take(&leader.volume, tag)).await? == CommandReply::Done
@@ -223,7 +226,7 @@ fn keeping<'a>(
 /// The catalogue as [`keep`] would leave it.
 pub(super) fn as_if_kept(catalogue: &Catalogue, request: &api::CreateSnapshotRequest) -> Result<Catalogue, Status> {
     let (volume, command): (&VolumeRecord, Command) = keeping(catalogue, request)?;
-    let mut trial: Trial = Trial::new(catalogue);
+    let mut trial = Trial::new(catalogue);
     if let Outcome::Snapshot(snapshot) = trial.run(&command)? {
         // Volumes only grow, so the point is no larger.
         trial.run(&Command::Snapshot(SnapshotCommand::Report {
@@ -235,14 +238,14 @@ pub(super) fn as_if_kept(catalogue: &Catalogue, request: &api::CreateSnapshotReq
     Ok(trial.into_catalogue())
 }
 
-/// On the meta leader.
+/// Serves `KeepPoint` on the meta leader: turns a recovery point into a snapshot.
 pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let (volume, command): (&VolumeRecord, Command) = keeping(&catalogue, &request)?;
     let gone: Status = gone(&request);
     purge::make_room(engine, &command).await;
     let outcome: Outcome = engine.meta.execute(&command).await?;
-    let kept: api::Snapshot = api::Snapshot {
+    let kept = api::Snapshot {
         name: request.name,
         ..create_snapshot::until_taken(engine, volume, outcome, gone).await?
     };

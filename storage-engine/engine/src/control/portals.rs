@@ -8,9 +8,9 @@ use futures::future::join_all;
 use crate::peers::portal;
 use crate::state::Engine;
 
-/// `GetPortal`.
+/// Serves `GetPortal`: this engine's iSCSI address, and its sessions for the volume.
 pub(super) fn own(engine: &Engine, group: GroupId) -> api::GetPortalReply {
-    let mut reply: api::GetPortalReply = api::GetPortalReply {
+    let mut reply = api::GetPortalReply {
         address: engine.addresses.iscsi.clone(),
         ..api::GetPortalReply::default()
     };
@@ -25,7 +25,7 @@ pub(super) fn own(engine: &Engine, group: GroupId) -> api::GetPortalReply {
     reply
 }
 
-/// What the engines of an export have answered, by name.
+/// The replies of an export's engines, by node name; `None` for an unreachable one.
 pub(super) struct Answers(Vec<(String, Option<api::GetPortalReply>)>);
 
 impl Answers {

@@ -1,8 +1,8 @@
 //! Serves `ReportProblems`. Every member of the meta group keeps the report, so that the next leader already has it.
 //!
-//! The engine that is asked first sends the report to the other members. A follower keeps it and then answers that it does not lead, as
-//! it does to any call for the leader. One of 0.1.0 only gives that answer. The caller gets the leader's answer alone, since a member that
-//! misses a report gets the next one.
+//! The engine that is asked first sends the report to the other members. A follower keeps it and then answers that it
+//! does not lead, as it does to any call for the leader. A follower of release 0.1.0 gives that answer without keeping
+//! it. The caller gets only the leader's answer, since a member that misses a report gets the next one.
 
 use std::sync::Arc;
 use std::time::Duration;

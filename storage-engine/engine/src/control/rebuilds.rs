@@ -7,9 +7,9 @@ use tonic::Status;
 use crate::peers::convert;
 use crate::state::Engine;
 
-/// On the meta leader.
+/// Serves `SetRebuilds` on the meta leader.
 pub(super) async fn set(engine: &Engine, asked: api::SetRebuildsRequest) -> Result<api::RebuildSettings, Status> {
-    let command: MaintenanceCommand = MaintenanceCommand::SetRebuilds {
+    let command = MaintenanceCommand::SetRebuilds {
         bytes_per_s: asked.bytes_per_s,
         is_paused: asked.paused,
     };

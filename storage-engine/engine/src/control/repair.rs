@@ -21,7 +21,7 @@ use crate::peers::{lookup, route, standing, volume_state};
 use crate::reconcile::repairs;
 use crate::state::Engine;
 
-/// How long another engine may take for its replica.
+/// How long another engine may take to repair its replica.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves `RepairVolume` on any engine.
@@ -77,7 +77,7 @@ async fn supply(
     let unreachable = || Status::unavailable(format!("node '{}' does not answer", catalogue.node_name(member.node)));
     let node = catalogue.nodes.get(&member.node).ok_or_else(unreachable)?;
     let mut client = engine.channels.client(&node.control_address)?;
-    let request: api::RepairVolumeRequest = api::RepairVolumeRequest {
+    let request = api::RepairVolumeRequest {
         replica_id: member.replica.get(),
         ..request.clone()
     };
@@ -94,7 +94,7 @@ async fn supply_here(
 ) -> Result<api::RepairVolumeReply, Status> {
     let cipher: Option<Arc<VolumeCipher>> = restore::cipher_of(&engine.keys, catalogue, volume).await?;
     let stored = |mut piece: api::RestoredPiece| {
-        // A backup keeps no zeros, but a lost block has a checksum, so they were written.
+        // A backup stores no zeros. A lost block has a checksum, though, so these zeros were really written.
         if piece.data.is_empty() {
             piece.data = vec![0; piece.blocks as usize * BLOCK_SIZE as usize];
         }

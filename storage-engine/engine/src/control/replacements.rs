@@ -29,10 +29,10 @@ use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, fates, observe, route};
 use crate::state::Engine;
 
-/// Volumes that a refusal names.
+/// The most volumes that a refusal names.
 const NAMED_MAX: usize = 3;
 
-/// On the meta leader: checks, commits the plan, and says how far it is.
+/// On the meta leader: checks the replacement, commits its plan, and reports its progress.
 pub(super) async fn replace(
     engine: &Arc<Engine>,
     request: &api::ReplaceDiskRequest,
@@ -49,7 +49,7 @@ pub(super) async fn replace(
         .map_err(|status| with_bin(&engine.meta.view(), old, status))
 }
 
-/// A refusal may be about a volume that the user has deleted.
+/// Adds a hint on the disk's volumes in the bin to a refusal, which may be about a volume that the user has deleted.
 fn with_bin(catalogue: &Catalogue, old: DiskId, status: Status) -> Status {
     let groups = convert::regions_of(catalogue, old)
         .into_iter()
@@ -121,7 +121,7 @@ fn refuse_crowding(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<()
     })
 }
 
-/// Cancels the disk's replacement, and says how far that had come; `None` if it has none.
+/// Cancels the disk's replacement, and returns its progress until then; `None` if there is no replacement.
 async fn cancel(engine: &Engine, old: DiskId) -> Result<Option<api::Replacement>, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let replaced = catalogue
@@ -138,7 +138,7 @@ async fn cancel(engine: &Engine, old: DiskId) -> Result<Option<api::Replacement>
     Ok(summed)
 }
 
-/// How far a replacement is.
+/// Serves `GetReplacement`: the progress of a disk's replacement.
 pub(super) async fn get(
     engine: &Arc<Engine>,
     request: &api::GetReplacementRequest,
@@ -183,7 +183,7 @@ async fn describe(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> R
     Ok(message)
 }
 
-/// Why a disk without members must be kept all the same.
+/// The reasons why a replaced disk must be kept although it has no replicas left.
 async fn last_copies(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> Vec<String> {
     let mut regions: Vec<DiskId> = convert::regions_of(catalogue, old);
     regions.retain(|region| catalogue.removed_from(*region).next().is_some());
@@ -230,7 +230,8 @@ fn item(
     }
 }
 
-/// Refuses what could not succeed now. `taken` sums up what goes to the new region, and `owed` is what unfinished work will write there.
+/// Refuses a replacement that could not succeed now. `taken` accumulates the bytes that go to the new region, and
+/// `owed` is what unfinished work will write there.
 async fn check(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -269,7 +270,7 @@ async fn check(
         )));
     }
     *taken += match &source {
-        // What is superseded on the old disk does not come along, nor its reserve.
+        // Only live data is copied: not the old disk's garbage, nor its reserve.
         Ok(disk) => disk.used_bytes,
         Err(_) => concerned.iter().map(|volume| survey.allocated(volume)).sum(),
     };
@@ -290,7 +291,7 @@ async fn check(
     Ok(())
 }
 
-/// A group without a majority changes no members, and may have lost what it acknowledged.
+/// Refuses volumes without a quorum. They cannot change their members, and may have lost acknowledged writes.
 fn check_majorities(catalogue: &Catalogue, volumes: &[&VolumeRecord], survey: &Survey) -> Result<(), Status> {
     let mut lacking = Vec::new();
     for volume in volumes {

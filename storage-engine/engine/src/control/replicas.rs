@@ -22,7 +22,7 @@ use crate::peers::route::refuse;
 use crate::peers::{lookup, pools, survey, volume_state};
 use crate::state::Engine;
 
-/// On the meta leader: plans it. The engines carry it out, and I/O goes on.
+/// Serves `SetReplicas` on the meta leader. It only commits the plan; the engines carry that out while I/O continues.
 pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) -> Result<api::Volume, Status> {
     let wanted = usize::try_from(request.replicas).unwrap_or(usize::MAX);
     check_replicas(wanted).map_err(refuse)?;
@@ -51,7 +51,8 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     volumes::after_change(engine, volume.group).await
 }
 
-/// Stores a count that the replicas which are being added would exceed, and cancels those. If they vote already, the planner removes them.
+/// Lowers the replica count, and cancels the replicas that are being added. If those vote already, the planner removes
+/// them.
 pub(super) async fn cancel_additions(engine: &Engine, group: &Group<'_>, count: usize) -> Result<(), Status> {
     let to: u32 = u32::try_from(count).unwrap_or(u32::MAX);
     let lower = PlacementCommand::SetCount {
@@ -133,7 +134,8 @@ fn require_quorum(seen: &Observation, group: &Group<'_>, name: &str) -> Result<(
     )))
 }
 
-/// To or from two replicas. That may take several steps, of which the planner takes all but the first.
+/// Changes the count to or from two replicas with a witness. That may take several steps, of which the planner takes
+/// all but the first.
 async fn change_with_witness(engine: &Arc<Engine>, request: &api::SetReplicasRequest) -> Result<(), Status> {
     let turn: Turn<'_> = turn(engine).await?;
     let (catalogue, seen, name, wanted) = (&*turn.catalogue, &turn.seen, &request.name, request.replicas as usize);
@@ -157,7 +159,8 @@ async fn change_with_witness(engine: &Arc<Engine>, request: &api::SetReplicasReq
     Ok(())
 }
 
-/// The replicas that can be missed best: first those that do not answer or are drained, last the one that serves whoever uses the volume.
+/// Chooses replicas to remove: first those that are unreachable or drained, and last the one on the node that uses the
+/// volume.
 async fn least_useful(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,

@@ -21,7 +21,7 @@ pub(super) async fn resize(engine: &Arc<Engine>, request: api::ResizeVolumeReque
     if size_bytes > volume.size_bytes && request.actor() != api::Actor::Cairn {
         refuse_standby(engine, &catalogue, volume).await?;
     }
-    // A standby has to follow its primary, or a failover would stop half way.
+    // The overcommit limit does not apply to a standby: it has to follow its primary, or a failover would stop halfway.
     let growth = |view: &Catalogue| {
         let volume: &VolumeRecord = view
             .volumes

@@ -29,15 +29,15 @@ use crate::peers::{route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// A worker that is silent for so long may be dead, and another one may take its place.
+/// A worker that sends nothing for this long may be dead, and another one may take its place.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// How long a step may take, with its repetitions.
+/// The timeout of one restore step, including its retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a worker is kept waiting if no client needs anything.
+/// How long a worker's request waits for a client to need a chunk.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// The pause before the core is asked again: little beside a request to a bucket.
+/// The pause before the core is asked again. It is short compared with a request to a bucket.
 const PAUSE: Duration = Duration::from_millis(4);
-/// Of a backup's name, and of what workers find it by.
+/// The longest name of a backup, and the longest locator by which workers find it.
 const TEXT_BYTES_MAX: usize = 1024;
 
 pub(super) type Replies = Pin<Box<dyn Stream<Item = Result<api::RestoreReply, Status>> + Send>>;
@@ -47,7 +47,7 @@ pub(super) fn first_deadline() -> BTreeMap<String, String> {
     [RESTORE_DUE.set(&(now_unix_s() + RESTORE_STALLED_AFTER_S))].into()
 }
 
-/// What a volume is restored from.
+/// Validates the backup that a creation request names as its source.
 pub(super) fn source(request: &api::CreateVolumeRequest) -> Result<Source, Status> {
     let (name, backup): (&String, &String) = (&request.source_snapshot, &request.source_backup);
     let is_plain =
@@ -63,7 +63,7 @@ pub(super) fn source(request: &api::CreateVolumeRequest) -> Result<Source, Statu
     })
 }
 
-/// The volumes that have a worker. This saves work; two workers would do no harm.
+/// The volumes that a worker is restoring. Excluding a second worker only saves work; it would do no harm.
 #[derive(Clone, Default)]
 pub(super) struct Restorers(Arc<Mutex<BTreeMap<GroupId, Weak<Session>>>>);
 
@@ -132,7 +132,8 @@ pub(super) async fn open(
     Ok(Box::pin(ReceiverStream::new(replies)))
 }
 
-/// A worker's progress counts only in the generation in which it was made. The core checks again when a range is completed.
+/// A worker's progress is valid only in the salvage generation in which it was made. The core checks again when a range
+/// is completed.
 fn check_generation(of_worker: Option<u32>, of_leader: u8) -> Result<(), Status> {
     match of_worker {
         _ if of_worker.unwrap_or(0) == u32::from(of_leader) => Ok(()),
@@ -150,7 +151,7 @@ async fn next(requests: &mut Streaming<api::RestoreRequest>) -> Result<api::Rest
         .ok_or_else(|| Status::unavailable("the worker stopped responding"))
 }
 
-/// What the volume's blocks are stored with, if it is encrypted.
+/// The cipher of the volume's blocks, if it is encrypted.
 pub(super) async fn cipher_of(
     keys: &Keyring,
     catalogue: &Catalogue,
@@ -161,7 +162,7 @@ pub(super) async fn cipher_of(
     opened.map(Some).map_err(|error| Status::unavailable(error.to_string()))
 }
 
-/// A piece of a backup as the volume stores it.
+/// Validates a piece of a backup, and encrypts it if the volume is encrypted.
 pub(super) fn stored(cipher: Option<&VolumeCipher>, piece: api::RestoredPiece) -> Result<Supplied, Status> {
     let (block, blocks, mut data): (u64, u32, Vec<u8>) = (piece.block, piece.blocks, piece.data);
     if block > LBA_END_MAX
@@ -232,7 +233,7 @@ impl Session {
     }
 }
 
-/// Repeats a step for as long as the leader's refusal may pass.
+/// Sends a restore step to the leading replica, and retries transient refusals until [`TIMEOUT`].
 pub(super) async fn ask_leader(
     thread: &Arc<dyn DiskThread>,
     group: GroupId,

@@ -32,7 +32,7 @@ use crate::peers::survey::{self, Survey};
 use crate::peers::{lookup, observe, on_leader, route, standing, volume_state};
 use crate::state::Engine;
 
-/// How long one page of a plan is worked on.
+/// How long the engine works on one page of a revert's plan before it replies.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
 pub(super) async fn plan(
@@ -50,7 +50,7 @@ pub(super) async fn plan(
         Found::Here(leader) => leader,
     };
     let (to, moment): points::Moment = points::choose(&leader, &asked.to, asked.unix_s).await?;
-    let mut plan: api::RevertPlan = api::RevertPlan {
+    let mut plan = api::RevertPlan {
         to: moment.name,
         unix_s: moment.unix_s,
         is_point: Point::of(to).is_some(),
@@ -64,9 +64,9 @@ pub(super) async fn plan(
     {
         (plan.to, plan.is_point) = (own.kept_name(), !own.is_kept);
     }
-    let begun: Instant = Instant::now();
+    let begun = Instant::now();
     loop {
-        let wanted: ChangesRequest = ChangesRequest {
+        let wanted = ChangesRequest {
             group: leader.volume.group,
             from: None,
             to,
@@ -106,7 +106,7 @@ async fn dry_run(engine: &Arc<Engine>, leader: &Leader, write_bytes: u64, keeps_
 /// Checks the volumes' states, and that their limits allow all the snapshots that the reverts add. The flag says whether a revert has
 /// yet to keep its target.
 async fn admit(engine: &Arc<Engine>, catalogue: &Catalogue, reverts: &[(&VolumeRecord, bool)]) -> Result<(), Status> {
-    let mut trial: Trial = Trial::new(catalogue);
+    let mut trial = Trial::new(catalogue);
     let needed: usize = reverts
         .iter()
         .map(|(_, keeps_target)| 1 + usize::from(*keeps_target))
@@ -115,7 +115,7 @@ async fn admit(engine: &Arc<Engine>, catalogue: &Catalogue, reverts: &[(&VolumeR
         volume_state::admit(engine, catalogue, &volume.name, Operation::Revert).await?;
         volume_state::check_reserve(catalogue, volume, 1 + usize::from(*keeps_target))?;
         for _ in 0..=u8::from(*keeps_target) {
-            let create: SnapshotCommand = SnapshotCommand::Create {
+            let create = SnapshotCommand::Create {
                 group: volume.group,
                 name: format!("trial-{}", uuid::Uuid::new_v4()),
                 created_unix_s: 0,
@@ -133,7 +133,6 @@ async fn admit(engine: &Arc<Engine>, catalogue: &Catalogue, reverts: &[(&VolumeR
     Ok(())
 }
 
-/// On the meta leader.
 pub(super) async fn admit_all(
     engine: &Arc<Engine>,
     request: api::AdmitRevertsRequest,
@@ -152,7 +151,8 @@ pub(super) async fn admit_all(
     Ok(api::AdmitRevertsReply {})
 }
 
-/// A reserved volume is reverted only for the request that has reserved it. That was admitted as a whole, so no quota stops it halfway.
+/// A reserved volume is reverted only for the request that has reserved it. That request was admitted for all its
+/// volumes, so it acts as Cairn, and no quota stops it halfway.
 fn actor_of(volume: &VolumeRecord, request: &api::RevertVolumeRequest) -> Result<api::Actor, Status> {
     match volume.policy.protection.reservation() {
         None => Ok(api::Actor::default()),
@@ -164,7 +164,8 @@ fn actor_of(volume: &VolumeRecord, request: &api::RevertVolumeRequest) -> Result
     }
 }
 
-/// A request that names an existing snapshot repeats the revert which began with it. That holds only while nobody can have written.
+/// A request whose undo snapshot exists is a retry of the revert that took it. It is admitted only if no client can
+/// have written since.
 async fn admit_repetition(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -194,7 +195,6 @@ async fn admit_repetition(
     Ok(())
 }
 
-/// On the meta leader.
 pub(super) async fn revert(
     engine: &Arc<Engine>,
     request: api::RevertVolumeRequest,
@@ -215,7 +215,7 @@ pub(super) async fn revert(
         if actor == api::Actor::Cairn {
             volume_state::check(engine, &catalogue, volume, Operation::Revert).await?;
         } else {
-            // A client only asks for the check before it keeps a point.
+            // An empty target asks only for the check, which a client does before it keeps a recovery point.
             admit(engine, &catalogue, &[(volume, request.to.is_empty())]).await?;
         }
         let turn: Turn<'_> = turn(engine).await?;
@@ -230,10 +230,11 @@ pub(super) async fn revert(
     }
     let target: SnapshotId = lookup::snapshot(&catalogue, volume, &request.to)?.id;
     if standing::is_kept(engine, &catalogue) {
-        // Only in a volume that has a standing does the revert's entry end the older connections.
+        // The revert's log entry ends older connections only if the volume's log has a `Standing`, so one is recorded
+        // first.
         standing::record(engine, volume, Standing::default()).await?;
     }
-    let command: UndoCommand = UndoCommand::Revert {
+    let command = UndoCommand::Revert {
         group: volume.group,
         target,
         name: request.undo_snapshot.clone(),
@@ -251,7 +252,7 @@ pub(super) async fn revert(
     progress(engine, undo).await
 }
 
-/// The attachment of a holder that is gone ends here.
+/// Refuses an attached volume. The attachment of a holder that is gone is ended instead.
 async fn require_detached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<Epoch, Status> {
     sharing::require_unshared(engine, volume).await?;
     match attach::hand(engine, volume, AttachmentChange::detach(false)).await {
@@ -267,7 +268,7 @@ async fn require_detached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &
     }
 }
 
-/// On the meta leader: of the revert that began with this snapshot.
+/// On the meta leader: the progress of the revert whose undo snapshot the request names.
 pub(super) async fn progress(
     engine: &Arc<Engine>,
     request: api::GetSnapshotRequest,
@@ -290,11 +291,12 @@ pub(super) async fn progress(
         .snapshot_by_name(volume.group, &request.name)
         .filter(is_undo)
         .ok_or_else(ended)?;
-    let mut progress: api::RevertProgress = api::RevertProgress {
+    let mut progress = api::RevertProgress {
         size_bytes: volume.size_bytes,
         ..api::RevertProgress::default()
     };
-    // A salvage gives the snapshot's index to another entry, unless the survivor has it. That is known when the salvage has ended.
+    // After a salvage the snapshot's log index may belong to another entry, unless the survivor had the snapshot. That
+    // is only known once the salvage has ended.
     let is_current = |leader: &api::ReplicaStatus| {
         let changes = catalogue.volumes.get(&volume.group).map(|now| &now.member_changes);
         changes.is_some_and(|own| !own.is_salvaging() && own.generation() == generation_of(leader.epoch))
@@ -316,7 +318,8 @@ pub(super) async fn progress(
     Ok(progress)
 }
 
-/// The catalogue records it first, so that nobody who waits for the revert takes its end for a success.
+/// Serves `CancelRevert`. The catalogue records the cancellation first, so that no waiting client mistakes the revert's
+/// end for a success.
 pub(super) async fn cancel(
     engine: &Arc<Engine>,
     request: Request<api::CancelRevertRequest>,

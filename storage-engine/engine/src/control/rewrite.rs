@@ -17,7 +17,7 @@ use crate::clock::now_unix_s;
 use crate::peers::{lookup, standing, volume_state};
 use crate::state::Engine;
 
-/// Enough for several failovers in a day.
+/// The most gaps in a volume's history that are recorded separately: enough for several failovers in a day.
 const GAPS_MAX: usize = 8;
 
 /// Ends the volume's connections, and its export or shared attachments, whose clients would return with stale caches. Then records the rewrite.
@@ -40,7 +40,7 @@ pub(super) async fn begin(engine: &Arc<Engine>, name: &str) -> Result<(), Status
     } else if volume.sharing.is_active() {
         sharing::commit(engine, volume.group, SharingChange::Detach(None)).await?;
     }
-    let change: Protection = Protection {
+    let change = Protection {
         rewrite: Some(record(&catalogue, volume, now_unix_s())),
         ..Protection::default()
     };
@@ -58,17 +58,18 @@ async fn end_connections(engine: &Engine, volume: &VolumeRecord) -> Result<(), S
     if !account.is_rewriting {
         return Ok(());
     }
-    let bounds: Standing = Standing {
+    let bounds = Standing {
         rewritten_at: account.epoch,
         ..Standing::default()
     };
     standing::record(engine, volume, bounds).await
 }
 
-/// The new gap begins with the last round, after which the other cluster's clients may have written.
+/// The volume's record of rewrites, with a new gap in its history. The gap begins at the last round, after which the
+/// other cluster's clients may have written.
 fn record(catalogue: &Catalogue, volume: &VolumeRecord, now: u64) -> Rewrite {
     let earlier: Rewrite = volume.policy.protection.rewrite.clone().unwrap_or_default();
-    let gap: Gap = Gap {
+    let gap = Gap {
         from_unix_s: catalogue.last_round(volume.group).map_or(0, |own| own.created_unix_s),
         until_unix_s: now,
     };
@@ -81,7 +82,8 @@ fn record(catalogue: &Catalogue, volume: &VolumeRecord, now: u64) -> Rewrite {
     }
 }
 
-/// Joins the two closest gaps if there are too many. That only refuses more, and the long times as a primary stay between them.
+/// Adds a gap, and merges the two closest ones if there are too many. Merging only refuses more reverts, and keeps the
+/// long periods in which the volume was a primary.
 fn with_gap(mut gaps: Vec<Gap>, new: Gap) -> Vec<Gap> {
     gaps.retain(|gap| gap.until_unix_s + POINTS_S >= new.until_unix_s);
     gaps.push(new);

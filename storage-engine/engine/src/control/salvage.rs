@@ -28,10 +28,10 @@ use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, lookup, route, volume_state};
 use crate::state::Engine;
 
-/// How long the survivor's disk, or the new meta group, may take.
+/// How long a salvage waits for the surviving replica's disk, or for the new meta group.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// On the meta leader.
+/// Serves `SalvageVolume` on the meta leader.
 pub(super) async fn volume(
     engine: &Arc<Engine>,
     request: api::SalvageVolumeRequest,
@@ -49,7 +49,7 @@ pub(super) async fn volume(
     let survivor: Member = chosen.member;
     let mut consequences: Vec<String> = salvage::consequences(&catalogue, volume, &found, chosen);
     consequences.extend(further_consequences(engine, &catalogue, volume, survivor).await);
-    let mut reply: api::SalvageReply = api::SalvageReply {
+    let mut reply = api::SalvageReply {
         node: catalogue.node_name(survivor.node),
         consequences,
         done: request.confirmed,
@@ -100,8 +100,8 @@ async fn replicas_left(
     let mut found: Vec<Remains> = Vec::new();
     for asked in std::iter::once(volume).chain(salvage::sources(catalogue, volume)) {
         let nodes = holders.iter().filter_map(|node| catalogue.nodes.get(node));
-        let question: api::GetRemainsRequest = api::GetRemainsRequest {
-            // It tells the replicas of another salvage from those of this one.
+        let question = api::GetRemainsRequest {
+            // The catalogue distinguishes the replicas of another salvage of the cluster from those of this one.
             with_catalogue: true,
             with_replicas: true,
             volume_id: asked.group.get(),
@@ -186,7 +186,8 @@ async fn further_consequences(
     told
 }
 
-/// The survivor keeps a holder that rewrites the volume, whatever has become of that on the other replicas.
+/// A warning if the survivor is held by a copy or a revert. It keeps that holder, whatever happened later on the other
+/// replicas.
 fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: Holder, node: &str) -> Option<String> {
     if matches!(holder.kind(), HolderKind::Standby(_)) {
         return Some(format!(
@@ -208,7 +209,7 @@ fn unfinished_rewrite(catalogue: &Catalogue, volume: &VolumeRecord, holder: Hold
 /// Deletes snapshots that the survivor lacks, also those that clones need.
 async fn lose_snapshots(engine: &Arc<Engine>, group: GroupId, lost: Vec<SnapshotId>) -> Result<(), Status> {
     for snapshot in lost {
-        let command: SnapshotCommand = SnapshotCommand::Lose { group, snapshot };
+        let command = SnapshotCommand::Lose { group, snapshot };
         engine.meta.execute(&Command::Snapshot(command)).await?;
     }
     Ok(())
@@ -222,7 +223,7 @@ fn unfinished(catalogue: &Catalogue, group: GroupId) -> impl Iterator<Item = &Sn
     })
 }
 
-/// Has the survivor's engine do what the catalogue has begun.
+/// Asks the survivor's engine to carry out the salvage that the catalogue has recorded.
 async fn salvage_on_survivor(engine: &Arc<Engine>, group: GroupId, survivor: Member) -> Result<Remains, Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let order: Option<Salvage> = view
@@ -255,7 +256,7 @@ async fn salvage_on_survivor(engine: &Arc<Engine>, group: GroupId, survivor: Mem
     codec::decode_remains(&reply.replica).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// On the survivor's engine.
+/// Serves `SalvageReplica` on the survivor's engine: makes that replica its group's only member.
 pub(super) async fn replica(
     engine: &Engine,
     request: &api::SalvageReplicaRequest,
@@ -296,7 +297,8 @@ pub(super) async fn replica(
     })
 }
 
-/// On any engine. It passes the request on to the one with the lowest id, so that two requests at once have one founder.
+/// Serves `SalvageCluster` on any engine. The request goes to the reachable engine with the lowest id, so that
+/// concurrent requests found only one new meta group.
 pub(super) async fn cluster(
     engine: &Arc<Engine>,
     request: Request<api::SalvageClusterRequest>,
@@ -354,7 +356,8 @@ pub(super) async fn cluster(
     Ok(reply)
 }
 
-/// Asks every node that any copy of the catalogue names. The copies of `others` count, and of whoever has called this engine.
+/// Finds the newest copy of the catalogue and the remaining replicas, by asking every node that any copy names. The
+/// copies of the engines at `others` count too, as do those of engines that have called this one.
 async fn what_is_left(engine: &Arc<Engine>, others: &[String]) -> Result<(Catalogue, Left), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let is_unknown = |address: &String| view.nodes.values().all(|node| node.control_address != *address);

@@ -53,7 +53,8 @@ pub(super) async fn clear_if_whole(engine: &Arc<Engine>, group: GroupId, survivo
     label(engine, group, labels).await
 }
 
-/// A deleted volume takes no label, and is salvaged all the same.
+/// Sets the labels. A refusal for the volume's state is only logged: a deleted volume takes no label, but can be
+/// salvaged.
 async fn label(engine: &Engine, group: GroupId, labels: BTreeMap<String, String>) -> Result<(), Status> {
     match update::label(engine, group, labels).await {
         Err(status)

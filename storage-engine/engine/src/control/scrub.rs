@@ -16,7 +16,7 @@ use crate::state::Engine;
 
 /// How long a disk's thread may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the pass before a stop may delay it, and how often its end is looked for.
+/// How long the scrub pass before a shutdown may delay it, and how often that pass is polled.
 const BEFORE_STOP_MAX: Duration = Duration::from_secs(2);
 const BEFORE_STOP_POLL: Duration = Duration::from_millis(10);
 
@@ -64,7 +64,7 @@ pub(super) async fn scrub(
     }
 }
 
-/// The volumes whose replicas on the disk list lost blocks, whoever has found them.
+/// The volumes whose replicas on the disk have lost blocks, whether or not a scrub found them.
 async fn lost_volumes(engine: &Engine, disk: DiskId) -> Vec<String> {
     let (groups, view) = (survey::local_groups(engine, None).await, engine.meta.view());
     let lost = groups
@@ -87,7 +87,7 @@ fn differing_volumes(view: &Catalogue, disk: DiskId) -> Vec<api::DifferingVolume
         .collect()
 }
 
-/// Of a disk's regions. Its pass goes on while any of theirs does.
+/// Sums up the scrubs of a disk's regions. The disk's pass is running while that of any region is.
 fn summed(regions: &[api::Scrub]) -> Option<api::Scrub> {
     let add = |sum: api::ScrubPass, more: api::ScrubPass| api::ScrubPass {
         blocks: sum.blocks + more.blocks,
@@ -122,7 +122,8 @@ fn action(request: &api::ScrubDiskRequest, regions: u64) -> Result<Option<ScrubR
     }
 }
 
-/// Has a disk rewrite the unreadable blocks that its next start would meet, while it still serves. Its thread does the rest when it stops.
+/// Before a shutdown, makes a disk rewrite the unreadable blocks that its next start would read, while it still serves.
+/// Its thread does the rest when it stops.
 pub(crate) async fn before_stop(thread: &Arc<dyn DiskThread>) {
     let pass = async {
         let mut request: Option<ScrubRequest> = Some(ScrubRequest::BeforeStop);

@@ -32,24 +32,25 @@ use super::tunnel::Tunnelled;
 use super::update;
 use crate::state::Engine;
 
-/// Long enough for an election.
+/// The timeout for reading the volume, which allows for a leader election.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// What is read at each place. It reaches the superblock of Btrfs, which has the latest among common filesystems.
+/// The bytes read at each probed offset. They reach the superblock of Btrfs, which is the furthest in among common
+/// filesystems.
 const WINDOW_BYTES: u64 = 68 << 10;
-/// The setting `sector-size` that matches a target's.
+/// The sector size of every iSCSI target, in bytes.
 const SERVED: u32 = 512;
 const FLAG: &str = "--ignore-sector-size (iscsi.ignoreSectorSize in a Volume)";
 
 /// What a volume's first bytes say about its sectors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Layout {
-    /// They have 4096 bytes.
+    /// The content needs 4096-byte sectors.
     Large,
     /// It has an MBR, whose first partition begins at this sector.
     Mbr(u64),
-    /// They have 512 bytes, or nothing is there yet.
+    /// The content is for 512-byte sectors, or the volume is blank.
     Small,
-    /// Nothing speaks for either size.
+    /// The content does not reveal a sector size.
     Other,
 }
 
@@ -94,7 +95,7 @@ pub(super) fn unknown_while_asleep(volume: &str) -> Status {
 
 async fn read_layout(listener: &mpsc::Sender<Tunnelled>, volume: &str) -> io::Result<Layout> {
     let (mut stream, socket) = UnixStream::pair()?;
-    let connection: Tunnelled = Tunnelled {
+    let connection = Tunnelled {
         socket,
         machine: Machine::Own,
     };
@@ -126,7 +127,7 @@ async fn has_data(stream: &mut UnixStream, offset: u64, size_bytes: u64) -> io::
 }
 
 async fn read(stream: &mut UnixStream, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-    let request: Request = Request {
+    let request = Request {
         flags: 0,
         command: command::READ,
         cookie: 0,

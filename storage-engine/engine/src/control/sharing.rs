@@ -47,7 +47,7 @@ pub(super) async fn acquire(
     taken
 }
 
-/// If the term has ended meanwhile, neither a refusal nor a grant for it counts.
+/// Fails if the sharing term has ended meanwhile, since neither a refusal nor a grant for it is valid then.
 async fn require_term(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result<(), Status> {
     let current: VolumeRecord = by_id(&*engine.meta.barrier().await?, volume.group)?;
     if current.sharing.term == volume.sharing.term {
@@ -74,7 +74,7 @@ pub(super) async fn require_unshared(engine: &Arc<Engine>, volume: &VolumeRecord
 /// Returns once no writer of an earlier term can change the volume.
 pub(super) async fn fence(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result<u64, Status> {
     match hand(engine, volume, volume.sharing.fence()).await {
-        // None of them has it.
+        // No writer of an earlier term holds the volume.
         Err(refusal) if refusal.code() == Code::FailedPrecondition => Ok(0),
         fenced => fenced.map(Epoch::get),
     }
@@ -100,11 +100,11 @@ pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeReques
     if let Some(own) = own.filter(|own| instead_of == 0 && own.generation > generation) {
         return Err(attachment::outdated(&request, own.generation));
     }
-    let client: Sharer = Sharer {
+    let client = Sharer {
         name: request.client.clone(),
         generation,
     };
-    let undo: SharingChange = SharingChange::Detach(Some(client.clone()));
+    let undo = SharingChange::Detach(Some(client.clone()));
     let volume: VolumeRecord = commit(engine, before.group, SharingChange::Attach { client, instead_of }).await?;
     let epoch: u64 = match instead_of {
         0 => acquire(engine, &volume, Some(undo)).await?.get(),
@@ -139,7 +139,7 @@ pub(super) async fn read(engine: &Arc<Engine>, request: api::AttachVolumeRequest
             )));
         }
     }
-    let client: Sharer = Sharer {
+    let client = Sharer {
         name: request.client,
         generation: request.generation,
     };
@@ -192,7 +192,7 @@ async fn withdraw(engine: &Arc<Engine>, request: api::DetachVolumeRequest) -> Re
         volume = commit(engine, volume.group, SharingChange::Detach(client)).await?;
     }
     let epoch: u64 = match fence(engine, &volume).await? {
-        // An ordinary client may still have it.
+        // A client with an exclusive attachment may still hold the volume.
         0 => {
             require_term(engine, &volume).await?;
             attachment::detach(engine, &volume, &request).await?
@@ -211,14 +211,14 @@ async fn end_readers(engine: &Engine, volume: &VolumeRecord, epoch: u64) -> Resu
     if !standing::is_kept(engine, &engine.meta.view()) {
         return Ok(());
     }
-    let bounds: Standing = Standing {
+    let bounds = Standing {
         rewritten_at: Epoch(epoch),
         ..Standing::default()
     };
     standing::record(engine, volume, bounds).await
 }
 
-/// The reply to `client`, unless another change has overtaken its own.
+/// The reply that grants `client` the writer's role, unless a later change has given that to another client.
 pub(super) fn granted(volume: &VolumeRecord, client: &Sharer) -> Result<api::TakeOverReply, Status> {
     match volume.sharing.writer.as_ref() == Some(client) {
         true => Ok(api::TakeOverReply {
@@ -232,9 +232,9 @@ pub(super) fn granted(volume: &VolumeRecord, client: &Sharer) -> Result<api::Tak
     }
 }
 
-/// What a gateway is told once a takeover was granted. This engine's copy of the catalogue may not have it yet.
+/// The command that tells a gateway of a granted takeover, which this engine's copy of the catalogue may not have yet.
 pub(crate) fn update(volume: &VolumeRecord, writer: Sharer, term: u64) -> CoreCommand {
-    let sharing: Sharing = Sharing {
+    let sharing = Sharing {
         term,
         writer: Some(writer),
         ..Sharing::default()

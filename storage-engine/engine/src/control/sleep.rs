@@ -1,4 +1,5 @@
-//! Puts volumes to sleep in a backup, and wakes them. `docs/internals/sleep.md` has the argument.
+//! Archives idle volumes in a backup (sleep), and recalls them (wake). `docs/internals/sleep.md` has the safety
+//! argument.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ fn has_history(points: &[api::RecoveryPoint]) -> bool {
     points.len() > 1 || points.iter().any(|point| point.outdated || point.kept_bytes > 0)
 }
 
-/// Only the volume's leader knows them. Those of a volume whose points were turned off are about to be dropped, and are left out.
+/// Fetches the volume's recovery points from its leader. If points were turned off, they are about to be dropped, and
+/// none are returned.
 async fn points(
     engine: &Engine,
     catalogue: &Catalogue,
@@ -51,7 +53,7 @@ async fn points(
         .nodes
         .get(&leader)
         .ok_or_else(|| Status::unavailable(format!("volume '{}' has no leader now", volume.name)))?;
-    let request: api::GetVolumeRequest = api::GetVolumeRequest {
+    let request = api::GetVolumeRequest {
         name: volume.name.clone(),
     };
     let mut client: Client = engine.channels.client(&node.control_address)?;
@@ -59,7 +61,7 @@ async fn points(
     Ok(reply.map_err(route::relayed)?.into_inner().points)
 }
 
-/// What a worker needs to put it to sleep now.
+/// Checks that the volume can sleep now, and returns the worker's order together with the attachment epoch.
 async fn order(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -69,7 +71,7 @@ async fn order(
     let text = |why: &str| format!("volume '{}' cannot sleep, since {why}", volume.name);
     let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
     volume_state::of(catalogue, volume, &seen).admit(Operation::Sleep, &volume.name)?;
-    // The catalogue would blame their snapshots, which no user can see or delete.
+    // The catalogue's own refusal would name the clones' hidden snapshots, which no user can see or delete.
     let is_for_clones =
         |own: &SnapshotRecord| own.hidden && own.binned.is_none() && own.phase != SnapshotPhase::Deleting;
     if catalogue.snapshots_of(volume.group).any(is_for_clones) {
@@ -97,7 +99,8 @@ async fn order(
         )));
     }
     super::differences::refuse(volume)?;
-    // Sleep drops the checksums by which they could be repaired, and the replicas that list them. Losses in snapshots do not count: only backups have any here, and sleep deletes those.
+    // Sleep would drop the checksums by which lost blocks can be repaired, and the replicas that list them. Losses in
+    // snapshots do not count: only backups have snapshots here, and sleep deletes those.
     if status
         .lost
         .as_ref()
@@ -113,7 +116,7 @@ async fn order(
             volume.name
         ))));
     }
-    let order: api::SleepOrder = api::SleepOrder {
+    let order = api::SleepOrder {
         volume: volume.name.clone(),
         volume_id: volume.group.get(),
         target: volume.policy.terms.sleep_target.clone(),
@@ -147,7 +150,7 @@ async fn due(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::SleepOrder
     if volumes.is_empty() {
         return orders;
     }
-    // Those that keep failing must not hide the others.
+    // The order is random, so that volumes which keep failing do not starve the others.
     volumes.sort_by_cached_key(|_| uuid::Uuid::new_v4());
     let traffic: ClusterTraffic = ClusterTraffic::gather(engine).await;
     for volume in volumes.into_iter().filter(|_| traffic.has_all_engines).take(ORDERS_MAX) {
@@ -161,7 +164,8 @@ async fn due(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::SleepOrder
     orders
 }
 
-/// Epochs are read first, and the catalogue afterwards: an attempt that begins later finds the higher epoch, and fails.
+/// Those of `backups` that no volume sleeps in or can still sleep in. Epochs are read before the catalogue, so an
+/// attempt to sleep that begins later finds the higher epoch, and fails.
 async fn obsolete(engine: &Arc<Engine>, before: &Catalogue, backups: Vec<String>) -> Result<Vec<String>, Status> {
     let mut outdated: Vec<(GroupId, String)> = Vec::new();
     for name in backups {
@@ -339,7 +343,7 @@ async fn begin_waking(engine: &Arc<Engine>, group: GroupId) -> Result<(), Status
 }
 
 async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Result<api::Volume, Status> {
-    // An attempt that is under way takes a moment.
+    // Wait for a running attempt to put a volume to sleep, which is brief.
     drop(engine.planning.lock_sleeping().await);
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
@@ -383,7 +387,7 @@ pub(super) async fn wake(
     ))
 }
 
-/// Before a client gets a volume: wakes it if it sleeps or is about to, and then returns its number.
+/// Wakes a volume that sleeps or is falling asleep, before a client uses it. Returns its id if it had to be woken.
 pub(crate) async fn wake_for_use(
     engine: &Arc<Engine>,
     name: &str,
@@ -399,12 +403,12 @@ pub(crate) async fn wake_for_use(
     Ok(Some(GroupId(wake(engine, request).await?.get_ref().volume_id)))
 }
 
-/// A catalogue in which a volume of that name is awake, if there is one.
+/// Wakes the volume of this name if necessary, and returns a catalogue in which it is awake.
 pub(super) async fn catalogue_for_use(engine: &Arc<Engine>, name: &str) -> Result<Arc<Catalogue>, Status> {
     awake(engine, name, standing::catalogue_for(engine, name).await?).await
 }
 
-/// The same, starting from a catalogue that is right about the name.
+/// Like [`catalogue_for_use`], given a catalogue that is known to be current for this name.
 pub(super) async fn awake(engine: &Arc<Engine>, name: &str, known: Arc<Catalogue>) -> Result<Arc<Catalogue>, Status> {
     match wake_for_use(engine, name, &known).await? {
         Some(_) => route::current_catalogue(engine).await,

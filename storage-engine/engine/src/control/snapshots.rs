@@ -22,13 +22,13 @@ use crate::state::Engine;
 /// How long a deletion waits for the snapshot to disappear from the catalogue.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether there is that volume, and its snapshot if one is named.
+/// Whether the volume exists, and also its snapshot if `name` is not empty.
 fn has(catalogue: &Catalogue, volume: &str, name: &str) -> bool {
     let volume: Option<&VolumeRecord> = catalogue.volume_or_kept(volume);
     volume.is_some_and(|volume| name.is_empty() || catalogue.snapshot_by_name(volume.group, name).is_some())
 }
 
-/// The snapshots of one volume, or of all, with what they take.
+/// Lists the snapshots of one volume or of all, with the space that they use.
 pub(super) async fn list(
     engine: &Arc<Engine>,
     request: &api::ListSnapshotsRequest,
@@ -64,7 +64,7 @@ pub(super) async fn list(
         .collect())
 }
 
-/// One snapshot with what it takes.
+/// Describes one snapshot, with the space that it uses.
 pub(super) async fn get(engine: &Arc<Engine>, request: &api::GetSnapshotRequest) -> Result<api::Snapshot, Status> {
     route::require_cluster(engine)?;
     let catalogue = route::catalogue_with(engine, |known| has(known, &request.volume, &request.name)).await?;
@@ -76,7 +76,7 @@ pub(super) async fn get(engine: &Arc<Engine>, request: &api::GetSnapshotRequest)
     Ok(convert::snapshot(&catalogue, volume, snapshot, &space))
 }
 
-/// On the meta leader: marks it, and waits a little for it to go.
+/// On the meta leader: deletes the snapshot or moves it to the bin, and waits briefly for it to disappear.
 pub(super) async fn delete(
     engine: &Arc<Engine>,
     request: api::DeleteSnapshotRequest,
@@ -120,7 +120,7 @@ pub(super) async fn delete(
     engine.meta.execute(&command).await?;
     let deadline = Instant::now() + TIMEOUT;
     standing::record_change(engine, &catalogue, group).await;
-    // One that clones need is hidden, and goes when they are whole.
+    // A snapshot that clones need is only hidden, and is dropped once they are flattened.
     let is_there = |view: &Catalogue| {
         view.snapshot_by_name(group, &request.name)
             .is_some_and(|own| own.id == snapshot)
@@ -142,7 +142,8 @@ pub(super) async fn delete(
     })
 }
 
-/// A snapshot that is not taken yet has nothing to lose, and one that loses its worker's name stays under the other.
+/// Refuses a deletion that could not be undone. An unfinished snapshot has nothing to lose, and one that only loses its
+/// worker's name stays under its other name.
 fn refuse_loss(record: &SnapshotRecord, is_second_name: bool, binned: Option<Binned>) -> Result<(), Status> {
     if is_second_name {
         return Err(bin::irreversible(&format!(
@@ -158,7 +159,7 @@ fn refuse_loss(record: &SnapshotRecord, is_second_name: bool, binned: Option<Bin
     Ok(())
 }
 
-/// What whoever has deleted a snapshot has to know.
+/// The warning for deleting the snapshot that preserves the versions of differing replicas; empty for any other.
 fn warning(catalogue: &Catalogue, volume: &VolumeRecord, record: &SnapshotRecord) -> String {
     if catalogue.versions_snapshot(volume) != Some(record) {
         return String::new();
@@ -169,7 +170,8 @@ fn warning(catalogue: &Catalogue, volume: &VolumeRecord, record: &SnapshotRecord
     )
 }
 
-/// What the leader says that each snapshot takes. The last one of a deleted volume keeps all that the volume has, and frees it when it goes.
+/// The space of each snapshot, as the volume's leader reports it. The last snapshot of a deleted volume is charged with
+/// all of the volume's data, which its deletion frees.
 fn space_of(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -> Space {
     let Some((_, leader)) = survey::leader_of(volume, survey) else {
         return Space::new();

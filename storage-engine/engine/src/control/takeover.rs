@@ -14,7 +14,7 @@ use super::sharing::{by_id, commit, granted, update};
 use crate::peers::{on_leader, route};
 use crate::state::Engine;
 
-/// `TakeOver`, on the meta leader wherever that is.
+/// Serves `TakeOver` on any engine, by routing it to the meta leader.
 pub(crate) async fn take_over(
     engine: &Arc<Engine>,
     request: Request<api::TakeOverRequest>,
@@ -24,7 +24,7 @@ pub(crate) async fn take_over(
 
 async fn grant(engine: &Arc<Engine>, request: api::TakeOverRequest) -> Result<api::TakeOverReply, Status> {
     let group: GroupId = GroupId(request.volume_id);
-    let client: Sharer = Sharer {
+    let client = Sharer {
         name: request.client,
         generation: request.generation,
     };
@@ -37,18 +37,19 @@ async fn grant(engine: &Arc<Engine>, request: api::TakeOverRequest) -> Result<ap
     )
 }
 
-/// Answers a gateway that holds a client's writes. Without a quorum there is no answer, and it asks again.
+/// Decides a takeover for a gateway that has paused a client's writes. Without a quorum it gets no answer, and asks
+/// again.
 pub(crate) async fn answer_gateway(engine: &Arc<Engine>, disk: DiskId, group: GroupId, client: ClientId) -> Option<()> {
     let volume: VolumeRecord = match by_id(&engine.meta.view(), group) {
         Ok(volume) if volume.sharing.client(client).is_some() => volume,
         _ => by_id(&*route::current_catalogue(engine).await.ok()?, group).ok()?,
     };
     let thread = engine.disks.thread_of(disk)?;
-    let mut error: BlockError = BlockError::Fenced {
+    let mut error = BlockError::Fenced {
         current: volume.sharing.term,
     };
     if let Some(sharer) = volume.sharing.client(client) {
-        let request: api::TakeOverRequest = api::TakeOverRequest {
+        let request = api::TakeOverRequest {
             volume_id: group.get(),
             client: sharer.name.clone(),
             generation: sharer.generation,

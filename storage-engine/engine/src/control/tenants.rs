@@ -52,7 +52,8 @@ async fn survey_snapshots(engine: &Arc<Engine>, catalogue: &Catalogue, only: Opt
     survey::survey_snapshots_of(engine, catalogue, &volumes).await
 }
 
-/// What only the tenant's own snapshots keep on one replica, by the leader's word or else by the last sample.
+/// The bytes that only the tenant's snapshots keep on one replica, from the leader's report or else from the last usage
+/// sample.
 fn snapshot_bytes(catalogue: &Catalogue, volume: &VolumeRecord, seen: Option<&Survey>) -> Option<u64> {
     has_snapshots(catalogue, volume).then_some(())?;
     let (stored, kept): (u64, u64) = match seen.and_then(|seen| survey::leader_of(volume, seen)) {
@@ -128,7 +129,7 @@ pub(super) async fn list(
     })
 }
 
-/// Refuses new snapshots of a tenant whose snapshots keep too much.
+/// Refuses new snapshots for a tenant that has reached its quota of snapshot space.
 pub(super) async fn admit_snapshots(engine: &Arc<Engine>, volumes: &[String], name: &str) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     if view.accounts.quotas.is_empty() || Owner::of(name).is_worker() {

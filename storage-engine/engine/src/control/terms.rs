@@ -1,4 +1,5 @@
-//! Checks a volume's terms, and finds those of a new one. All of it runs on the meta leader.
+//! Checks a volume's terms (tenant, zones, locality and idle policies), and finds those of a new volume. All of it runs
+//! on the meta leader.
 
 use cairn_api::ids::GroupId;
 use cairn_api::spec::VolumeSpec;
@@ -49,7 +50,8 @@ pub(super) fn of_creation(
     Ok(terms)
 }
 
-/// Refuses a creation that has found a volume with other terms. One without any may have been stored by an older build.
+/// Refuses a repeated creation whose existing volume has other terms. A volume without any is accepted, since an older
+/// build may have stored it.
 pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &Terms) -> Result<(), Status> {
     match catalogue.volumes.get(&group) {
         Some(volume)

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::state::Engine;
 
-/// For how long a token counts unless that is said, and at most.
+/// The default and the longest validity of a join token, in seconds.
 const VALID_S: u32 = 3600;
 const VALID_S_MAX: u32 = 7 * 24 * 3600;
 

@@ -15,17 +15,17 @@ use tonic::{Request, Status, Streaming};
 use crate::config::NbdConfig;
 use crate::tasks::spawn_boxed;
 
-/// What the engine sends.
+/// The stream of bytes from the engine to the tunnel's caller.
 pub(super) type Outgoing = Pin<Box<dyn Stream<Item = Result<NbdBytes, Status>> + Send>>;
 
-/// An NBD connection that has come as a call.
+/// An NBD connection that is tunnelled through a gRPC call.
 pub struct Tunnelled {
     pub(crate) socket: UnixStream,
-    /// The caller's.
+    /// The machine that the call came from.
     pub(crate) machine: Machine,
 }
 
-/// Makes a connection of the call, and gives it to `listener`.
+/// Serves `OpenNbd`: connects the call to a socket, and passes that to the NBD `listener`.
 pub(super) async fn open(
     config: &NbdConfig,
     listener: &mpsc::Sender<Tunnelled>,
@@ -51,11 +51,11 @@ pub(super) async fn open(
 pub struct Forwarded {
     pub(crate) login: Established,
     pub(crate) socket: UnixStream,
-    /// Gets whether it is served, or why not.
+    /// Receives whether this engine serves the session, or the reason why not.
     pub(crate) verdict: oneshot::Sender<Result<(), Status>>,
 }
 
-/// Makes a session of the call, and gives it to `listener`.
+/// Serves `ForwardIscsi`: connects the call to a socket, and passes that to the iSCSI `listener`.
 pub(super) async fn open_iscsi(
     listener: &mpsc::Sender<Forwarded>,
     mut incoming: Streaming<NbdBytes>,
@@ -66,7 +66,7 @@ pub(super) async fn open_iscsi(
         .and_then(|first| Established::decode(&first.data));
     let login: Established = first.ok_or_else(|| Status::invalid_argument("the first message describes no login"))?;
     let ((near, socket), (verdict, answer)) = (UnixStream::pair()?, oneshot::channel());
-    // If it is not taken, the sender of its verdict is dropped.
+    // If no listener takes the session, the sender of its verdict is dropped, which fails the wait below.
     drop(listener.send(Forwarded { login, socket, verdict }).await);
     answer
         .await
@@ -80,7 +80,8 @@ fn connect(socket: UnixStream, incoming: Streaming<NbdBytes>) -> Outgoing {
     Box::pin(tunnel::messages(reading).map(Ok))
 }
 
-/// A control API that is open to a whole network does not open the data to it. Callers of the unix socket are no `peer`.
+/// Whether a caller may read and write volumes. Opening the control API to a network does not open the data to it.
+/// `peer` is `None` for callers of the Unix socket.
 fn may_have_data(peer: Option<&Peer>, is_nbd_open: bool) -> bool {
     peer.is_none_or(|peer| peer.identity.is_some() || is_nbd_open && peer.address.ip().to_canonical().is_loopback())
 }

@@ -91,7 +91,7 @@ async fn apply(
     if standby_token.is_some() {
         inheritance::check_standby(&engine.config, &catalogue, volume, change)?;
     }
-    let update: Update = Update::new(volume.group, &volume.policy.terms, change);
+    let update = Update::new(volume.group, &volume.policy.terms, change);
     let mut zone_turn: Option<Turn<'_>> = None;
     if let Some((old, new)) = &update.terms {
         terms::check_new(&engine.config, &catalogue, old, new)?;
@@ -122,7 +122,8 @@ async fn apply(
     volumes::after_change(engine, volume.group).await
 }
 
-/// Keeps a worker that was paused from giving a promoted volume the settings of an old round.
+/// Checks that a copy's worker still holds the standby, so that a paused worker cannot give a promoted volume the
+/// settings of an old round.
 async fn confirm_worker(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,

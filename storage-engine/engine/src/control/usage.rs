@@ -75,7 +75,7 @@ pub(super) async fn report_backups(
             },
         )
     };
-    let report: BackupReport = BackupReport {
+    let report = BackupReport {
         repository: request.repository,
         first: request.first,
         last: request.last,

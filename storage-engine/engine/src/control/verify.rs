@@ -1,4 +1,4 @@
-//! Has a volume's leader compare the replicas: on request, and for each scrub of a disk that has one of them.
+//! Compares a volume's replicas through its leader: on request, and for each scrub of a disk that has one of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::state::Engine;
 use crate::state::comparisons::Outcome;
 use crate::tasks::spawn_boxed;
 
-/// How long a call waits for its comparison before it says that this goes on.
+/// How long a call waits for its comparison before it replies that the comparison is still running.
 const WAIT: Duration = Duration::from_secs(5);
 /// How long a result is kept for a caller that has not fetched it.
 const KEPT: Duration = Duration::from_secs(60);
-/// A core answers when its comparison ends or fails, however long that takes.
+/// The timeout of a comparison. It is long, because a core answers only when the comparison ends or fails.
 const COMPARISON_TIME_MAX: Duration = Duration::from_hours(24);
-/// How often a scrub asks for a volume that cannot be compared, a second apart: an election takes less.
+/// How often a scrub tries to compare a volume, a second apart. That outlasts a leader election.
 const SCRUB_ATTEMPTS: u32 = 5;
 
 /// Serves `VerifyVolume` on any engine.
@@ -90,7 +90,7 @@ async fn here(
         generation: volume.member_changes.generation(),
         set_aside: different.map(|one| one.replica).collect(),
     };
-    // So that the status has it when the caller looks.
+    // Report before replying, so that the volume's status already shows the difference.
     if volume.is_news(comparison.leader, &difference) {
         differences::report(engine, volume.group, comparison.leader, &difference).await;
     }
@@ -143,7 +143,7 @@ fn verification(catalogue: &Catalogue, volume: &VolumeRecord, comparison: &Compa
     let has_taken_part = |replica: ReplicaId| {
         replica == comparison.leader || comparison.followers.iter().any(|one| one.replica == replica)
     };
-    // A new replica that is still being filled is compared before it counts.
+    // A new replica that is still being filled is listed only if it took part in the comparison.
     let members = volume
         .members_and_coming()
         .filter(|member| !member.is_witness() && (has_taken_part(member.replica) || volume.members().contains(member)));
@@ -154,13 +154,13 @@ fn verification(catalogue: &Catalogue, volume: &VolumeRecord, comparison: &Compa
     }
 }
 
-/// A scrub of a disk or region was requested: compares its volumes meanwhile.
+/// Starts comparing the volumes of a disk or region whose scrub a user has requested.
 pub(super) fn begin_with_scrub(engine: &Arc<Engine>, disk: DiskId) {
     engine.comparisons.lock().requested.insert(disk);
     compare_disk(engine, disk);
 }
 
-/// A pass of scrubbing has ended. One that began automatically is followed by the comparison.
+/// Called when a scrub pass has ended. After an automatic pass, it starts comparing the disk's volumes.
 pub(crate) fn follow_scrub(engine: &Arc<Engine>, disk: DiskId) {
     let was_requested: bool = engine.comparisons.lock().requested.remove(&disk);
     if !was_requested && !engine.signals.is_draining() && !is_comparing(engine, disk) {

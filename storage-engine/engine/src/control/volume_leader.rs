@@ -28,7 +28,8 @@ pub(super) enum Found {
     Elsewhere(Client),
 }
 
-/// A request is passed on once. If the leader has changed by then, its client asks again.
+/// Finds the leader of the named volume. A request is forwarded only once: if the leader has changed by then, its
+/// client retries.
 pub(super) async fn find<T: Sync>(engine: &Arc<Engine>, request: &Request<T>, name: &str) -> Result<Found, Status> {
     route::require_cluster(engine)?;
     let catalogue: Arc<Catalogue> = standing::catalogue_for(engine, name).await?;
@@ -36,7 +37,7 @@ pub(super) async fn find<T: Sync>(engine: &Arc<Engine>, request: &Request<T>, na
     find_of(engine, request, catalogue, volume).await
 }
 
-/// The same, for a volume that was looked up in this catalogue.
+/// Like [`find`], for a volume that was already looked up in this catalogue.
 pub(super) async fn find_of<T: Sync>(
     engine: &Arc<Engine>,
     request: &Request<T>,

@@ -20,9 +20,10 @@ use crate::peers::attachment::client_name;
 use crate::peers::{lookup, route, shared_key, standing, survey, volume_state};
 use crate::state::Engine;
 
-/// How long a deletion waits for the replicas to be dropped; the rest happens behind the scenes.
+/// How long a deletion waits for the replicas to be dropped. The rest happens in the background.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long it waits for a leader. Leadership follows a new client, and a refusal then would advise force against that client.
+/// How long a deletion waits for a leader. Leadership moves to a new client's node, and a refusal during that election
+/// would advise force against that client.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two polls for the volume's leader.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -48,7 +49,7 @@ pub(super) async fn list(
     })
 }
 
-/// Those that are asked for, and whether there are more.
+/// The requested page of volumes, and whether more follow.
 fn page<'a>(catalogue: &'a Catalogue, request: &api::ListVolumesRequest) -> (Vec<&'a VolumeRecord>, bool) {
     let is_meant = |volume: &&VolumeRecord| match request.restoring {
         true => volume.is_restoring() && !volume.deleting && !volume.hidden && !volume.policy.tier.is_asleep,
@@ -86,7 +87,7 @@ pub(super) async fn get(engine: &Arc<Engine>, name: &str) -> Result<api::Volume,
     Ok(message)
 }
 
-/// The volume as it is now, with the revision by which every engine has heard of its change.
+/// Describes a volume after a change, with the catalogue revision that contains the change.
 pub(super) async fn after_change(engine: &Arc<Engine>, group: GroupId) -> Result<api::Volume, Status> {
     let view = engine.meta.view();
     let volume = view
@@ -101,8 +102,8 @@ pub(super) async fn after_change(engine: &Arc<Engine>, group: GroupId) -> Result
     })
 }
 
-/// Makes the check for a loss the default. Only the engine that the caller has reached knows who that is, so that one decides. The operator
-/// and the CSI controller of 0.1.0 lack `skip_loss_check`, and are known by their certificates.
+/// Makes the check for data loss the default. Only the first engine knows the caller's identity, so that engine
+/// decides. The operator and the CSI controller of 0.1.0 lack `skip_loss_check`, and are known by their certificates.
 pub(super) fn guarded(mut request: Request<api::DeleteVolumeRequest>) -> Request<api::DeleteVolumeRequest> {
     if !(request.get_ref().skip_loss_check || route::was_forwarded(&request) || access::acts_for_kubernetes(&request)) {
         request.get_mut().check_loss = true;
@@ -110,7 +111,7 @@ pub(super) fn guarded(mut request: Request<api::DeleteVolumeRequest>) -> Request
     request
 }
 
-/// On the meta leader: marks the volume and waits a little for its replicas to go.
+/// On the meta leader: deletes the volume or moves it to the bin, and waits briefly for it to disappear.
 pub(super) async fn delete(
     engine: &Arc<Engine>,
     request: api::DeleteVolumeRequest,
@@ -167,7 +168,7 @@ pub(super) async fn delete(
     })
 }
 
-/// A PVC does not lose its volume, unless the request says so.
+/// Refuses to delete a volume that is bound to a PVC, unless the request is forced.
 fn refuse_bound(volume: &VolumeRecord, request: &api::DeleteVolumeRequest) -> Result<(), Status> {
     let (name, labels) = (&volume.name, &volume.policy.labels);
     if let Some(claim) = CLAIM
@@ -182,7 +183,7 @@ fn refuse_bound(volume: &VolumeRecord, request: &api::DeleteVolumeRequest) -> Re
     Ok(())
 }
 
-/// What whoever has deleted a volume has to know.
+/// The warnings for the user who has deleted a volume, joined into one text.
 fn warning(catalogue: &Catalogue, volume: &VolumeRecord, is_recorded: bool, of_key: Option<String>) -> String {
     let (name, mut sentences): (&str, Vec<String>) = (&volume.name, Vec::new());
     if volume_state::of(catalogue, volume, &survey::Survey::default()).role != Role::None {
@@ -199,15 +200,15 @@ fn warning(catalogue: &Catalogue, volume: &VolumeRecord, is_recorded: bool, of_k
     sentences.join("; ")
 }
 
-/// A volume that somebody writes is not deleted by accident, nor one of which nobody can tell.
+/// Refuses to delete a volume that is attached, or whose attachment is unknown because it has no leader.
 async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Status> {
     let name = &volume.name;
     super::sharing::require_unshared(engine, volume).await?;
-    // Nobody has been let in yet.
+    // No client can have attached a volume whose quorum is not created yet.
     if !volume.has_majority() {
         return Ok(());
     }
-    let deadline: Instant = Instant::now() + ELECTION_TIMEOUT;
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
     let mut survey: survey::Survey = survey::survey(engine, catalogue, Some(volume)).await;
     while survey::leader_of(volume, &survey).is_none() && Instant::now() < deadline {
         tokio::time::sleep(PAUSE).await;
