@@ -3,7 +3,7 @@
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::limits::VolumeLimits;
 use cairn_catalogue::observation::Observation;
-use cairn_catalogue::{Catalogue, Command, PlannedEncryption, Source, TenancyCommand, VolumePolicy};
+use cairn_catalogue::{Command, PlannedEncryption, Source, TenancyCommand, VolumePolicy};
 
 use super::encryption::DataKey;
 
