@@ -721,6 +721,11 @@ mod tests {
 
     fn created(replica: u64) -> Replay {
         let mut replay = Replay::new(Seeded::default(), footprint());
+        create(&mut replay, replica);
+        replay
+    }
+
+    fn create(replay: &mut Replay, replica: u64) {
         replay.record(RecoveredRecord::GroupCreated {
             spec: GroupSpec {
                 base: None,
@@ -733,7 +738,15 @@ mod tests {
             term: Term(BASE),
             sequence: 1,
         });
-        replay
+    }
+
+    fn commit_first_entry(replay: &mut Replay) {
+        replay.record(RecoveredRecord::HardState {
+            group: GROUP,
+            term: Term(6),
+            vote: ReplicaId(0),
+            commit: LogIndex(BASE + 1),
+        });
     }
 
     fn entry(replay: &mut Replay, index: u64, term: u64, change: Option<MemberChange>) {
@@ -825,12 +838,7 @@ mod tests {
                 placed,
                 header: write.encode(),
             });
-            replay.record(RecoveredRecord::HardState {
-                group: GROUP,
-                term: Term(6),
-                vote: ReplicaId(0),
-                commit: LogIndex(BASE + 1),
-            });
+            commit_first_entry(&mut replay);
             let (groups, footprint) = replay.finish();
             let mut replay: Replay = Replay::new(Seeded::default(), footprint).behind(2, 4, groups, BTreeMap::new());
             let runs: Vec<MovedRun> = vec![MovedRun {
@@ -857,12 +865,7 @@ mod tests {
     fn members_are_those_of_what_is_applied() {
         let mut replay = created(4);
         entry(&mut replay, BASE + 1, 6, Some(MemberChange::AddLearner(member(4))));
-        replay.record(RecoveredRecord::HardState {
-            group: GROUP,
-            term: Term(6),
-            vote: ReplicaId(0),
-            commit: LogIndex(BASE + 1),
-        });
+        commit_first_entry(&mut replay);
         let found = replay.finish().0.remove(&GROUP).unwrap();
         assert_eq!(found.replica, ReplicaId(4));
         assert_eq!(found.membership.learners, [member(4)]);
@@ -875,19 +878,7 @@ mod tests {
         entry(&mut replay, BASE + 1, 6, Some(MemberChange::Remove(ReplicaId(3))));
         replay.record(RecoveredRecord::GroupDropped(GROUP));
         assert_eq!(replay.dropped()[&GROUP], ReplicaId(1));
-        let spec = GroupSpec {
-            base: None,
-            group: GROUP,
-            size_blocks: 100,
-            members: vec![member(1), member(2), member(3)],
-        };
-        replay.record(RecoveredRecord::GroupCreated {
-            spec,
-            replica: ReplicaId(4),
-            index: LogIndex(BASE),
-            term: Term(BASE),
-            sequence: 1,
-        });
+        create(&mut replay, 4);
         entry(&mut replay, BASE + 1, 6, Some(MemberChange::Remove(ReplicaId(3))));
         assert_eq!(voters(replay), (vec![1, 2, 3], BASE, BASE));
     }

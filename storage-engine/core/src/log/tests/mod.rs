@@ -144,9 +144,8 @@ pub(super) fn recover_from(
     };
     let mut reads: Vec<LogRead> = Vec::new();
     recovery.start(&mut io_ids, &mut reads);
-    while !reads.is_empty() {
-        // The last first: completions come in any order.
-        let read = reads.remove(reads.len() - 1);
+    // The last first: completions come in any order.
+    while let Some(read) = reads.pop() {
         assert!(read.offset.is_multiple_of(BLOCK_BYTES) && read.length.is_multiple_of(BLOCK_SIZE) && read.length > 0);
         let result = answer(&read);
         if let Some(outcome) = recovery.completed(read.io, result, &mut io_ids, &mut reads, &mut sink) {
@@ -240,20 +239,20 @@ impl Rig {
         }
     }
 
-    pub(super) fn hard_state(&mut self) -> Record {
+    pub(super) fn push_hard_state(&mut self) {
         self.next_index += 1;
-        Record::HardState {
+        self.push(Record::HardState {
             group: GroupId(2),
             term: Term(self.next_index),
             vote: ReplicaId(1),
             commit: LogIndex(self.next_index),
-        }
+        });
     }
 
-    pub(super) fn group_created(&mut self) -> Record {
+    pub(super) fn push_group_created(&mut self) {
         self.next_index += 1;
         let member = Member::data(ReplicaId(1), NodeId::from_bytes([1; 16]), DISK);
-        Record::GroupCreated {
+        self.push(Record::GroupCreated {
             spec: GroupSpec {
                 base: None,
                 group: GroupId(2),
@@ -263,7 +262,7 @@ impl Rig {
             replica: ReplicaId(1 + self.next_index % 7),
             index: LogIndex(10),
             term: Term(1),
-        }
+        });
     }
 
     pub(super) fn push(&mut self, record: Record) {
@@ -274,6 +273,18 @@ impl Rig {
     pub(super) fn push_entry(&mut self, blocks: u32) {
         let entry = self.entry(blocks);
         self.push(entry);
+    }
+
+    /// Pushes an entry and makes it durable.
+    pub(super) fn append(&mut self, blocks: u32) {
+        self.push_entry(blocks);
+        self.settle();
+    }
+
+    /// Pushes an entry and starts its write.
+    pub(super) fn submit(&mut self, blocks: u32) {
+        self.push_entry(blocks);
+        self.compose();
     }
 
     pub(super) fn compose(&mut self) -> usize {

@@ -50,14 +50,8 @@ fn apply(rig: &mut Rig, op: Op) {
     match op {
         Op::Entry(blocks) if rig.writer.free_blocks() >= u64::from(blocks) => rig.push_entry(blocks),
         Op::Entry(_) => {}
-        Op::HardState => {
-            let record = rig.hard_state();
-            rig.push(record);
-        }
-        Op::GroupCreated => {
-            let record = rig.group_created();
-            rig.push(record);
-        }
+        Op::HardState => rig.push_hard_state(),
+        Op::GroupCreated => rig.push_group_created(),
         Op::Compose => {
             rig.compose();
         }
@@ -79,6 +73,14 @@ fn apply(rig: &mut Rig, op: Op) {
     }
 }
 
+fn rig_after(settings: LogSettings, ops: Vec<Op>) -> Rig {
+    let mut rig = Rig::with_settings(12, settings);
+    for op in ops {
+        apply(&mut rig, op);
+    }
+    rig
+}
+
 /// A few seconds' worth of cases, unless more are asked for.
 fn config() -> ProptestConfig {
     let asked = std::env::var("CAIRN_PROPERTY_CASES")
@@ -97,10 +99,7 @@ proptest! {
 
     #[test]
     fn a_crash_loses_nothing_acknowledged(settings in settings(), ops in vec(op(), 1..120)) {
-        let mut rig = Rig::with_settings(12, settings);
-        for op in ops {
-            apply(&mut rig, op);
-        }
+        let mut rig = rig_after(settings, ops);
         rig.crash(|_, _| false);
         rig.restart();
         rig.settle();
@@ -117,10 +116,7 @@ proptest! {
         mask in 1_u8..,
         length in prop_oneof![Just(1_u64), Just(512), Just(4096)],
     ) {
-        let mut rig = Rig::with_settings(12, settings);
-        for op in ops {
-            apply(&mut rig, op);
-        }
+        let mut rig = rig_after(settings, ops);
         rig.crash(|_, _| false);
         rig.restart();
         rig.settle();
@@ -155,10 +151,7 @@ proptest! {
         keep in any::<u64>(),
         unreadable in vec(any::<prop::sample::Index>(), 1..4),
     ) {
-        let mut rig = Rig::with_settings(12, settings);
-        for op in ops {
-            apply(&mut rig, op);
-        }
+        let mut rig = rig_after(settings, ops);
         rig.crash(|write, sector| keep.rotate_left((write as u32).wrapping_mul(7).wrapping_add(sector as u32)) & 1 == 1);
         let (outcome, records) = rig.recover();
         // Anywhere in what was ever written, right behind it, or in any segment's header.

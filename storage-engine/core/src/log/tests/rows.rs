@@ -24,6 +24,15 @@ fn with_frames(count: usize) -> (Rig, Vec<u64>) {
     (rig, offsets)
 }
 
+/// A log on a disk of 8 segments, with `count` durable entries that are too long to share a segment.
+fn with_segments(count: usize) -> Rig {
+    let mut rig = Rig::new(8);
+    for _ in 0..count {
+        rig.append(256);
+    }
+    rig
+}
+
 fn lost(outcome: &LogOutcome) -> (u64, &str) {
     match outcome {
         LogOutcome::LostAcknowledged { sequence, evidence, .. } => (*sequence, evidence),
@@ -60,11 +69,7 @@ fn a_log_that_stopped_in_order_is_clean() {
 
 #[test]
 fn a_segment_that_continues_the_log_is_followed() {
-    let mut rig = Rig::new(8);
-    for _ in 0..5 {
-        rig.push_entry(256);
-        rig.settle();
-    }
+    let mut rig = with_segments(5);
     let outcome = rig.restart();
     let LogOutcome::Clean { summary, .. } = outcome else {
         panic!("not clean: {outcome:?}")
@@ -79,8 +84,7 @@ fn a_segment_that_continues_the_log_is_followed() {
 #[test]
 fn a_torn_header_is_cut() {
     let (mut rig, _) = with_frames(3);
-    rig.push_entry(2);
-    rig.compose();
+    rig.submit(2);
     rig.crash(|_, sector| sector == 0);
     // The first sector alone is a whole header: the rest of its block is zeros anyway, and the payload is missing.
     let outcome = rig.restart();
@@ -92,11 +96,9 @@ fn a_torn_header_is_cut() {
 fn a_header_whose_records_are_torn_is_cut() {
     let (mut rig, _) = with_frames(3);
     for _ in 0..12 {
-        let record = rig.hard_state();
-        rig.push(record);
+        rig.push_hard_state();
     }
-    rig.push_entry(0);
-    rig.compose();
+    rig.submit(0);
     rig.crash(|_, sector| sector == 0);
     let outcome = rig.restart();
     assert!(matches!(&outcome, LogOutcome::TornTail { sequence: 5, reason, .. } if reason.contains("checksum")));
@@ -107,8 +109,7 @@ fn a_header_whose_records_are_torn_is_cut() {
 #[test]
 fn payload_that_nobody_vouches_for_is_checked() {
     let (mut rig, _) = with_frames(3);
-    rig.push_entry(4);
-    rig.compose();
+    rig.submit(4);
     rig.crash(|_, sector| sector != 8 + 17);
     let outcome = rig.restart();
     assert!(matches!(&outcome, LogOutcome::TornTail { sequence: 5, reason, .. } if reason.contains("payload")));
@@ -119,8 +120,7 @@ fn payload_that_nobody_vouches_for_is_checked() {
 #[test]
 fn a_frame_that_reached_the_disk_whole_stands_though_nobody_heard_of_it() {
     let (mut rig, _) = with_frames(3);
-    rig.push_entry(4);
-    rig.compose();
+    rig.submit(4);
     rig.crash(|_, _| true);
     let outcome = rig.restart();
     assert!(matches!(outcome, LogOutcome::Clean { .. }));
@@ -131,10 +131,8 @@ fn a_frame_that_reached_the_disk_whole_stands_though_nobody_heard_of_it() {
 #[test]
 fn a_later_frame_that_vouches_only_for_those_before_proves_nothing() {
     let (mut rig, _) = with_frames(3);
-    rig.push_entry(1);
-    rig.compose();
-    rig.push_entry(1);
-    rig.compose();
+    rig.submit(1);
+    rig.submit(1);
     rig.crash(|write, _| write == 1);
     let outcome = rig.restart();
     assert!(
@@ -180,11 +178,7 @@ fn damaged_payload_that_a_later_frame_vouches_for_is_left_to_its_readers() {
 
 #[test]
 fn a_segment_header_vouches_too() {
-    let mut rig = Rig::new(8);
-    for _ in 0..3 {
-        rig.push_entry(256);
-        rig.settle();
-    }
+    let mut rig = with_segments(3);
     // The only frame of the third segment is gone, and so is the last of the second; the third header remains.
     let third = rig.geometry.segment_offset(2);
     rig.disk.erase(third + BLOCK_BYTES, 1 << 20);
@@ -198,24 +192,15 @@ fn a_segment_header_vouches_too() {
 
 #[test]
 fn a_lost_segment_header_in_the_middle_is_noticed() {
-    let mut rig = Rig::new(8);
-    for _ in 0..4 {
-        rig.push_entry(256);
-        rig.settle();
-    }
+    let mut rig = with_segments(4);
     rig.disk.flip(rig.geometry.segment_offset(1) + 50, 1);
     assert_eq!(lost(&rig.recover().0).0, 2);
 }
 
 #[test]
 fn a_lost_header_of_the_last_segment_is_noticed_by_its_frames() {
-    let mut rig = Rig::new(8);
-    rig.push_entry(256);
-    rig.settle();
-    rig.push_entry(256);
-    rig.settle();
-    rig.push_entry(1);
-    rig.settle();
+    let mut rig = with_segments(2);
+    rig.append(1);
     rig.disk.flip(rig.geometry.segment_offset(1) + 50, 1);
     let (outcome, _) = rig.recover();
     let (sequence, evidence) = lost(&outcome);
@@ -247,8 +232,7 @@ fn past_a_used_segment() -> Rig {
     rig.disk
         .write(rig.geometry.segment_offset(1), &cold_header(1), |_| true);
     for blocks in [256, 256, 1] {
-        rig.push_entry(blocks);
-        rig.settle();
+        rig.append(blocks);
     }
     rig
 }
@@ -296,10 +280,8 @@ fn a_lost_header_of_the_very_first_segment_is_noticed() {
 fn leftovers_of_an_earlier_opening_stay_buried() {
     let (mut rig, _) = with_frames(2);
     // Two frames under way; the first is lost, the second reaches the disk.
-    rig.push_entry(1);
-    rig.compose();
-    rig.push_entry(1);
-    rig.compose();
+    rig.submit(1);
+    rig.submit(1);
     rig.crash(|write, _| write == 1);
     rig.restart();
     // The new opening writes over the gap, so that the leftover stands right behind its first frames.
@@ -309,25 +291,17 @@ fn leftovers_of_an_earlier_opening_stay_buried() {
         assert_eq!(rig.pushed.len(), 2, "{outcome:?}");
         rig.settle();
     }
-    rig.push_entry(1);
-    rig.settle();
+    rig.append(1);
     rig.restart();
     assert_eq!(rig.pushed.len(), 3);
 }
 
 #[test]
 fn a_leftover_segment_of_an_earlier_opening_stays_buried() {
-    let mut rig = Rig::new(8);
-    rig.push_entry(256);
-    rig.settle();
+    let mut rig = with_segments(1);
     rig.push_entry(100);
     rig.push_entry(200);
     // Both under way, the second in a segment of its own; the first is lost.
-    let settings = super::LogSettings {
-        frame_payload_blocks_max: 100,
-        ..rig.settings
-    };
-    let _ = settings;
     rig.compose();
     assert_eq!(rig.under_way.len(), 2);
     rig.crash(|write, _| write == 1);
@@ -335,8 +309,7 @@ fn a_leftover_segment_of_an_earlier_opening_stays_buried() {
     assert!(matches!(outcome, LogOutcome::TornTail { .. }), "{outcome:?}");
     assert_eq!(rig.pushed.len(), 1);
     for blocks in [50, 100, 200, 256, 256] {
-        rig.push_entry(blocks);
-        rig.settle();
+        rig.append(blocks);
         rig.restart();
     }
     assert_eq!(rig.pushed.len(), 6);
@@ -384,11 +357,7 @@ fn an_unreadable_frame_that_a_later_one_vouches_for_is_not_lost() {
 
 #[test]
 fn a_segment_header_that_cannot_be_read_may_be_the_next() {
-    let mut rig = Rig::new(8);
-    for _ in 0..4 {
-        rig.push_entry(256);
-        rig.settle();
-    }
+    let mut rig = with_segments(4);
     let header = rig.geometry.segment_offset(2);
     rig.disk.make_unreadable(header);
     assert_eq!(unreadable(&rig), (header, 3, true));
@@ -423,11 +392,7 @@ fn what_could_vouch_for_a_torn_frame_must_be_read() {
 
 #[test]
 fn a_frame_that_cannot_be_read_may_be_of_a_later_opening_than_the_next_segment() {
-    let mut rig = Rig::new(8);
-    for _ in 0..4 {
-        rig.push_entry(256);
-        rig.settle();
-    }
+    let mut rig = with_segments(4);
     // Behind the last frame of the first segment, where the second continues.
     let behind = rig.geometry.segment_end(0) - BLOCK_BYTES;
     let last = (rig.geometry.segment_offset(0)..behind).step_by(BLOCK_SIZE as usize);
@@ -515,8 +480,7 @@ fn what_another_disk_or_format_left_behind_means_nothing() {
     let (outcome, _) = rig.recover();
     assert!(matches!(outcome, LogOutcome::Clean { .. }), "{outcome:?}");
     assert_eq!(rig.rows(), rows(&[Row::Stranger, Row::Nothing]));
-    rig.push_entry(3);
-    rig.settle();
+    rig.append(3);
     rig.restart();
     assert_eq!(rig.pushed.len(), 1);
 }
@@ -524,8 +488,7 @@ fn what_another_disk_or_format_left_behind_means_nothing() {
 #[test]
 fn an_image_of_a_frame_in_somebodys_payload_means_nothing() {
     let (mut rig, offsets) = with_frames(2);
-    rig.push_entry(2);
-    rig.compose();
+    rig.submit(2);
     rig.crash(|_, sector| sector >= 16);
     // The second block of the torn frame's payload happens to be a copy of a frame that would prove a loss.
     let info = FrameInfo {
@@ -551,14 +514,8 @@ fn a_record_of_a_newer_build_is_never_taken_for_torn() {
     let tail = tail_of(&rig.recover().0);
     let open = tail.open.unwrap();
     let info = FrameInfo {
-        disk: DISK,
-        block: open.cursor / BLOCK_BYTES,
-        segment_epoch: open.epoch,
         incarnation: 2,
-        sequence: tail.next_sequence,
-        previous_chain: tail.chain,
-        durable_upto: tail.next_sequence - 1,
-        payload_blocks: 0,
+        ..next_frame(&tail)
     };
     // The version is behind the chain value; the chain value's low half is the checksum of what follows it.
     let mut header = frame::encode(&info, &[]).0.to_vec();
@@ -579,8 +536,7 @@ fn a_record_of_a_newer_build_is_never_taken_for_torn() {
 fn restarts_take_no_segment_each() {
     let mut rig = Rig::new(3);
     for _ in 0..50 {
-        rig.push_entry(1);
-        rig.settle();
+        rig.append(1);
         rig.restart();
     }
     assert_eq!(rig.pushed.len(), 50);
@@ -712,11 +668,7 @@ fn a_frame_of_a_later_opening_stands_against_a_segment_that_was_given_up() {
 
 #[test]
 fn two_lost_segment_headers_are_noticed_by_the_frames_of_the_second() {
-    let mut rig = Rig::new(8);
-    for _ in 0..3 {
-        rig.push_entry(256);
-        rig.settle();
-    }
+    let mut rig = with_segments(3);
     rig.disk.flip(rig.geometry.segment_offset(1) + 50, 1);
     rig.disk.flip(rig.geometry.segment_offset(2) + 50, 1);
     assert_eq!(lost(&rig.recover().0).0, 2);
@@ -727,8 +679,7 @@ fn two_lost_segment_headers_are_noticed_by_the_frames_of_the_second() {
 fn even_a_torn_frame_gives_away_its_opening() {
     let (mut rig, _) = with_frames(3);
     rig.restart();
-    rig.push_entry(100);
-    rig.compose();
+    rig.submit(100);
     // Of the second opening only the first sector of its first frame arrives, over what must not be there.
     let offset = rig.frame_offset(0);
     rig.crash(|_, sector| sector == 0);
@@ -740,17 +691,13 @@ fn even_a_torn_frame_gives_away_its_opening() {
 
 #[test]
 fn a_segment_whose_header_is_lost_is_begun_under_a_new_epoch() {
-    let mut rig = Rig::new(8);
-    rig.push_entry(256);
-    rig.settle();
-    rig.push_entry(256);
-    rig.compose();
+    let mut rig = with_segments(1);
+    rig.submit(256);
     rig.crash(|_, sector| sector >= 8);
     let outcome = rig.restart();
     assert_eq!(rig.pushed.len(), 1);
     assert_eq!(tail_of(&outcome).incarnation, 2);
-    rig.push_entry(256);
-    rig.settle();
+    rig.append(256);
     let header = SegmentHeader::decode(&rig.disk.read(rig.geometry.segment_offset(1), 4096).unwrap()).unwrap();
     assert_eq!(header.epoch, 2);
 }

@@ -33,10 +33,8 @@ fn records_that_wait_share_a_frame() {
 #[test]
 fn durable_is_what_is_durable_from_the_start_on() {
     let mut rig = Rig::new(4);
-    rig.push_entry(1);
-    rig.compose();
-    rig.push_entry(1);
-    rig.compose();
+    rig.submit(1);
+    rig.submit(1);
     let (first, second) = (rig.under_way[0].io, rig.under_way[1].io);
     assert_eq!(rig.writer.completed(second), None);
     assert!(!rig.writer.is_open());
@@ -155,15 +153,13 @@ fn a_header_of_any_length_is_read_around_bad_sectors_in_a_few_steps() {
 #[test]
 fn a_frame_is_vouched_for_by_a_durable_later_one_only() {
     let mut rig = Rig::new(4);
-    rig.push_entry(2);
-    rig.compose();
+    rig.submit(2);
     let first = rig.under_way[0].placed[0].payload_block;
     assert!(!rig.writer.is_vouched(1000), "not open yet");
     rig.settle();
     assert!(!rig.writer.is_vouched(first) && !rig.writer.is_vouched(first + 1));
     assert!(rig.writer.is_vouched(first + 2), "no block of any frame");
-    rig.push_entry(1);
-    rig.compose();
+    rig.submit(1);
     let second = rig.under_way[0].placed[0].payload_block;
     assert!(!rig.writer.is_vouched(first), "the frame that vouches is not durable");
     rig.settle();
@@ -232,13 +228,11 @@ fn queued_records_are_subtracted_from_what_is_free() {
 fn a_full_disk_still_takes_records_without_payload() {
     let mut rig = Rig::new(4);
     while rig.writer.free_blocks() >= 256 {
-        rig.push_entry(256);
-        rig.settle();
+        rig.append(256);
     }
     let mut small = 0;
     while !rig.writer.is_exhausted() {
-        let record = rig.hard_state();
-        rig.push(record);
+        rig.push_hard_state();
         rig.settle();
         small += 1;
     }
@@ -253,14 +247,12 @@ fn a_full_disk_still_takes_records_without_payload() {
 fn an_exhausted_disk_takes_nothing_and_loses_nothing() {
     let mut rig = Rig::new(2);
     while !rig.writer.is_exhausted() {
-        let record = rig.hard_state();
-        rig.push(record);
+        rig.push_hard_state();
         rig.settle();
     }
     // Sooner or later there is no more room, but never too little for the log to be opened.
     for restarts in 0..200 {
-        let record = rig.hard_state();
-        rig.push(record);
+        rig.push_hard_state();
         rig.settle();
         assert!(rig.writer.is_open(), "after {restarts} restarts");
         assert!(rig.writer.is_exhausted());
@@ -278,8 +270,7 @@ fn an_idle_log_vouches_for_its_last_frame_once() {
         !rig.writer.has_queued(),
         "the opening frame holds nothing worth vouching for"
     );
-    rig.push_entry(1);
-    rig.settle();
+    rig.append(1);
     rig.writer.vouch();
     assert!(rig.writer.has_queued());
     rig.settle();
