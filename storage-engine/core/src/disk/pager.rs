@@ -387,9 +387,7 @@ impl Pager {
     pub(crate) const fn pages_read(&self) -> u64 {
         self.pages_read
     }
-}
 
-impl Pager {
     /// Drops what stands in the queue for leaves that have gone, or twice: they would pile up where memory never gets short. It is done
     /// only when they are half of the queue, so that it costs next to nothing.
     fn tidy<G>(&mut self, groups: &mut BTreeMap<GroupId, G>, map_of: impl Fn(&mut G) -> &mut BlockMap) {

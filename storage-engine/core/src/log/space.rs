@@ -109,16 +109,14 @@ impl FreeSegments {
     /// Takes the segment that would come last, for what is not part of the log: so the order of the others stays.
     pub(super) fn take_last(&mut self) -> Option<SegmentEpoch> {
         let segment = self.in_order().next_back()?;
-        let epoch = self.epochs.remove(&segment)?;
-        Some(SegmentEpoch { segment, epoch })
+        self.take_this(segment)
     }
 
     /// Takes the next segment, to be begun under this epoch.
     pub(super) fn take(&mut self) -> Option<SegmentEpoch> {
         let segment = self.in_order().next()?;
-        let epoch = self.epochs.remove(&segment)?;
         self.last_taken = Some(segment);
-        Some(SegmentEpoch { segment, epoch })
+        self.take_this(segment)
     }
 }
 

@@ -431,6 +431,10 @@ impl LogWriter {
             return None;
         }
         let taken = self.free.take_last()?;
+        Some((taken, self.segment_header(taken, head)))
+    }
+
+    fn segment_header(&self, taken: SegmentEpoch, head: HeadKind) -> Bytes {
         let header = SegmentHeader {
             disk: self.disk,
             segment: taken.segment,
@@ -441,7 +445,7 @@ impl LogWriter {
             chain_before: self.chain,
             durable_upto: self.durable_sequence,
         };
-        Some((taken, header.encode()))
+        header.encode()
     }
 
     /// Takes this segment out of the free ones until it is released, if it is free and more than `floor` are.
@@ -576,16 +580,6 @@ impl LogWriter {
     /// Begins the next free segment; gives the block of its header. `None` if there is no more.
     fn begin_segment(&mut self) -> Option<Bytes> {
         let SegmentEpoch { segment, epoch } = self.free.take()?;
-        let header = SegmentHeader {
-            disk: self.disk,
-            segment,
-            head: HeadKind::Hot,
-            epoch,
-            incarnation: self.incarnation,
-            first_sequence: self.next_sequence,
-            chain_before: self.chain,
-            durable_upto: self.durable_sequence,
-        };
         self.segments_begun += 1;
         self.window.push_back(LogBeginning {
             segment,
@@ -599,7 +593,7 @@ impl LogWriter {
             epoch,
             cursor: self.geometry.segment_offset(segment) + BLOCK_BYTES,
         });
-        Some(header.encode())
+        Some(self.segment_header(SegmentEpoch { segment, epoch }, HeadKind::Hot))
     }
 
     /// Takes what fits into one frame from the queue, at least its first record if there is one.

@@ -134,8 +134,7 @@ impl Chain {
 
     /// Those of users that are not deleted, oldest first: a mark is nobody's.
     pub(super) fn users(&self) -> impl DoubleEndedIterator<Item = (u64, Link)> {
-        let living = self.living.iter().filter_map(|at| Some((*at, *self.links.get(at)?)));
-        living.filter(|(_, link)| link.is_users())
+        self.living().filter(|(_, link)| link.is_users())
     }
 
     /// The indices of those in a range.
@@ -158,7 +157,7 @@ impl Chain {
     }
 
     /// Those that are not deleted, oldest first.
-    pub(super) fn living(&self) -> impl Iterator<Item = (u64, Link)> {
+    pub(super) fn living(&self) -> impl DoubleEndedIterator<Item = (u64, Link)> {
         self.living.iter().filter_map(|at| Some((*at, *self.links.get(at)?)))
     }
 

@@ -28,11 +28,7 @@ impl BlockMap {
     /// The volume as a snapshot shows it; `None` if there is no such snapshot, or it was deleted.
     pub fn snapshot(&self, id: SnapshotId) -> Option<View<'_>> {
         let (at, link) = self.chain.find(id)?;
-        Some(View {
-            map: self,
-            at,
-            size_blocks: link.size_blocks,
-        })
+        Some(self.view_at(at, link.size_blocks))
     }
 
     /// The volume as the snapshot of this index shows it.

@@ -12,7 +12,7 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 
 use super::findings::Verdict;
 use crate::disk::{DiskContext, ReadPurpose};
-use crate::event::{Damage, DiskFault, Effect, IoId};
+use crate::event::{Damage, DiskFault, IoId};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
@@ -140,13 +140,10 @@ impl DiskContext {
     /// Starts the write-backs that may go now.
     pub(crate) fn write_heals(&mut self) {
         while let Some(heal) = self.repairs.healing.take_due(|block| self.log.is_vouched(block)) {
-            let io = self.io.next();
             let beside = u64::from(mutated!(self.seeded, HealsNextBlock));
-            self.io.emit(Effect::Write {
-                io,
-                offset: (heal.block + beside) * BLOCK_BYTES,
-                buffers: vec![heal.data.clone()],
-            });
+            let io = self
+                .io
+                .write((heal.block + beside) * BLOCK_BYTES, vec![heal.data.clone()]);
             self.repairs.healing.under_way.insert(io, heal);
         }
     }

@@ -139,17 +139,12 @@ impl Evidence {
         input: Option<Input>,
         sink: &mut impl RecoverySink,
     ) -> ScanStep {
-        match input {
-            Some(input) => {
-                if let Some(outcome) = self.take(context, input) {
-                    return ScanStep::end(outcome, self.trail.rows);
-                }
-            }
-            None => {
-                if let Some(outcome) = self.vouched_by_header(context) {
-                    return ScanStep::end(outcome, self.trail.rows);
-                }
-            }
+        let outcome: Option<LogOutcome> = match input {
+            Some(input) => self.take(context, input),
+            None => self.vouched_by_header(context),
+        };
+        if let Some(outcome) = outcome {
+            return ScanStep::end(outcome, self.trail.rows);
         }
         loop {
             if let Some(range) = self.stretch.as_ref().and_then(Stretch::next_piece) {

@@ -169,12 +169,7 @@ impl Trail {
             at,
             records: recovered(frame),
         });
-        while self
-            .unvouched
-            .front()
-            .is_some_and(|frame| frame.at.sequence <= self.durable)
-        {
-            let Some(frame) = self.unvouched.pop_front() else { break };
+        while let Some(frame) = self.unvouched.pop_front_if(|frame| frame.at.sequence <= self.durable) {
             self.rows.insert(Row::Whole);
             self.deliver(frame, sink);
         }
