@@ -16,15 +16,15 @@ use crate::event::IoId;
 use crate::ring::Ring;
 use crate::time::Timestamp;
 
-/// While the disk has clients, no read starts with so many bytes in flight, whatever the rate: a client may queue behind all of them.
+/// While the disk has clients, no background read starts with this many bytes in flight, whatever the rate limit,
+/// because a client's read may queue behind all of them.
 const IN_FLIGHT_BYTES_MAX: u64 = 256 << 10;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct BackgroundReads {
-    /// In the order of their arrival, with its time.
+    /// Reads that have not started, oldest first, each with its time of arrival.
     waiting: VecDeque<(MapRead, Timestamp)>,
-    /// The length of each read that the disk was asked for.
+    /// The length of each background read in flight, by I/O id.
     in_flight: Ring<u32>,
     bytes: u64,
 }
@@ -38,7 +38,7 @@ impl BackgroundReads {
         self.waiting.len()
     }
 
-    /// A read of the disk has ended, in the background or not.
+    /// Accounts for a completed disk read. Ignores one that was not a background read.
     pub(super) fn ended(&mut self, io: IoId) {
         self.bytes -= self.in_flight.remove(io.0).map_or(0, u64::from);
     }
@@ -59,19 +59,19 @@ impl DiskContext {
         Some(read)
     }
 
-    /// When the rate allows the next one, if one waits.
+    /// When the rate limit allows the next background read; `None` if none waits.
     pub(crate) fn background_deadline(&self) -> Option<Timestamp> {
         (!self.background.waiting.is_empty()).then(|| self.throttle.background_ready())
     }
 
-    /// Asks the disk for blocks of a background read. Its latency is no client's.
+    /// Starts the disk read for a background request. It does not count towards the latency of clients.
     pub(crate) fn read_in_background(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {
         self.read(offset, length, purpose);
         self.background.in_flight.insert(self.io.last().0, length);
         self.background.bytes += u64::from(length);
     }
 
-    /// Sends back those that have waited too long.
+    /// Answers background reads that have waited for half a request timeout with `Retry`.
     pub(crate) fn expire_background_reads(&mut self) {
         while let Some((_, since)) = self.background.waiting.front()
             && self.now.since(*since) >= self.config.timing.request_timeout / 2

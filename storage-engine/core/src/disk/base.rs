@@ -37,10 +37,10 @@ use crate::disk::Origin;
 use crate::disk::pager::Unseen;
 use crate::map::{DiskBlock, MapRun, Maps, View};
 
-/// How many bases may lie below a clone, one below the other: each costs a read a look into another map.
+/// The maximum depth of a chain of clones. Each level costs a read one more map lookup.
 pub const BASES_MAX: usize = 8;
 
-/// What is read.
+/// What a read request asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Query {
     Blocks {
@@ -56,14 +56,14 @@ pub(crate) enum Query {
         snapshot: Option<SnapshotId>,
         opened: Option<Opened>,
     },
-    /// Everything committed so far has been handed to the external state machine.
+    /// Completes once everything committed so far has been handed to the external state machine.
     Barrier,
     Reservations,
-    /// What the volume is, and whether it has this snapshot.
+    /// Asks for the volume's description, and whether it has this snapshot.
     Account(Option<SnapshotId>),
 }
 
-/// A read for which the maps of several groups may be needed: of a clone, or one that waits for leaves that are evicted.
+/// A read that may need the maps of several groups: a read of a clone, or one that waits for evicted leaves.
 #[derive(Debug)]
 pub(crate) struct MapRead {
     pub(crate) group: GroupId,
@@ -71,7 +71,7 @@ pub(crate) struct MapRead {
     pub(crate) query: Query,
 }
 
-/// Blocks in a row, as a volume shows them.
+/// A run of consecutive blocks as a reader of the volume sees it, with clone bases resolved.
 #[derive(Debug)]
 pub(crate) struct Shown<'a> {
     pub(crate) lba: Lba,
@@ -79,17 +79,17 @@ pub(crate) struct Shown<'a> {
     pub(crate) content: ShownContent<'a>,
 }
 
-/// What they are.
+/// The content of a run of blocks.
 #[derive(Debug)]
 pub(crate) enum ShownContent<'a> {
-    /// Data that is contiguous on the disk, of this volume or of one that it is a clone of.
+    /// Data that is contiguous on the disk. `home` is this volume, or a source that it was cloned from.
     Data {
         home: GroupId,
         block: DiskBlock,
         crcs: Cow<'a, [u32]>,
     },
     Zeros(Allocation),
-    /// Not known before a worker has fetched them (`group::restore`).
+    /// The blocks are still in the backup, and a worker must fetch them first (`group::restore`).
     InBackup,
 }
 
@@ -113,8 +113,11 @@ impl Shown<'_> {
 
 type Take<'t, 'a> = &'t mut dyn FnMut(Shown<'a>) -> bool;
 
-/// Gives what `view`, a view of the volume `home`, shows in a range, in order, until `take` says that it is enough; whether it
-/// never did. What to tell the reader if a base is not there. If leaves are evicted, what was given is worth nothing.
+/// Passes the runs that `view`, a view of the volume `home`, has in `range` to `take`, in order, until `take` returns
+/// `false`. Returns whether the whole range was visited.
+///
+/// Fails with the reply for the reader if a base is not on this disk. Also fails if leaves are evicted, and the runs
+/// passed so far are then invalid.
 pub(crate) fn walk<'a>(
     maps: &'a dyn Maps,
     (home, view): (GroupId, View<'a>),
@@ -124,7 +127,7 @@ pub(crate) fn walk<'a>(
     walk_at(maps, (home, view), range, 0, take)
 }
 
-/// The beginning of a range that [`walk`] gets through in one turn, with few leaves of each map in memory.
+/// The prefix of `range` that [`walk`] can cover in one turn, with only a few leaves of each map in memory.
 pub(crate) fn step_of<'a>(maps: &'a dyn Maps, view: View<'a>, range: Range<u64>) -> Range<u64> {
     let below = |view: &View<'a>| view_of(maps, view.map().base()?);
     std::iter::successors(Some(view), below)
@@ -132,7 +135,8 @@ pub(crate) fn step_of<'a>(maps: &'a dyn Maps, view: View<'a>, range: Range<u64>)
         .fold(range, |range, view| view.step_of(range))
 }
 
-/// A base, if this disk has it. A witness knows the snapshot, but has none of its blocks. A replica that is set aside has others.
+/// The view of a base snapshot, if this disk can serve it. A witness cannot, since it has none of the snapshot's
+/// blocks. Nor can a replica that is set aside, whose blocks differ.
 fn view_of(maps: &dyn Maps, base: Base) -> Option<View<'_>> {
     maps.source_map(base.group)?.snapshot(base.snapshot)
 }
@@ -170,7 +174,7 @@ fn walk_at<'a>(
     looked.map_err(|missing| Unseen::Evicted(home, missing))?
 }
 
-/// Where the map has nothing: through the base, as far as that shows.
+/// Resolves a range in which the map has no slots: from the base where that is visible, and as zeros elsewhere.
 fn walk_hole<'a>(
     maps: &'a dyn Maps,
     view: View<'a>,

@@ -15,25 +15,25 @@ use cairn_format::peer::{DiskBeat, Fitness, Notice, PeerMessage};
 use super::{DiskContext, Room};
 use crate::time::Timestamp;
 
-/// No group has this number, so its credit includes no space that is set aside for one.
+/// No group has this id, so its credit includes no space that is reserved for a particular group.
 const NO_GROUP: GroupId = GroupId(0);
 
-/// What a peer's latest beat in this epoch said.
+/// The content of a peer's latest heartbeat in the current epoch.
 #[derive(Clone, Copy)]
 pub(crate) struct Beat {
-    /// When the beat was sent that it echoes, by this disk's clock.
+    /// When this disk sent the heartbeat that the peer echoes, by this disk's clock.
     pub(crate) answers: Timestamp,
     pub(crate) fitness: Fitness,
     pub(crate) room: Room,
     pub(crate) is_about_to_fill: bool,
 }
 
-/// All that hibernating groups rely on. When it changes, they are reviewed.
+/// The state of a peer that hibernating groups rely on. When it changes, those groups are reviewed.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct Condition {
     epoch: u64,
     is_heard: bool,
-    /// If it answers in time: whether it is stalled, and whether it is short of space.
+    /// If the peer answers in time: whether it is stalled, and whether it is short of space.
     troubles: Option<[bool; 2]>,
 }
 
@@ -44,24 +44,23 @@ struct Peer {
     session: u64,
     stamp_ns: u64,
     beat: Option<Beat>,
-    /// The tick of its latest beat, and of the last one before this epoch.
+    /// The tick of the peer's latest heartbeat, and of its last one before the current epoch.
     heard: u64,
     heard_before: u64,
-    /// Until which tick this disk wants beats, and the peer does.
+    /// The tick until which this disk wants heartbeats, and the tick until which the peer does.
     wanted_until: u64,
     asked_until: u64,
     groups: BTreeSet<GroupId>,
     reviewed: Condition,
 }
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct Beats {
-    /// Ticks since the start. Unlike the clock, they do not advance while the process is paused.
+    /// Ticks since startup. Unlike the clock, they do not advance while the process is paused.
     ticks: u64,
-    /// The groups that get ticks.
+    /// The groups that are not hibernating, and so get ticks.
     awake: BTreeSet<GroupId>,
-    /// Other groups whose status may have changed since [`Self::take_active`].
+    /// Hibernating groups whose status may have changed since [`Self::take_active`].
     changed: BTreeSet<GroupId>,
     peers: BTreeMap<DiskId, Peer>,
     epoch_last: u64,
@@ -75,7 +74,7 @@ impl Beats {
         peer
     }
 
-    /// A link was established. The seed differs with each start.
+    /// Begins a new session because a link was established. `seed` differs with each process start.
     pub(crate) fn begin_session(&mut self, disk: DiskId, seed: u64) {
         if self.peers.contains_key(&disk) {
             let peer: &mut Peer = self.begin_epoch(disk);
@@ -87,7 +86,7 @@ impl Beats {
         self.peers.get(&disk).map_or(0, |peer| peer.epoch)
     }
 
-    /// Ticks since the last beat of an epoch.
+    /// Ticks since the peer's last heartbeat in `epoch`.
     pub(crate) fn silence(&self, disk: DiskId, epoch: u64) -> u64 {
         self.ticks
             - self.peers.get(&disk).map_or(0, |peer| {
@@ -110,7 +109,7 @@ impl Beats {
         std::mem::take(&mut self.changed).union(&self.awake).copied().collect()
     }
 
-    /// The group no longer relies on the disk's beats.
+    /// Records that the group does not rely on heartbeats from `disk` any more.
     pub(crate) fn leave(&mut self, disk: DiskId, group: GroupId) {
         if let Some(peer) = self.peers.get_mut(&disk) {
             peer.groups.remove(&group);
@@ -150,12 +149,12 @@ impl DiskContext {
         self.beats.ticks + u64::from(self.config.timing.election_ticks)
     }
 
-    /// Exchanges beats with a disk for an election timeout.
+    /// Requests an exchange of heartbeats with `disk` for the next election timeout.
     pub(crate) fn want_beats(&mut self, disk: DiskId) {
         self.peer(disk).wanted_until = self.tick_after_timeout();
     }
 
-    /// The group relies on the disk's beats of the epoch that is returned.
+    /// Records that the group relies on heartbeats from `disk`. Returns the current epoch.
     pub(crate) fn rely_on(&mut self, disk: DiskId, group: GroupId) -> u64 {
         let peer: &mut Peer = self.peer(disk);
         peer.groups.insert(group);
@@ -171,7 +170,7 @@ impl DiskContext {
             .filter(|beat| !self.is_overdue(disk, beat.answers, self.config.timing.election_timeout()))
     }
 
-    /// False from one tick before the earliest election timeout.
+    /// Whether heartbeats from `disk` still arrive. Turns false one tick before the earliest election timeout.
     pub(crate) fn hears_beats(&self, disk: DiskId) -> bool {
         let silence: u64 = self.beats.silence(disk, self.beats.epoch(disk)) + 1;
         let timeout: u64 = self.config.timing.election_ticks.into();
@@ -183,7 +182,7 @@ impl DiskContext {
         self.send(disk, PeerMessage::Hibernation { session, notice });
     }
 
-    /// A beat or a notice has named its sender's session.
+    /// Records the sender's session from a heartbeat or notice. A changed session begins a new epoch.
     pub(crate) fn note_session(&mut self, disk: DiskId, session: u64) {
         if std::mem::replace(&mut self.peer(disk).session, session) != session {
             self.beats.begin_epoch(disk).stamp_ns = 0;
@@ -209,7 +208,7 @@ impl DiskContext {
         });
     }
 
-    /// Sends the beats that are due with this tick. A hung disk is silent, as its replicas are.
+    /// Sends the heartbeats that are due with this tick. A disk whose writes hang sends none, like its replicas.
     pub(crate) fn send_beats(&mut self) {
         let ticks: u64 = self.beats.ticks;
         if !ticks.is_multiple_of(self.config.timing.heartbeat_ticks.into()) || self.latency.are_writes_hung(self.now) {

@@ -1,4 +1,4 @@
-//! What the rest of a core needs of its next checkpoint.
+//! Requests and constraints that other parts of a core place on the next checkpoint.
 
 use super::DiskContext;
 
@@ -10,7 +10,7 @@ pub(crate) struct CheckpointNeeds {
 }
 
 impl CheckpointNeeds {
-    /// Somebody needs what a checkpoint would free or store.
+    /// Requests a checkpoint, to free space or to make state durable.
     pub(crate) const fn request(&mut self) {
         self.is_requested = true;
     }
@@ -28,12 +28,12 @@ impl CheckpointNeeds {
         self.is_requested = false;
     }
 
-    /// The first frame of the last segment of the log in which a header is corrupt. The log must be truncated past that segment.
+    /// The first frame of the newest log segment with a corrupt header. The log must be truncated past that segment.
     pub(crate) const fn damaged_frame(&self) -> Option<u64> {
         self.damaged_frame
     }
 
-    /// Forgets the corrupt header if the log no longer has its frame. Returns whether it did.
+    /// Forgets the corrupt header if `is_gone` says that its frame was truncated. Returns whether it did.
     pub(crate) fn forget_damage_if(&mut self, is_gone: impl FnOnce(&mut u64) -> bool) -> bool {
         self.damaged_frame.take_if(is_gone).is_some()
     }
@@ -49,14 +49,14 @@ impl CheckpointNeeds {
 }
 
 impl DiskContext {
-    /// The header of the frame at `offset` cannot be read back. The next start would refuse the disk for it.
+    /// Records that the header of the frame at `offset` is corrupt, for which the next recovery would refuse the disk.
     pub(crate) fn header_damaged(&mut self, offset: u64) {
         if let Some(begins) = self.log.ordinal(offset).and_then(|ordinal| self.log.beginning(ordinal)) {
             self.header_damaged_in(begins.sequence, offset);
         }
     }
 
-    /// The same, of the segment that begins with the frame `first`.
+    /// Records a corrupt header at `offset`, in the log segment that begins with the frame `first`.
     pub(crate) fn header_damaged_in(&mut self, first: u64, offset: u64) {
         if self.log.has_frame(first) && self.checkpoint_needs.damaged_frame < Some(first) {
             tracing::warn!(disk = %self.config.disk, offset, "a header of the log is damaged: a checkpoint will take its place");

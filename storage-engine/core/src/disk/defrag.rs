@@ -16,23 +16,23 @@ use cairn_api::ids::GroupId;
 use super::DiskContext;
 use crate::map::LEAF_SLOTS;
 
-/// A disk read that brings so many blocks is long enough: more of them together would hardly be faster.
+/// A disk read of this many blocks counts as sequential: a longer one would hardly be faster.
 const BLOCKS_A_READ: u64 = 16;
-/// Parts that may be on the list. What does not fit is read again, and comes back.
+/// The length limit of the queue. A part that does not fit is queued when clients read it again.
 const PARTS_MAX: usize = 256;
 
-/// Blocks of a volume that follow each other.
+/// A range of consecutive blocks of a volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct VolumePart {
     pub(crate) group: GroupId,
     pub(crate) blocks: Range<u64>,
 }
 
-/// The list; see the module.
+/// The queue of volume parts to defragment.
 #[derive(Debug, Default)]
 pub(crate) struct DefragTracker {
     parts: VecDeque<VolumePart>,
-    /// A part was left as it is because too much of it is still in the log. It comes back when it is read again.
+    /// A part was skipped because too much of it is still in the log. It is queued again when it is next read.
     is_held_by_log: bool,
 }
 
@@ -41,7 +41,7 @@ impl DefragTracker {
         self.parts.front().cloned()
     }
 
-    /// Advances the first part, which covers `blocks`, past the block `last`, or to its end.
+    /// Advances the first queued part, which covers `blocks`, past the block `last`. Dequeues it at its end.
     pub(crate) fn advance(&mut self, blocks: &Range<u64>, last: Option<u64>) {
         let next: u64 = last.map_or(blocks.end, |last| last + 1);
         match self.parts.front_mut() {
@@ -63,13 +63,13 @@ impl DefragTracker {
     }
 }
 
-/// Whether blocks lie in so many pieces that it is worth the while to put them in order.
+/// Whether `blocks` blocks in `pieces` contiguous runs are fragmented enough to be worth rewriting.
 pub(crate) const fn is_in_pieces(blocks: u64, pieces: u64) -> bool {
     pieces > 1 && pieces * BLOCKS_A_READ > blocks
 }
 
 impl DiskContext {
-    /// A client has read blocks of a volume as it is, which took so many reads of the disk.
+    /// Samples a client's read of the live volume, which took `reads` disk reads, for defragmentation.
     pub(crate) fn note_client_read(&mut self, group: GroupId, blocks: Range<u64>, reads: usize) {
         let settings = self.config.limits.ordering;
         let length = blocks.end - blocks.start;

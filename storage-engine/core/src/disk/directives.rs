@@ -1,4 +1,4 @@
-//! What the control plane has told a core. None of it is stored, so it is told again after a start.
+//! Settings that the control plane sends to a core. None is stored, so they are sent again after a restart.
 
 use std::collections::BTreeSet;
 
@@ -50,12 +50,12 @@ impl Directives {
         self.joined_replicas.clone_from(replicas);
     }
 
-    /// Whether the member of a group with a witness is meant to vote.
+    /// Whether this member of a group with a witness is meant to vote.
     pub(crate) fn has_joined(&self, replica: ReplicaId) -> bool {
         self.joined_replicas.contains(&replica)
     }
 
-    /// Whether the volume goes on with one copy when its witness is full.
+    /// Whether the volume may continue with one replica when its witness is full.
     pub(crate) fn may_go_alone(&self, group: GroupId) -> bool {
         self.alone_volumes.contains(&group)
     }
@@ -68,7 +68,7 @@ impl Directives {
         self.are_rebuilds_paused
     }
 
-    /// Leaderships are handed over before a stop, and no replica campaigns any more. It cannot be taken back.
+    /// Prepares for shutdown: leaders transfer their leadership, and no replica campaigns. This cannot be undone.
     pub(crate) const fn begin_draining(&mut self) {
         self.is_draining = true;
     }
@@ -81,7 +81,7 @@ impl Directives {
         self.avoids_leading = avoids;
     }
 
-    /// Whether others are to lead wherever they can.
+    /// Whether this core's replicas should leave leadership to other replicas wherever possible.
     pub(crate) const fn avoids_leading(&self) -> bool {
         self.avoids_leading
     }

@@ -1,4 +1,4 @@
-//! How fit a disk is to lead, as its followers tell their leaders.
+//! How fit a disk is to host leaders. Followers report this to their leaders.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use cairn_format::peer::Fitness;
 use super::DiskContext;
 
 impl DiskContext {
-    /// Whether the groups that are led here should get other leaders.
+    /// Whether the leaders on this disk should transfer their leadership.
     pub(crate) fn sheds_leadership(&self) -> bool {
         self.directives.avoids_leading() || self.directives.is_draining() || self.latency.is_stalled(self.now)
     }

@@ -6,14 +6,14 @@ use super::ReadPurpose;
 use crate::event::{Effect, IoId};
 use crate::ring::Ring;
 
-/// Gives each disk operation its number.
+/// Allocates the ids of disk operations.
 #[derive(Debug, Default)]
 pub(crate) struct IoNumbers {
     last: u64,
 }
 
 impl IoNumbers {
-    /// The last one that was given.
+    /// The id that was allocated last.
     pub(crate) const fn last(&self) -> IoId {
         IoId(self.last)
     }
@@ -27,7 +27,7 @@ impl IoNumbers {
 pub(crate) struct Io {
     effects: Vec<Effect>,
     numbers: IoNumbers,
-    /// The reads in flight, by their numbers.
+    /// The reads in flight, by I/O id.
     reads: Ring<ReadPurpose>,
 }
 
@@ -49,17 +49,16 @@ impl Io {
         self.effects.push(effect);
     }
 
-    /// The number of the latest operation.
+    /// The id of the latest disk operation.
     pub(crate) const fn last(&self) -> IoId {
         self.numbers.last()
     }
 
-    /// Numbers an operation that the caller emits.
+    /// Allocates an id for a disk operation that the caller emits.
     pub(crate) fn next(&mut self) -> IoId {
         self.numbers.next()
     }
 
-    /// Starts a write.
     pub(crate) fn write(&mut self, offset: u64, buffers: Vec<Bytes>) -> IoId {
         let io: IoId = self.numbers.next();
         self.effects.push(Effect::Write { io, offset, buffers });
@@ -72,12 +71,12 @@ impl Io {
         self.effects.push(Effect::Read { io, offset, length });
     }
 
-    /// Ends a read. `None` if it was cancelled.
+    /// Removes a completed read and returns its purpose; `None` if it was cancelled.
     pub(crate) fn end_read(&mut self, io: IoId) -> Option<ReadPurpose> {
         self.reads.remove(io.0)
     }
 
-    /// Cancels the other reads: their results will be ignored.
+    /// Cancels the reads that `is_kept` rejects, so that their results are ignored.
     pub(crate) fn retain_reads(&mut self, is_kept: impl FnMut(&ReadPurpose) -> bool) {
         self.reads.retain(is_kept);
     }

@@ -9,33 +9,34 @@ use super::{DiskContext, ReadPurpose};
 use crate::event::DiskFault;
 use crate::map::DiskRun;
 
-/// Blocks between two pieces that are read with them. A disk transfers as many in the time that another read costs its processor.
+/// The longest gap between two pieces that one read spans. Transferring it takes about as long as the CPU time of
+/// another read.
 const GAP_BLOCKS_MAX: u64 = 8;
-/// The most blocks that one read of several pieces takes.
+/// The maximum length of a coalesced read.
 const TOGETHER_BLOCKS_MAX: u64 = (1 << 20) / BLOCK_BYTES;
 
-/// Where a piece lies on the disk.
+/// The disk location of one piece of data to read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PiecePlace {
     pub(crate) piece: usize,
     pub(crate) run: DiskRun,
 }
 
-/// One read of the disk, for some places that follow one another.
+/// One coalesced disk read, which covers a range of the sorted list of pieces.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct JointRead {
     pub(crate) places: Range<usize>,
-    /// The disk's.
+    /// The disk blocks to read.
     pub(crate) blocks: Range<u64>,
 }
 
-/// The pieces of one read, in the order of the disk.
+/// The pieces that one coalesced read covers, in disk order.
 #[derive(Debug)]
 pub(crate) struct JointPlaces(Box<[PiecePlace]>);
 
 impl JointPlaces {
-    /// Each piece with its data, unless the read has failed. The data is a copy: it may wait long for a link, and would keep the whole
-    /// read, gaps included, in the buffers that clients and peers need.
+    /// Each piece with its data, which is `None` if the read failed. The data is copied: it may wait long for a link,
+    /// and a slice would pin the whole read, gaps included, in buffers that clients and peers need.
     pub(crate) fn split(&self, result: &Result<Bytes, DiskFault>) -> impl Iterator<Item = (PiecePlace, Option<Bytes>)> {
         self.0.iter().map(move |place| {
             let skipped: u64 = place.run.block - self.0[0].run.block;
@@ -51,7 +52,7 @@ impl JointPlaces {
 }
 
 impl DiskContext {
-    /// Reads pieces for a replica that catches up. Returns the number of reads.
+    /// Starts coalesced reads of pieces for a replica that catches up. Returns the number of reads.
     pub(crate) fn read_jointly(
         &mut self,
         mut places: Vec<PiecePlace>,
@@ -72,7 +73,8 @@ impl DiskContext {
     }
 }
 
-/// The reads for places in the order of the disk. None is of two segments: whether one may be used again depends on what is read there.
+/// Coalesces `places`, which are in disk order, into reads. No read spans two segments, because reads in flight are
+/// tracked by segment to delay its reuse.
 pub(crate) fn join_reads(places: &[PiecePlace], segment_of: impl Fn(u64) -> u32) -> Vec<JointRead> {
     let mut reads: Vec<JointRead> = Vec::with_capacity(places.len());
     for (number, place) in places.iter().enumerate() {
@@ -95,7 +97,7 @@ pub(crate) fn join_reads(places: &[PiecePlace], segment_of: impl Fn(u64) -> u32)
     reads
 }
 
-/// Blocks of what was read.
+/// The `blocks` blocks of `data` that follow the first `skipped` blocks.
 #[allow(clippy::cast_possible_truncation, reason = "it is in memory")]
 pub(crate) fn slice_of(data: &Bytes, skipped: u64, blocks: u64) -> Bytes {
     let begin = (skipped * BLOCK_BYTES) as usize;

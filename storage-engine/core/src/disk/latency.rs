@@ -17,36 +17,37 @@ use crate::event::{Effect, IoId};
 use crate::ring::Ring;
 use crate::time::Timestamp;
 
-/// Ten times what the slowest flush of a working disk usually takes.
+/// A disk is stalled once an operation waits this long: ten times the slowest usual flush of a healthy disk.
 pub const STALLED_AFTER: Duration = Duration::from_secs(1);
-/// From here on the disk's replicas behave as if they were offline, so that nothing piles up behind it.
+/// After this wait the disk's replicas behave as if they were offline, so that no work piles up behind the disk.
 pub(crate) const HUNG_AFTER: Duration = Duration::from_secs(10);
-/// For so long, and at most twice that, a wait is remembered after it has ended.
+/// A wait is remembered for this long after it has ended, and at most twice as long.
 const WAIT_REMEMBERED: Duration = Duration::from_secs(5);
 /// The period of one sample of the service time.
 const WINDOW: Duration = Duration::from_millis(500);
-/// Samples that are kept. One slow sample is a hiccup.
+/// How many samples of the service time are kept, so that a single slow one does not count.
 const SAMPLES: usize = 4;
-/// An operation is one unit of work, and one more for so many bytes.
+/// An operation counts as one unit of work, plus one for each multiple of this length.
 const UNIT_BYTES: u64 = 64 << 10;
-/// A window with so much work shows what the disk does under load.
+/// A window with this many units of work measures the disk under load.
 const LOADED_WORK_MIN: u64 = 128;
-/// A long write may take as long as so many flushes, at no less than this for each unit: 4 MiB for a flush of 8 ms.
+/// A long write may take as long as this many flushes. With at least `UNIT_TIME_MIN` for each unit of work, a flush of
+/// 8 ms allows 4 MiB.
 const FLUSHES_PER_WRITE: u32 = 5;
 const UNIT_TIME_MIN: Duration = Duration::from_micros(625);
-/// A read counts for so many writes: it may have to seek, while the log is written in order.
+/// A read counts as this many writes, because it may have to seek, while the log is written sequentially.
 const READ_WEIGHT: u64 = 10;
-/// For so long a disk that gave up leadership for being slow keeps reporting that service time. As a follower it serves no reads,
-/// and would look fast at once.
+/// A disk that transferred its leaderships for being slow keeps reporting that service time for this long. As a
+/// follower it serves no reads, and would seem fast at once.
 const SLOWNESS_REMEMBERED: Duration = Duration::from_secs(300);
-/// For so much longer if it has not become faster.
+/// How much longer a slow service time is reported if the disk has not become faster.
 const SLOWNESS_REMEMBERED_MAX: Duration = Duration::from_secs(3600);
 
 /// The outstanding operations of one direction, with the work of each.
 #[derive(Debug, Default)]
 struct Outstanding {
     work: Ring<u64>,
-    /// Since when the oldest has been the oldest.
+    /// When the oldest outstanding operation became the oldest.
     oldest_since: Timestamp,
 }
 
@@ -63,17 +64,17 @@ impl Outstanding {
 /// Samples a service time.
 #[derive(Debug, Default)]
 struct Service {
-    /// Of this window: the time with an operation outstanding, as far as it is counted, and the work that was completed.
+    /// In the current window: the busy time up to `counted_to`, and the work that was completed.
     busy: Duration,
     counted_to: Timestamp,
     work: u64,
     window_end: Timestamp,
     /// Service times of the last windows in which anything was completed.
     samples: [Duration; SAMPLES],
-    /// The least and the greatest of them, which every group asks for.
+    /// The minimum and maximum of `samples`, cached because every group asks for them.
     best: Duration,
     worst: Duration,
-    /// The last one under load.
+    /// The latest sample that was taken under load.
     loaded: Duration,
 }
 
@@ -97,7 +98,6 @@ impl Service {
     }
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Latency {
     reads: Outstanding,
@@ -105,12 +105,12 @@ pub(crate) struct Latency {
     /// The longest wait that ended in this period of [`WAIT_REMEMBERED`], and in the one before.
     waits: [Duration; 2],
     period_end: Timestamp,
-    /// Of all operations, and of writes alone.
+    /// The service time of all operations, and of writes alone.
     service: Service,
     write_service: Service,
-    /// The service time at which the disk gave up leadership, and until when that counts.
+    /// The service time at which the disk transferred its leaderships, and until when that is remembered.
     slowness: Option<(Duration, Timestamp)>,
-    /// What the last small write to the idle disk took, and such a write that is in flight.
+    /// The duration of the last small write to the idle disk, and the id of such a write in flight.
     flush_time: Duration,
     flush_sample: Option<IoId>,
 }
@@ -151,7 +151,7 @@ impl Latency {
         outstanding.work.insert(io.0, work);
     }
 
-    /// An operation has completed, well or not.
+    /// Records that an operation has completed, successfully or not.
     pub(crate) fn ended(&mut self, is_write: bool, io: IoId, now: Timestamp) {
         let outstanding: &mut Outstanding = self.direction(is_write);
         let was_oldest: bool = outstanding.work.first() == Some(io.0);
@@ -175,7 +175,6 @@ impl Latency {
         }
     }
 
-    /// Time passes.
     pub(crate) fn tick(&mut self, now: Timestamp) {
         if now >= self.period_end {
             (self.waits, self.period_end) = ([Duration::ZERO, self.waits[0]], now.after(WAIT_REMEMBERED));
@@ -195,7 +194,7 @@ impl Latency {
         u64::try_from(units * u128::from(UNIT_BYTES)).unwrap_or(u64::MAX)
     }
 
-    /// The wait, now.
+    /// For how long the oldest read or write has been the oldest of its direction.
     pub(crate) fn wait(&self, now: Timestamp) -> Duration {
         self.reads.wait(now).max(self.writes.wait(now))
     }
@@ -209,7 +208,7 @@ impl Latency {
         self.wait(now) >= STALLED_AFTER
     }
 
-    /// Whether nothing gets durable any more.
+    /// Whether writes hang, so that nothing becomes durable.
     pub(crate) fn are_writes_hung(&self, now: Timestamp) -> bool {
         self.writes.wait(now) >= HUNG_AFTER
     }
@@ -219,13 +218,13 @@ impl Latency {
         self.service.best
     }
 
-    /// The highest of them: what a leader should expect of this disk as its successor.
+    /// The highest of the recent service times: what a leader should expect if this disk succeeds it.
     pub(crate) fn worst_service_time(&self) -> Duration {
         let remembered: Duration = self.slowness.map_or(Duration::ZERO, |(then, _)| then);
         self.service.worst.max(self.write_service.worst).max(remembered)
     }
 
-    /// The disk gives up leadership because it is slow.
+    /// Records that the disk transfers its leaderships because it is slow.
     pub(crate) fn note_slow(&mut self, now: Timestamp) {
         self.slowness = Some((self.steady_service_time(), now.after(SLOWNESS_REMEMBERED)));
     }

@@ -33,7 +33,6 @@ impl Lookup {
     }
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct KnownParts {
     entries: Vec<PageParts>,
@@ -44,13 +43,13 @@ impl KnownParts {
         self.entries.len() * size_of::<PageParts>()
     }
 
-    /// The leaves of one volume take entries in a row, so they displace each other only if they are more than the entries.
+    /// The leaves of one volume get consecutive entries, so they collide only if they outnumber the entries.
     fn index(&self, key: LeafKey) -> Option<usize> {
         let position: u64 = (key.group.0.wrapping_mul(MULTIPLIER) >> 32) + key.leaf;
         usize::try_from(position.checked_rem(self.entries.len() as u64)?).ok()
     }
 
-    /// Makes entries for so many leaves, within `bytes_max`. That forgets all, so it is done only to grow by a quarter or more.
+    /// Sizes the table for `leaves` leaves, within `bytes_max`. That clears it, so it grows only by a quarter or more.
     pub(super) fn grow(&mut self, leaves: usize, bytes_max: usize) {
         let wanted: usize = (leaves + leaves / 4).min(bytes_max / size_of::<PageParts>());
         if wanted > self.entries.len() + self.entries.len() / 4 {
@@ -59,7 +58,7 @@ impl KnownParts {
         }
     }
 
-    /// What to read for these slots of a page.
+    /// Chooses what to read to look up these slots: one block of the page if that is known, or else the whole page.
     pub(super) fn lookup(&self, page: PageRead, slots: &Range<usize>) -> Lookup {
         // If the read probably spans too many runs, the leaf will have to be loaded, and that needs all of the page.
         let leaf: usize = LEAF_SLOTS.into();
@@ -72,7 +71,7 @@ impl KnownParts {
         Lookup { page, part }
     }
 
-    /// The runs in what was read, if they are intact and those that were meant.
+    /// The runs in the bytes that a lookup has read, if they are intact and belong to the expected page.
     pub(crate) fn open<'a>(&mut self, Lookup { page, part }: Lookup, bytes: &'a [u8]) -> Option<PageAt<'a>> {
         if let Some(part) = part {
             return Some((page.place, part.open(page.place, bytes)?));

@@ -65,27 +65,27 @@ use crate::pace::throttle::Throttle;
 use crate::pace::trims::TrimPace;
 use crate::time::Timestamp;
 
-/// The part of what may wait for the disk that a group may have waiting while there is too much, as a divisor: a request or two.
+/// While the log's queue is over its limit, a group may still queue this fraction (1/n) of the limit: a request or two.
 const LOG_SHARE: u64 = 32;
 
-/// Who waits for the end of something.
+/// The sender of a request, to which the reply goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Origin {
-    /// A gateway of this core, by the number of its request.
+    /// A gateway of this core, with its request id.
     Local(u64),
-    /// A gateway of another core.
+    /// A gateway of another core, with its disk and request id.
     Peer(DiskId, u64),
     /// The control plane.
     Command(CommandId),
 }
 
 impl Origin {
-    /// Whether the request is to give way to clients.
+    /// Whether this is a background request, which yields to client I/O.
     pub(crate) const fn is_background(self) -> bool {
         matches!(self, Self::Local(request) | Self::Peer(_, request) if request & BACKGROUND_REQUEST != 0)
     }
 
-    /// The same gateway, for what answers none of its requests.
+    /// The address of this gateway for a message that is no reply to any request.
     pub(crate) fn unasked(self) -> Self {
         match self {
             Self::Local(_) => Self::Local(0),
@@ -98,38 +98,38 @@ impl Origin {
 /// What a read from the disk is for.
 #[derive(Debug)]
 pub(crate) enum ReadPurpose {
-    /// Pieces of a read of a group's blocks, by their places among all that it reads.
+    /// Pieces of a read of a group's blocks. `places` indexes the list of all pieces of that read.
     BlockRead {
         group: GroupId,
         read: u64,
         places: Range<usize>,
     },
-    /// A gateway's read that goes the short way.
+    /// A gateway's read that takes the fast path (`gateway::direct`).
     Direct { group: GroupId, request: u64 },
-    /// One of the runs of such a read, if it has several.
+    /// One run of a fast-path read that has several.
     DirectRun { group: GroupId, request: u64, run: usize },
-    /// The page in which such a read looks up its blocks.
+    /// The map page in which a fast-path read looks up its blocks.
     Lookup { lookup: Lookup, request: u64 },
-    /// Headers of old entries, for raft-rs.
+    /// A frame with the headers of old Raft entries that raft-rs has asked for.
     Fetch {
         group: GroupId,
         fetch: u64,
         frame: FrameRead,
     },
-    /// The same, of several frames.
+    /// Several frames with the headers of old Raft entries, in one coalesced read.
     JointFetch {
         group: GroupId,
         fetch: u64,
         frames: JointPlaces,
     },
-    /// The payload of old entries, for the append of this number to a follower.
+    /// The payload of old entries, for the append message `serial` to a follower.
     Outbox {
         group: GroupId,
         to: ReplicaId,
         serial: u64,
         entries: JointPlaces,
     },
-    /// Data for a replica that is given the state at a mark, by the number of the answer.
+    /// Data for the state transfer reply `serial` to a replica that catches up.
     CatchUp {
         group: GroupId,
         serial: u64,
@@ -137,32 +137,32 @@ pub(crate) enum ReadPurpose {
     },
     /// The payload of a command, for the external state machine.
     External { group: GroupId, index: u64 },
-    /// The payload of an entry that is written anew, by the number of the attempt.
+    /// The payload of an uncommitted entry that is being rewritten. `serial` numbers the attempt.
     Uncommitted { group: GroupId, serial: u64, index: u64 },
-    /// A block that may be damaged, once more and by itself.
+    /// A block that may be corrupt, reread on its own.
     RepairProbe { group: GroupId, job: u64, place: usize },
-    /// What this write-back has just written.
+    /// The data that this write-back has just written, to verify it.
     WriteBack { write: IoId },
-    /// Blocks that are read to find damage, by the number of the read.
+    /// Blocks that a scrub verifies. `serial` numbers the read.
     Scrub { group: GroupId, serial: u64 },
-    /// A copy of the superblock, to find damage.
+    /// A copy of the superblock that a scrub verifies.
     Superblock,
-    /// The last block of a device that is said to have grown.
+    /// The last block of an expanded device, to check that it exists.
     DeviceEnd,
-    /// A stretch of a segment that is being emptied.
+    /// A range of a segment that garbage collection is emptying.
     Collect(CollectionRead),
-    /// A leaf of a map that is evicted.
+    /// The page of an evicted map leaf.
     Page(PageRead),
-    /// Pages of a map that was given up, by the number of the read.
+    /// Pages of a discarded map. `serial` numbers the read.
     DiscardedPages { serial: u64 },
-    /// Blocks for a peer that has lost them.
+    /// Blocks that a peer has requested for a repair.
     RepairServe {
         group: GroupId,
         answer: u64,
-        /// Their places in the answer.
+        /// The positions of the blocks in the reply.
         places: Range<usize>,
     },
-    /// The header of an old entry whose payload a peer has lost.
+    /// The header of an old entry whose payload a peer has requested for a repair.
     RepairSearch {
         group: GroupId,
         search: u64,
@@ -173,42 +173,42 @@ pub(crate) enum ReadPurpose {
 /// An entry of a message that waits in an outbox for its payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct HeldEntry {
-    /// Whose outbox.
+    /// The replica to which the message goes.
     pub(crate) to: ReplicaId,
-    /// The message's number there.
+    /// The message's serial number in that replica's outbox.
     pub(crate) serial: u64,
-    /// The entry's place in the message.
+    /// The entry's position in the message.
     pub(crate) entry: usize,
 }
 
-/// A row of a state that is being read for a replica that asked for it.
+/// A row of a state transfer reply whose data is being read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StateRow {
-    /// The answer's number.
+    /// The serial number of the reply.
     pub(crate) serial: u64,
-    /// The row's place in it.
+    /// The row's position in the reply.
     pub(crate) place: usize,
 }
 
-/// A read of collection.
+/// A disk read by garbage collection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CollectionRead {
     pub(crate) serial: u64,
-    /// The disk's block that it starts at.
+    /// The first disk block of the read.
     pub(crate) block: u64,
 }
 
-/// What a disk can still take.
+/// The free space of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Room {
-    /// Blocks of payload, now.
+    /// Blocks of payload that can be written now.
     pub(crate) free_blocks: u64,
-    /// Blocks of payload, once all garbage is collected.
+    /// Blocks of payload that would fit once all garbage is collected.
     pub(crate) room_blocks: u64,
 }
 
 impl ReadPurpose {
-    /// Whose blocks it is about; `None` for those of all groups.
+    /// The group that the read is for; `None` if it is for the disk as a whole.
     pub(crate) fn group(&self) -> Option<GroupId> {
         Some(match self {
             Self::Collect(_)
@@ -235,20 +235,20 @@ impl ReadPurpose {
     }
 }
 
-/// What the maps take of the disk and of memory.
+/// The disk space and memory that the block maps use.
 pub(crate) struct MapFootprint {
     pub(crate) pager: Pager,
     pub(crate) segments: Segments,
     pub(crate) discarded: DiscardedMaps,
 }
 
-/// What all groups and gateways of a core work with. Each part owns its state.
+/// The state that all groups and gateways of a core share.
 pub(crate) struct DiskContext {
     pub(crate) config: CoreConfig,
     pub(crate) seeded: Seeded,
     pub(crate) directives: Directives,
     pub(crate) now: Timestamp,
-    /// For payloads that are made here.
+    /// The allocator for payload buffers that this core creates.
     pub(crate) memory: Arc<dyn Memory>,
     random: u64,
 
@@ -256,7 +256,7 @@ pub(crate) struct DiskContext {
     pub(crate) io: Io,
     pub(crate) log: LogWriter,
     pub(crate) latency: Latency,
-    /// The reads for clients, and those that wait for their turn.
+    /// The scheduler of foreground reads, in flight and queued.
     pub(crate) reading: Reading,
     pub(crate) background: BackgroundReads,
     pub(crate) repairs: Repairs,
@@ -265,7 +265,7 @@ pub(crate) struct DiskContext {
     pub(crate) throttle: Throttle,
     pub(crate) trims: TrimPace,
 
-    // Its space.
+    // The disk's space.
     pub(crate) segments: Segments,
     pub(crate) ledger: Ledger,
     pub(crate) checkpoint_needs: CheckpointNeeds,
@@ -275,10 +275,10 @@ pub(crate) struct DiskContext {
 
     // The volumes' maps.
     pub(crate) pager: Pager,
-    /// What waits for leaves that are evicted.
+    /// Operations that wait for evicted map leaves.
     pub(crate) postponed: PostponedQueue,
     pub(crate) retired: RetiredMaps,
-    /// Blocks of maps that were given up and are still counted.
+    /// Discarded maps whose blocks still count as live.
     pub(crate) discarded: DiscardedMaps,
 
     // Messages.
@@ -286,14 +286,14 @@ pub(crate) struct DiskContext {
     pub(crate) beats: beats::Beats,
     pub(crate) mailbox: Mailbox,
     grants: links::grants::Grants,
-    /// Bytes that are being read for each peer's gateways: they are queued to it next.
+    /// Bytes that are being read for each peer's gateways, and will be queued on its link next.
     reading_for: BTreeMap<DiskId, usize>,
 
     pub(crate) tallies: Tallies,
     pub(crate) bin_waiters: BinWaiters,
 }
 
-/// What [`Effect::Send`] counts for in the bound of a link: the same sum in the core and in its driver.
+/// The size of a message as counted against a link's queue limit. The core and its driver must both use this.
 pub fn message_bytes(message: &PeerMessage) -> usize {
     message.payload_bytes() + body_bytes_estimate(message)
 }
@@ -346,12 +346,12 @@ impl DiskContext {
         }
     }
 
-    /// Nothing durable names the segment any more: it may be begun anew when nobody reads or writes there any more.
+    /// Marks a segment dead, because nothing durable refers to it. It can be reused once its I/O in flight has ended.
     pub(crate) fn retire_segment(&mut self, segment: u32) {
         self.segments.died(segment, self.io.last());
     }
 
-    /// Gives dead segments that nobody uses any more to the log, and tells `released` of their blocks.
+    /// Frees the dead segments that have no I/O or repair in progress, and calls `released` with the blocks of each.
     pub(crate) fn release_dead(&mut self, mut released: impl FnMut(&Range<u64>)) {
         if self.segments.dead_count() == 0 {
             return;
@@ -374,32 +374,31 @@ impl DiskContext {
         }
     }
 
-    /// Starts a read.
     pub(crate) fn read(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {
         self.io.read(offset, length, purpose);
     }
 
-    /// Whether so much is queued to another core that nothing with payload should be.
+    /// Whether the send queue to another core is so full that no payload should be added.
     pub(crate) fn is_link_full(&self, disk: DiskId) -> bool {
         let reading = self.reading_for.get(&disk).copied().unwrap_or(0);
         self.links.queued_bytes(disk) + reading > self.config.limits.link_bytes_max
     }
 
-    /// Whether so much waits for the disk that a group should not add to it. One with little waiting may, for it is not to
-    /// blame, until there is twice as much.
+    /// Whether the log's queue is so long that this group should not add to it. A group with little queued is not the
+    /// cause, and may continue until the queue is at twice its limit.
     pub(crate) fn is_log_full(&self, group: GroupId) -> bool {
         let (all, bound) = (self.log.queued_bytes(), self.config.limits.log_bytes_max);
         all > bound && (all > 2 * bound || self.log.queued_bytes_of(group) > bound / LOG_SHARE)
     }
 
-    /// So many bytes are going to be read for a request.
+    /// Counts `bytes` that will be read for a request against the link to its origin.
     pub(crate) fn read_begun(&mut self, origin: Origin, bytes: usize) {
         if let Origin::Peer(disk, _) = origin {
             *self.reading_for.entry(disk).or_default() += bytes;
         }
     }
 
-    /// They were, or never will be.
+    /// Undoes [`Self::read_begun`] when the read has completed or was cancelled.
     pub(crate) fn read_ended(&mut self, origin: Origin, bytes: usize) {
         if let Origin::Peer(disk, _) = origin
             && let Some(reading) = self.reading_for.get_mut(&disk)
@@ -411,7 +410,7 @@ impl DiskContext {
         }
     }
 
-    /// Ends a request.
+    /// Sends the result of a request to its origin.
     pub(crate) fn reply(&mut self, group: GroupId, origin: Origin, result: GatewayResult) {
         match origin {
             Origin::Local(request) => self.mailbox.post_reply(GatewayReply { group, request, result }),
@@ -432,7 +431,7 @@ impl DiskContext {
         self.end_command(id, Err(CommandError::Refused(reason.to_string())));
     }
 
-    /// Tells whoever watches the disk.
+    /// Emits a report for the engine's metrics and status.
     pub(crate) fn report(&mut self, report: Report) {
         self.io.emit(Effect::Report(report));
     }
@@ -483,7 +482,7 @@ fn command_result(result: GatewayResult) -> Result<CommandReply, CommandError> {
     }
 }
 
-/// Whether every block of `data` has its checksum.
+/// Whether every block of `data` matches its checksum.
 pub(crate) fn blocks_match(data: &Bytes, crcs: &[u32]) -> bool {
     cairn_format::checksum::verify(data, crcs).is_ok()
 }

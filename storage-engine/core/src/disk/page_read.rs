@@ -9,7 +9,7 @@ use cairn_format::table::PagePlace;
 use crate::event::ReadRange;
 use crate::map::Leaf;
 
-/// The page of a leaf that is being read.
+/// A read of the page of one map leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PageRead {
     pub(super) key: LeafKey,
@@ -27,7 +27,7 @@ impl PageRead {
         self.key.group
     }
 
-    /// What to read for it.
+    /// The block-aligned disk range that contains the page.
     pub(crate) fn range(&self) -> ReadRange {
         let length = u32::from(self.place.at) + u32::from(self.place.bytes);
         ReadRange {
@@ -36,7 +36,7 @@ impl PageRead {
         }
     }
 
-    /// The page in what was read, if it is whole and the one that was meant.
+    /// The page in `bytes`, if it is intact and is the expected one.
     pub(super) fn open<'a>(&self, bytes: &'a [u8]) -> Option<EncodedPage<'a>> {
         let start = usize::from(self.place.at);
         let bytes = bytes.get(start..start + usize::from(self.place.bytes))?;
@@ -44,7 +44,7 @@ impl PageRead {
         EncodedPage::open(bytes).ok().filter(|page| page.key == self.key)
     }
 
-    /// Whether what was read has the page intact.
+    /// Whether `bytes` contain the page intact.
     pub(crate) fn is_in(&self, bytes: &[u8]) -> bool {
         self.open(bytes).is_some()
     }

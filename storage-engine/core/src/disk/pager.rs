@@ -51,59 +51,59 @@ use crate::map::{
     BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange, patch_slots_max,
 };
 
-/// Pages that are read at once: enough to keep a disk busy. All may arrive in one turn.
+/// The limit on page reads in flight: enough to keep a disk busy. All may complete in one turn.
 const READS_MAX: usize = 128;
-/// A page that cannot be read is tried so many times before its replica is given up: disks misread now and then, and kernels have
-/// tried for long before they report an error.
+/// A page is read this many times before its replica is declared lost. Disks have transient read errors, and the kernel
+/// has already retried for long before it reports one.
 const TRIES_MAX: u32 = 32;
-/// The queue is not looked through for leaves that have gone before it is so long.
+/// The eviction queue is not purged of stale entries while it is shorter than this.
 const QUEUE_MIN: usize = 4096;
 /// Leaves that are visited, or considered for eviction, in one turn.
 const STEP_LEAVES_MAX: usize = 8192;
 const STEP_LEAVES_MIN: usize = 2;
-/// Leaves that have changed may always take so much: two of the largest.
+/// Dirty leaves may always use this much memory: two leaves of the largest size.
 const CHANGED_BYTES_MIN: usize = 16 << 10;
-/// Eight times the leaves that are read at once.
+/// A cache of this size keeps loaded leaves for a while: it holds eight times the leaves that are read at once.
 const AMPLE_BYTES: usize = 16 << 20;
 /// Maps are large beyond this, or beyond half of the limit. It is about 13 GiB of volumes that were written at random.
 const LARGE_BYTES: usize = 64 << 20;
-/// The memory of a patched slot, with its part of an allocation.
+/// The memory of one patched slot, including its share of allocation overhead.
 const PATCH_SLOT_MEMORY: usize = 28;
-/// Large maps get a checkpoint when so many leaves have changed. A start reads up to 300 MiB of pages to replay that.
+/// Large maps get a checkpoint when this many leaves have changed. Recovery reads up to 300 MiB of pages to replay
+/// those changes.
 const CHANGED_LEAVES_MAX: usize = 24_576;
 
-/// Why something cannot be done now.
+/// Why a map lookup has no result.
 #[derive(Debug)]
 pub(crate) enum Unseen<E> {
-    /// These leaves of the group's map are evicted: once they are here it can.
+    /// These leaves of the group's map are evicted. The lookup can be retried once they are loaded.
     Evicted(GroupId, Missing),
-    /// What to tell who asked.
+    /// The lookup is refused, with this reply for the requester.
     Refused(E),
 }
 
-/// What came of a page that was read.
+/// The outcome of a page read.
 pub(crate) enum Arrival {
-    /// The leaf is here, or is not wanted there any more.
+    /// The leaf is loaded, or this page is not needed any more.
     Done,
-    /// It must be read again.
+    /// The read failed, and must be retried.
     Again(PageRead),
-    /// It cannot be read: what is wrong with the disk, and whose map it is.
+    /// The page is unreadable or corrupt: a description of the fault, and the group whose map it belongs to.
     Lost(String, GroupId),
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Pager {
     bytes_max: usize,
     weight: Weight,
-    /// What the bitmap of live blocks takes of the limit.
+    /// The part of `bytes_max` that the bitmap of live blocks uses.
     bitmap_bytes: usize,
-    /// Leaves that have a page, those first that are considered next; and some that have gone.
+    /// Leaves that have a page, in the order in which they are considered for eviction. Some entries are stale.
     queue: VecDeque<LeafKey>,
     reading: BTreeSet<LeafKey>,
     misses: RecentMisses,
     parts: KnownParts,
-    /// Groups that wait for leaves, or until more may change.
+    /// Groups that wait for leaves to load, or for a checkpoint to write dirty leaves.
     waiting: BTreeSet<GroupId>,
     /// Pages that were read to load a leaf, or for a lookup.
     pages_read: u64,
@@ -126,22 +126,22 @@ impl Pager {
         }
     }
 
-    /// Replaces one limit with another. A pager without a limit keeps no queue, so it could not evict what it has loaded.
+    /// Changes the memory limit. The pager must have had one: without a limit it keeps no eviction queue.
     pub(crate) fn set_bytes_max(&mut self, bytes_max: u64) {
         self.bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     }
 
-    /// Bytes of all leaves in memory, and of what lookups remember.
+    /// The memory of all loaded leaves and of the lookup table.
     pub(crate) const fn bytes(&self) -> usize {
         self.weight.bytes + self.parts.bytes()
     }
 
-    /// What all maps take in a checkpoint.
+    /// The size of all maps in a checkpoint.
     pub(crate) const fn index(&self) -> IndexSize {
         self.weight.index
     }
 
-    /// Whether there is no room for another leaf without evicting one.
+    /// Whether loading another leaf would require an eviction.
     pub(crate) fn is_full(&self) -> bool {
         self.weight.bytes >= self.leaves_bytes_max()
     }
@@ -150,7 +150,7 @@ impl Pager {
         self.cache_bytes_max().saturating_sub(self.parts.bytes())
     }
 
-    /// What the directory and the bitmap leave of the limit.
+    /// The memory limit, less the leaf directory and the bitmap of live blocks.
     fn cache_bytes_max(&self) -> usize {
         let IndexSize {
             leaves, patch_slots, ..
@@ -164,7 +164,8 @@ impl Pager {
         self.bytes_max / 8 * 3
     }
 
-    /// Whether the maps exceed the limit, and a bitmap of live blocks (`space::live`) of this size fits in it. If so, that is set aside.
+    /// Reserves `bytes` for a bitmap of live blocks (`space::live`) if the maps exceed the memory limit and the bitmap
+    /// fits. Returns whether it did.
     pub(crate) fn afford_bitmap(&mut self, bytes: usize) -> bool {
         let is_paging: bool = self.weight.evicted > 0 && !self.would_hold(self.weight.index.clean_bytes);
         let is_worth_it: bool = is_paging || (self.bitmap_bytes > 0 && self.is_large());
@@ -185,22 +186,22 @@ impl Pager {
         }
     }
 
-    /// Leaves that have changed since the last checkpoint began, at most.
+    /// An upper bound on the leaves that have changed since the last checkpoint began.
     pub(crate) const fn changed_leaves(&self) -> usize {
         self.weight.changed
     }
 
-    /// Whether pages of so many bytes would fit in memory.
+    /// Whether `bytes` of pages would fit in the memory limit.
     pub(crate) const fn would_hold(&self, bytes: usize) -> bool {
         bytes <= self.bytes_max
     }
 
-    /// The leaves that a walk over the directory visits in one turn: no more than the limit has room for.
+    /// How many leaves a walk over the directory visits in one turn: no more than fit in the memory limit.
     pub(crate) fn step_leaves(&self) -> usize {
         (self.bytes_max / DIRECTORY_BYTES).clamp(STEP_LEAVES_MIN, STEP_LEAVES_MAX)
     }
 
-    /// A map may have another weight than when it was last weighed.
+    /// Updates the pager's totals after a map may have changed its size.
     pub(crate) fn weigh(&mut self, map: &mut BlockMap) {
         let WeightChange { before, now } = map.weigh();
         self.weight.bytes = self.weight.bytes + now.bytes - before.bytes;
@@ -210,7 +211,7 @@ impl Pager {
         self.weight.index.replace(before.index, now.index);
     }
 
-    /// The map is given up.
+    /// Removes a discarded map from the pager's totals.
     pub(crate) fn forget(&mut self, group: GroupId, map: &mut BlockMap) {
         self.weigh(map);
         let last = map.weigh().now;
@@ -220,18 +221,19 @@ impl Pager {
         self.weight.changed -= last.changed;
         self.weight.index.replace(last.index, IndexSize::default());
         self.reading.retain(|key| key.group != group);
-        // Tidying so many away would take a look into the maps for each of the others.
+        // Purging this many stale entries later would cost a map lookup for every other entry of the queue.
         if last.index.leaves - last.evicted >= QUEUE_MIN {
             self.queue.retain(|key| key.group != group);
         }
     }
 
-    /// Nobody waits for what is being read any more, and will take it: whoever needs those leaves asks anew.
+    /// Forgets the page reads in flight, whose results will be dropped. Leaves that are still needed are requested
+    /// again.
     pub(crate) fn forget_reads(&mut self) {
         self.reading.clear();
     }
 
-    /// A leaf has a page, and is in memory.
+    /// Makes a loaded leaf that has a page a candidate for eviction.
     pub(crate) fn queue(&mut self, key: LeafKey) {
         self.queue.push_back(key);
     }
@@ -240,18 +242,18 @@ impl Pager {
         self.weight.bytes - self.weight.clean
     }
 
-    /// Whether so much has changed that a checkpoint should be made for it.
+    /// Whether enough leaves have changed to warrant a checkpoint.
     pub(crate) fn wants_checkpoint(&self) -> bool {
         self.changed_bytes() > (self.leaves_bytes_max() / 2).max(CHANGED_BYTES_MIN / 2)
             || (self.weight.changed > CHANGED_LEAVES_MAX && self.is_large())
     }
 
-    /// Whether no more leaves should change until a checkpoint has written those that have.
+    /// Whether dirty leaves use so much memory that no more should change until a checkpoint has written them.
     pub(crate) fn holds_back(&self) -> bool {
         self.changed_bytes() > self.leaves_bytes_max().max(CHANGED_BYTES_MIN)
     }
 
-    /// The group is to be driven in the next turn again.
+    /// Schedules the group to be driven again in the next turn.
     pub(crate) fn wait(&mut self, group: GroupId) {
         self.waiting.insert(group);
     }
@@ -265,13 +267,14 @@ impl Pager {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Whether all these leaves are on their way, and memory is so ample that what was asked for with them will stay for a while.
+    /// Whether all these leaves are being read, and the cache is large enough to keep the leaves requested with them.
     pub(crate) fn is_amply_reading(&self, group: GroupId, missing: &Missing) -> bool {
         self.leaves_bytes_max() >= AMPLE_BYTES
             && missing.iter().all(|leaf| self.reading.contains(&leaf.page_key(group)))
     }
 
-    /// A small read has missed this leaf. Returns what to read for a lookup, unless the leaf should be loaded.
+    /// Handles a small read's miss of this leaf. Returns what to read for a lookup that bypasses the cache, or `None`
+    /// if the leaf should be loaded.
     pub(crate) fn bypass(&mut self, key: LeafKey, place: PagePlace, slots: &Range<usize>) -> Option<Lookup> {
         let is_admitted: bool = self.weight.bytes + CHANGED_BYTES_MIN <= self.leaves_bytes_max()
             || self.reading.contains(&key)
@@ -282,7 +285,7 @@ impl Pager {
         })
     }
 
-    /// What to read now for what is missing; the rest is asked for again.
+    /// The page reads to start now for missing leaves. Leaves beyond the limit on reads must be requested again.
     pub(crate) fn begin(&mut self, group: GroupId, map: &BlockMap, missing: Missing) -> Vec<PageRead> {
         let mut reads = Vec::new();
         for leaf in missing {
@@ -299,7 +302,7 @@ impl Pager {
         reads
     }
 
-    /// Brings all leaves of a map at once, for checks; `read` gives so many bytes of the disk from a place on.
+    /// Loads all leaves of a map synchronously, for consistency checks. `read` takes a byte offset and a length.
     pub(crate) fn load_all(&mut self, group: GroupId, map: &mut BlockMap, read: &mut dyn FnMut(u64, u32) -> Bytes) {
         for leaf in map.evicted_from(LeafId::FIRST, usize::MAX) {
             let key = leaf.page_key(group);
@@ -315,9 +318,10 @@ impl Pager {
         self.weigh(map);
     }
 
-    /// A page has come from the disk.
+    /// Handles a completed page read: loads the leaf, or asks for a retry.
     pub(crate) fn arrived(&mut self, map: &mut BlockMap, read: PageRead, result: Result<Bytes, DiskFault>) -> Arrival {
-        // Written elsewhere meanwhile, or of a map that another has replaced: whoever needs the leaf asks again.
+        // The page may have moved meanwhile, or its map been replaced. An operation that needs the leaf requests it
+        // again.
         let is_awaited = map.evicted(LeafId::of_page(read.key)) == Some(read.place);
         let page = result.map(|bytes| read.decode(&bytes));
         if is_awaited && !matches!(page, Ok(Some(_))) {
@@ -344,7 +348,7 @@ impl Pager {
         Arrival::Done
     }
 
-    /// Evicts what exceeds the limit, as far as it can go. `map_of` gives the map of a holder.
+    /// Evicts leaves while the memory limit is exceeded, as far as possible. `map_of` returns a group's map.
     pub(crate) fn evict_excess<G>(
         &mut self,
         groups: &mut BTreeMap<GroupId, G>,
@@ -388,14 +392,14 @@ impl Pager {
         self.pages_read
     }
 
-    /// Drops what stands in the queue for leaves that have gone, or twice: they would pile up where memory never gets short. It is done
-    /// only when they are half of the queue, so that it costs next to nothing.
+    /// Drops stale and duplicate entries from the eviction queue, where they would pile up if memory never ran short.
+    /// This runs only when they are half of the queue, so its amortized cost is small.
     fn tidy<G>(&mut self, groups: &mut BTreeMap<GroupId, G>, map_of: impl Fn(&mut G) -> &mut BlockMap) {
         let mut is_due = |key: &LeafKey, is_queued: bool| {
             let map = groups.get_mut(&key.group).map(&map_of);
             map.is_some_and(|map| map.set_queued(LeafId::of_page(*key), is_queued))
         };
-        // The first of several is kept: the leaf is not queued any more when the next one comes.
+        // Only a leaf's first entry is kept, because visiting it clears the leaf's flag.
         self.queue.retain(|key| is_due(key, false));
         self.queue.iter().for_each(|key| {
             is_due(key, true);
@@ -404,7 +408,7 @@ impl Pager {
 }
 
 impl DiskContext {
-    /// Reads what is missing of a group's map, as much at once as may be.
+    /// Starts page reads for missing leaves of a group's map, up to the limit on reads in flight.
     pub(crate) fn load(&mut self, group: GroupId, map: &BlockMap, missing: Missing) {
         for page in self.pager.begin(group, map, missing) {
             let ReadRange { offset, length } = page.range();

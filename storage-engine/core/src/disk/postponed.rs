@@ -10,10 +10,11 @@ use crate::disk::{DiskContext, Origin};
 use crate::event::{Command, CommandId};
 use crate::map::{Maps, Missing};
 
-/// So many are done again in a turn, the oldest first. What those need stays in memory, so that they come to an end; the others wait.
+/// At most this many operations are retried in a turn, oldest first. Their leaves stay in memory, so they make progress
+/// while the others wait.
 const ACTIVE_MAX: usize = 64;
 
-/// Something that could not be done.
+/// An operation that waits for evicted map leaves.
 #[derive(Debug)]
 pub(crate) enum Postponed {
     Read(MapRead),
@@ -24,16 +25,16 @@ pub(crate) enum Postponed {
     Command(CommandId, Command),
 }
 
-/// What waits, in the order in which it came.
+/// Postponed operations, in the order of their arrival.
 #[derive(Debug, Default)]
 pub(crate) struct PostponedQueue {
     waiting: VecDeque<Postponed>,
-    /// What was postponed since, with the group and the leaves that it needs.
+    /// Operations whose leaves are not requested yet, each with the group and the leaves that it needs.
     fresh: Vec<(Postponed, GroupId, Missing)>,
 }
 
 impl PostponedQueue {
-    /// What is to be tried in this turn.
+    /// Takes the operations to retry in this turn.
     pub(crate) fn take_active(&mut self) -> VecDeque<Postponed> {
         let rest = self.waiting.split_off(self.waiting.len().min(ACTIVE_MAX));
         std::mem::replace(&mut self.waiting, rest)
@@ -45,12 +46,13 @@ impl PostponedQueue {
 }
 
 impl DiskContext {
-    /// Something needs these leaves of a group's map.
+    /// Postpones an operation until these leaves of a group's map are loaded.
     pub(crate) fn postpone(&mut self, again: Postponed, group: GroupId, missing: Missing) {
         self.postponed.fresh.push((again, group, missing));
     }
 
-    /// Asks for what is missing. What was tried in vain in this turn keeps its place in front of what has not been tried (`is_first`).
+    /// Requests the leaves that newly postponed operations need, and queues those operations. With `is_first` they were
+    /// retried in this turn, and keep their place at the front.
     pub(crate) fn request_postponed(&mut self, maps: &dyn Maps, is_first: bool) {
         if self.postponed.fresh.is_empty() {
             return;

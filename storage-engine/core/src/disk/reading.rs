@@ -19,16 +19,17 @@ use crate::pace::throttle::Kind;
 use crate::ring::Ring;
 use crate::time::Timestamp;
 
-/// Bytes that the disk is asked for at once for clients, unless one read is longer: four of the longest.
+/// The limit on bytes of reads in flight: four reads of the greatest length. A single read may exceed it.
 const READ_BYTES_MAX: u64 = 4 << 20;
 /// The queue depth shrinks by one with each read that takes longer, and grows by one with each faster read while others wait.
 const LATENCY_TARGET: Duration = Duration::from_millis(50);
-/// A hard disk serves the least within the target, and the most saturates an SSD.
+/// The bounds of the queue depth. A hard disk serves the minimum within the latency target, and the maximum saturates
+/// an SSD.
 const DEPTH_MIN: usize = 8;
 const DEPTH_AT_START: usize = 64;
 const DEPTH_MAX: usize = 256;
 
-/// The lane of the reads for a group's lagging replicas. No group has such a number.
+/// The fair queue's lane for reads for a group's lagging replicas. No real group has such an id.
 const fn replica_lane(group: GroupId) -> GroupId {
     GroupId(!group.0)
 }
@@ -41,7 +42,7 @@ struct Waiting {
     purpose: ReadPurpose,
 }
 
-/// A read that the disk was asked for.
+/// A read in flight.
 #[derive(Debug)]
 struct Started {
     offset: u64,
@@ -82,20 +83,20 @@ impl Reading {
         self.bytes == 0 || (self.bytes + u64::from(length) <= READ_BYTES_MAX && self.under_way.len() < self.depth)
     }
 
-    /// Reads that wait.
+    /// How many reads are queued.
     pub(crate) const fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether a read is of blocks in this range of the disk. One that has waited may start after its segment was retired, so its number
-    /// does not protect it.
+    /// Whether a queued or started read is in this range of disk blocks. A queued read may start after its segment was
+    /// retired, so comparing I/O ids does not keep the segment from being reused.
     pub(crate) fn is_about(&self, blocks: &Range<u64>) -> bool {
         let range = blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES;
         self.waiting.iter().any(|waiting| range.contains(&waiting.offset))
             || self.under_way.values().any(|started| range.contains(&started.offset))
     }
 
-    /// The group is gone; nobody waits for what it wanted to read. What the disk was asked for still comes.
+    /// Drops the queued reads of a group that has left the disk. Its reads in flight still complete.
     pub(crate) fn forget(&mut self, group: GroupId) {
         for lane in [group, replica_lane(group)] {
             self.waiting
@@ -125,7 +126,7 @@ impl DiskContext {
         self.start_reads();
     }
 
-    /// A read has ended; whether it was a client's or not.
+    /// Accounts for a completed disk read of any kind, adapts the queue depth, and starts queued reads.
     pub(crate) fn read_ended_on_disk(&mut self, io: IoId) {
         if let Some(Started {
             length,

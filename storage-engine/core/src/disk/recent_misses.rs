@@ -1,6 +1,7 @@
 //! The page cache's admission filter, like the ghost list of 2Q: a direct-mapped table of the leaves that reads have missed lately.
 //!
-//! A miss takes another leaf's entry only by chance. Otherwise two leaves that are read in turn could displace each other for ever.
+//! A miss replaces another leaf's entry only half of the time. Otherwise two leaves that are read alternately could
+//! displace each other for ever.
 
 use cairn_format::page::LeafKey;
 
@@ -13,7 +14,7 @@ pub(super) const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 #[derive(Debug, Default)]
 pub(super) struct RecentMisses {
-    /// 0 for none.
+    /// The hash of the leaf in each entry; 0 for an empty entry.
     hashes: Vec<u64>,
     /// A running hash of all misses.
     chance: u64,

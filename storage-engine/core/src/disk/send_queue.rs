@@ -21,9 +21,10 @@ pub const SEND_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Lane {
-    /// Appends, and the requests of gateways.
+    /// Appends, and the requests of gateways, for one volume.
     Volume(GroupId),
-    /// A client on a node that catches up must not wait behind its appends.
+    /// Replies to reads. They have their own lane, so that a client on a node that catches up does not wait behind the
+    /// appends to that node.
     Reads(GroupId),
     Transfer(GroupId),
     Repair,
@@ -48,7 +49,7 @@ const fn lane_of(message: &PeerMessage, has_payload: bool) -> Option<Lane> {
 #[derive(Debug, Default)]
 pub struct SendQueue {
     urgent: VecDeque<PeerMessage>,
-    /// By virtual finishing time.
+    /// Messages in lanes, ordered by virtual finishing time.
     payload: BTreeMap<(u64, Lane), PeerMessage>,
     /// The finishing time of the last message of each lane that is not empty.
     lanes: BTreeMap<Lane, u64>,
@@ -91,7 +92,7 @@ impl SendQueue {
         self.urgent.len() + self.payload.len()
     }
 
-    /// Whether none does.
+    /// Whether no message waits.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

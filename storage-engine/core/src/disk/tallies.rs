@@ -25,7 +25,7 @@ impl Tallies {
         self.starved.len()
     }
 
-    /// The gateway of this volume may have a deadline before the next tick.
+    /// Records that this volume's gateway may have a deadline before the next tick.
     pub(crate) fn gateway_waits(&mut self, group: GroupId) {
         self.waiting_gateways.insert(group);
     }

@@ -31,141 +31,143 @@ pub use parse::{FrameEntry, FrameFault, FrameRead, HeaderRead, parse_frame_entri
 pub use space::{FreeSegments, SegmentEpoch};
 pub use writer::LogWriter;
 
-/// Names a pushed record. Monotonic: when one is durable, all of its group before it are. The first record gets 1.
+/// Identifies a pushed record, counting from 1. When a record is durable, so are its group's records with lower
+/// tickets.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Ticket(pub u64);
 
-/// What can be pushed.
+/// A record that can be appended to the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
     /// A Raft entry.
     Entry {
-        /// Its group.
+        /// The Raft group.
         group: GroupId,
-        /// Its term.
+        /// The entry's Raft term.
         term: Term,
-        /// Its index.
+        /// The entry's Raft index.
         index: LogIndex,
         /// The encoded [`cairn_format::entry::EntryHeader`]; empty for Raft's own no-op.
         header: Bytes,
-        /// The payload: whole blocks, as many as the header says. Page-aligned, if it is to be written without a copy.
+        /// The payload: as many whole blocks as the header says. It must be page-aligned to be written without a copy.
         payload: Bytes,
     },
-    /// What a replica must not forget.
+    /// A replica's Raft hard state.
     HardState {
-        /// Its group.
+        /// The Raft group.
         group: GroupId,
         /// The current term.
         term: Term,
-        /// Whom it voted for in that term; 0 for nobody.
+        /// The replica that got the vote in that term; 0 for none.
         vote: ReplicaId,
-        /// The highest index it knows to be committed.
+        /// The highest index that is known to be committed.
         commit: LogIndex,
     },
-    /// The disk holds a replica of this group from here on.
+    /// Creates a replica of a group on this disk.
     GroupCreated {
         /// What the group was created with.
         spec: GroupSpec,
-        /// The replica's number.
+        /// The replica's id.
         replica: ReplicaId,
-        /// The index that its log starts behind.
+        /// The index after which the replica's Raft log starts.
         index: LogIndex,
-        /// The term of that index.
+        /// The term of the entry at `index`.
         term: Term,
     },
-    /// The disk holds no replica of this group from here on.
+    /// Removes the replica of this group from the disk.
     GroupDropped(GroupId),
-    /// A replica begins to receive a state (see [`cairn_format::frame::FrameRecord::StageBegin`]).
+    /// A replica begins to receive a state transfer (see [`cairn_format::frame::FrameRecord::StageBegin`]).
     StageBegin {
-        /// Its group.
+        /// The Raft group.
         group: GroupId,
-        /// The index of the mark whose state it is.
+        /// The Raft index at which the leader captured the transferred state.
         mark: LogIndex,
-        /// The mark's term.
+        /// The term of the entry at `mark`.
         term: Term,
-        /// Entries up to here are committed, and applied to the map that the replica has.
+        /// Entries up to this index are committed, and applied to the replica's own map.
         have: LogIndex,
     },
-    /// A portion of that state.
+    /// A portion of a state transfer.
     StageBlocks {
-        /// The group.
+        /// The Raft group.
         group: GroupId,
-        /// The portion.
+        /// The block map rows of the portion.
         portion: Portion,
-        /// Its data: whole blocks, as many as it says.
+        /// The portion's data, in whole blocks.
         payload: Bytes,
     },
-    /// The state is complete, and takes the place of the replica's own.
+    /// The state transfer is complete, and replaces the replica's own state.
     StageDone {
-        /// The group.
+        /// The Raft group.
         group: GroupId,
-        /// All of it but the blocks.
+        /// The transferred state, except for its blocks.
         state: VolumeState,
     },
-    /// Collection has copied blocks to another place, where they are durable.
+    /// Garbage collection has copied blocks to a new location, where they are durable.
     Moved {
-        /// Their group.
+        /// The Raft group.
         group: GroupId,
-        /// From where to where; at most [`cairn_format::frame::MOVED_RUNS_MAX`].
+        /// The old and new locations; at most [`cairn_format::frame::MOVED_RUNS_MAX`] runs.
         runs: Vec<MovedRun>,
     },
 }
 
-/// Where an entry was put.
+/// The disk location of a Raft entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Placed {
     /// The entry's group.
     pub group: GroupId,
-    /// Its term.
+    /// The entry's Raft term.
     pub term: Term,
-    /// Its index.
+    /// The entry's Raft index.
     pub index: LogIndex,
-    /// The disk's block (byte offset / 4096) that its payload starts at; 0 if it has none.
+    /// The first disk block (byte offset / 4096) of the entry's payload; 0 if it has none.
     pub payload_block: u64,
-    /// Byte offset of the frame whose header holds the entry's.
+    /// The byte offset of the frame whose header contains the entry's header.
     pub frame_offset: u64,
 }
 
-/// Where a portion of a state was put.
+/// The disk location of a portion of a state transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlacedPortion {
-    /// Its group.
+    /// The Raft group.
     pub group: GroupId,
-    /// The record's name.
+    /// The ticket of the portion's record.
     pub ticket: Ticket,
-    /// The disk's block that its payload starts at; 0 if it has none.
+    /// The first disk block of the portion's payload; 0 if it has none.
     pub payload_block: u64,
 }
 
-/// A frame to be written: durably, and as one piece.
+/// A frame that the driver must write durably, as a single write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogWrite {
     /// The frame's sequence.
     pub sequence: u64,
-    /// Its name.
+    /// The id of the write.
     pub io: IoId,
     /// Bytes from the start of the disk.
     pub offset: u64,
     /// What to write, in order; each is whole blocks.
     pub buffers: Vec<Bytes>,
-    /// Where the entries it holds were put, in order of pushing.
+    /// The locations of the frame's entries, in the order of pushing.
     pub placed: Vec<Placed>,
-    /// Where the portions of states that it holds were put, in order of pushing.
+    /// The locations of the frame's state transfer portions, in the order of pushing.
     pub portions: Vec<PlacedPortion>,
-    /// Of each group with a record in it, the last one; none for a frame that only vouches for those before it.
+    /// The last ticket of each group with a record in the frame. Empty for a frame that only vouches for earlier ones.
     pub records: Vec<(GroupId, Ticket)>,
 }
 
 /// Bounds of the writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogSettings {
-    /// Frames under way at once. Two keep the disk busy while the next batch forms; more would only make batches
+    /// The limit on frames in flight. Two keep the disk busy while the next batch forms; more would only make batches
     /// smaller. At most [`cairn_format::frame::WINDOW_FRAMES_MAX`].
     pub frames_in_flight_max: usize,
     /// Payload of one frame in blocks, unless a single record has more. At most
     /// [`cairn_format::frame::PAYLOAD_BLOCKS_MAX`].
     pub frame_payload_blocks_max: u32,
-    /// Groups take turns. If not, records go out in the order in which they came: for measuring the difference.
+    /// Whether groups share the log fairly. Otherwise records are written in order of arrival, as a baseline for
+    /// measurements.
     pub is_fair: bool,
 }
 
@@ -179,34 +181,34 @@ impl Default for LogSettings {
     }
 }
 
-/// Frames under way at once, unless set otherwise.
+/// The default limit on frames in flight.
 pub const FRAMES_IN_FLIGHT_MAX: usize = 2;
-/// Payload of one frame in blocks, unless set otherwise: 1 MiB, a few hundred microseconds of a fast disk's time.
+/// The default limit on a frame's payload in blocks: 1 MiB, a few hundred microseconds of a fast disk's time.
 pub const FRAME_PAYLOAD_BLOCKS_MAX: u32 = 256;
-/// Pieces of payload in one frame: with header blocks it stays below the 1,024 buffers of one system call.
+/// The limit on payload buffers in one frame. With the headers, it stays below the 1,024 buffers of one system call.
 pub(crate) const FRAME_PIECES_MAX: usize = 1000;
 
-/// Where the log goes on: what recovery found, and all that a writer must know.
+/// The end of the log as recovery found it: all that a writer needs to continue the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogTail {
     /// The sequence of the next frame.
     pub next_sequence: u64,
-    /// The chain value of the frame before it.
+    /// The chain checksum of the last frame.
     pub chain: u64,
-    /// This opening of the log; higher than any found on the disk.
+    /// Numbers this opening of the log. It is higher than any incarnation found on the disk.
     pub incarnation: u64,
     /// The segments that the log is in, from its beginning on; the last is the open one.
     pub window: Vec<LogBeginning>,
-    /// The segment to go on in, if there is one.
+    /// The segment in which the log continues, if there is one.
     pub open: Option<OpenSegment>,
-    /// The others that may be written.
+    /// The segments that are free to be written.
     pub free: FreeSegments,
 }
 
 /// A segment that frames are being appended to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpenSegment {
-    /// Which.
+    /// The segment's number.
     pub segment: u32,
     /// The epoch in its header.
     pub epoch: u64,

@@ -9,16 +9,16 @@ use cairn_format::frame::{self, Frame, FrameRecord};
 use super::LogWriter;
 use crate::event::DiskFault;
 
-/// An entry as it stands in a frame.
+/// A Raft entry as a frame's header records it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FrameEntry {
-    /// Its term.
+    /// The entry's Raft term.
     pub term: Term,
-    /// Its index.
+    /// The entry's Raft index.
     pub index: LogIndex,
     /// The encoded header.
     pub header: Bytes,
-    /// The disk's block that its payload starts at; 0 if it has none.
+    /// The first disk block of the entry's payload; 0 if it has none.
     pub payload_block: u64,
 }
 
@@ -31,12 +31,12 @@ pub enum FrameFault {
     /// The bytes are not a valid frame.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// The frame is of the first disk, and was read from the second.
+    /// The frame belongs to the first disk, but was read from the second.
     #[error("the frame belongs to disk {0}, this is disk {1}")]
     Foreign(DiskId, DiskId),
 }
 
-/// The entries of `group` in the frame that `bytes` starts with; [`HeaderRead`] says how much of it.
+/// The entries of `group` in the frame at the start of `bytes`. [`HeaderRead`] says how many bytes to read.
 ///
 /// The headers are copied out, so that keeping one does not keep the whole buffer.
 pub fn parse_frame_entries(disk: DiskId, bytes: &Bytes, group: GroupId) -> Result<Vec<FrameEntry>, FrameFault> {
@@ -71,7 +71,7 @@ pub fn parse_frame_entries(disk: DiskId, bytes: &Bytes, group: GroupId) -> Resul
 pub struct FrameRead {
     /// Byte offset of the frame.
     pub offset: u64,
-    /// How much of it is read.
+    /// How much of the frame is read.
     pub header: HeaderRead,
 }
 
@@ -89,29 +89,29 @@ impl FrameRead {
         self.header.bytes(log.bytes_to_segment_end(self.offset))
     }
 
-    /// What to read instead, if this did not give the whole of the header; `None` if there is nothing to be gained.
+    /// The read to try next if this one did not return the complete header; `None` if no other read would help.
     pub fn next(self, result: &Result<Bytes, DiskFault>, log: &LogWriter) -> Option<Self> {
         let header = self.header.next(result, log.bytes_to_segment_end(self.offset))?;
         Some(Self { header, ..self })
     }
 }
 
-/// How much is read of a frame to have its header.
+/// How much of a frame to read in order to get its header.
 ///
-/// Most headers fit the guess. But a read that takes in what follows a header may fail for the sake of a bad sector in a
-/// payload, and the header alone still be good.
+/// Most headers fit the guess. But a read that extends past the header may fail on a bad sector in the payload,
+/// although the header is readable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HeaderRead {
-    /// What is enough for most.
+    /// Two blocks, which is enough for most headers.
     Guess,
     /// The first block, which says how long the header is.
     FirstBlock,
-    /// So many bytes: the header and nothing else.
+    /// Exactly the header, which has this many bytes.
     Whole(u32),
 }
 
 impl HeaderRead {
-    /// Bytes to read, of those that are left of the segment.
+    /// The length of the read, given that `left` bytes remain in the segment.
     pub fn bytes(self, left: u32) -> u32 {
         let wanted = match self {
             Self::Guess => 2 * BLOCK_SIZE,
@@ -121,7 +121,7 @@ impl HeaderRead {
         wanted.min(left)
     }
 
-    /// What to read instead, if this did not give the whole of a header; `None` if there is nothing to be gained.
+    /// The read to try next if this one did not return the complete header; `None` if no other read would help.
     pub fn next(self, result: &Result<Bytes, DiskFault>, left: u32) -> Option<Self> {
         match (self, result) {
             (Self::Guess, Err(_)) => Some(Self::FirstBlock),
@@ -155,7 +155,7 @@ impl PayloadPlace {
         self.block_of(blocks, payload_offset)
     }
 
-    /// The first of so many blocks; 0 if there are none.
+    /// The first disk block of a payload of `blocks` blocks; 0 if it is empty.
     pub(super) fn block_of(self, blocks: u32, payload_offset: u32) -> u64 {
         if blocks > 0 {
             self.first_block + u64::from(payload_offset)

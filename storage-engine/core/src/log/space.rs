@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 
 use cairn_format::superblock::Geometry;
 
-/// A segment, and the epoch that tells this use of it from those before.
+/// A segment, and the epoch that distinguishes this use of it from earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentEpoch {
     /// The index of the segment on its disk.
     pub segment: u32,
-    /// One more than that of the use before.
+    /// One more than the epoch of the segment's previous use.
     pub epoch: u64,
 }
 
-/// The segments that may be begun, each with the epoch to begin it under.
+/// The free segments, each with the epoch of its next use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FreeSegments {
     epochs: BTreeMap<u32, u64>,
@@ -33,7 +33,7 @@ impl FreeSegments {
         }
     }
 
-    /// These segments, `last_taken` having been the last to be begun.
+    /// The free segments in `epochs`. Allocation continues after `last_taken`.
     pub fn new(epochs: BTreeMap<u32, u64>, last_taken: Option<u32>) -> Self {
         Self { epochs, last_taken }
     }
@@ -45,12 +45,12 @@ impl FreeSegments {
         }
     }
 
-    /// How many there are.
+    /// The number of free segments.
     pub fn len(&self) -> usize {
         self.epochs.len()
     }
 
-    /// Whether there are none.
+    /// Whether no segment is free.
     pub fn is_empty(&self) -> bool {
         self.epochs.is_empty()
     }
@@ -64,55 +64,55 @@ impl FreeSegments {
             .map(|(segment, _)| *segment)
     }
 
-    /// Adds segments that may be begun from here on.
+    /// Adds a segment that has become free.
     pub(super) fn add(&mut self, freed: SegmentEpoch) {
         let SegmentEpoch { segment, epoch } = freed;
         let known = self.epochs.insert(segment, epoch);
         assert_eq!(known, None, "segment {segment} was free already");
     }
 
-    /// Whether the segment is one of them.
+    /// Whether the segment is free.
     pub(crate) fn has(&self, segment: u32) -> bool {
         self.epochs.contains_key(&segment)
     }
 
-    /// One of them is in use after all.
+    /// Removes a segment that recovery finds to be in use.
     pub(crate) fn remove(&mut self, segment: u32) {
         self.epochs.remove(&segment);
     }
 
-    /// Takes this one, with the epoch under which it would be begun.
+    /// Takes a particular segment, if it is free, with the epoch of its next use.
     pub(super) fn take_this(&mut self, segment: u32) -> Option<SegmentEpoch> {
         let epoch: u64 = self.epochs.remove(&segment)?;
         Some(SegmentEpoch { segment, epoch })
     }
 
-    /// The segments, by their numbers.
+    /// The free segments in ascending order.
     pub(super) fn numbers(&self) -> impl Iterator<Item = u32> + '_ {
         self.epochs.keys().copied()
     }
 
-    /// Whether this segment would be the next to be taken, if it were one of them.
+    /// Whether this segment would be taken next if it were free.
     pub(super) fn would_be_next(&self, segment: u32) -> bool {
         let first: u32 = self.last_taken.map_or(0, |last| last + 1);
         let rank = |segment: u32| (segment < first, segment);
         self.in_order().next().is_none_or(|next| rank(segment) < rank(next))
     }
 
-    /// Those that have been written before.
+    /// The free segments that have been written before.
     pub(super) fn used(&self) -> impl Iterator<Item = u32> + '_ {
         self.epochs
             .iter()
             .filter_map(|(segment, epoch)| (*epoch > 1).then_some(*segment))
     }
 
-    /// Takes the segment that would come last, for what is not part of the log: so the order of the others stays.
+    /// Takes the segment that the log would take last, for a use outside the log. The order of the others is unchanged.
     pub(super) fn take_last(&mut self) -> Option<SegmentEpoch> {
         let segment = self.in_order().next_back()?;
         self.take_this(segment)
     }
 
-    /// Takes the next segment, to be begun under this epoch.
+    /// Takes the next segment for the log, with the epoch of its new use.
     pub(super) fn take(&mut self) -> Option<SegmentEpoch> {
         let segment = self.in_order().next()?;
         self.last_taken = Some(segment);

@@ -25,8 +25,8 @@ use crate::event::IoId;
 use crate::fair::FairQueue;
 use crate::mutation::{Seeded, mutated};
 
-/// Blocks at the very end of the disk that no record may take: each restart of a full disk needs one for the frame that
-/// opens the log, and without it could not even be read.
+/// Blocks at the end of the last segment that no record may use. Each restart of a full disk needs one for the frame
+/// that opens the log, and without it the disk could not even serve reads.
 const OPENING_BLOCKS: u64 = 256;
 
 /// A record that waits, ready to be encoded.
@@ -51,26 +51,26 @@ impl Queued {
     }
 }
 
-/// A frame under way.
+/// A frame that is being written.
 #[derive(Debug)]
 struct InFlight {
     io: IoId,
     sequence: u64,
-    /// What it vouches for.
+    /// The frame records that all frames up to this sequence were durable.
     durable_upto: u64,
-    /// Of each group with a record in it, the last one.
+    /// The last ticket of each group with a record in the frame.
     records: Vec<(GroupId, Ticket)>,
     is_done: bool,
 }
 
-/// A frame that no durable frame vouches for yet: its sequence, and the disk's blocks that it takes.
+/// A frame that no later durable frame proves durable yet: its sequence, and its disk blocks.
 #[derive(Debug)]
 struct Unvouched {
     sequence: u64,
     blocks: Range<u64>,
 }
 
-/// Appends records to a disk's log; see the module.
+/// Appends records to a disk's log, batched into frames.
 #[derive(Debug)]
 pub struct LogWriter {
     disk: DiskId,
@@ -82,29 +82,29 @@ pub struct LogWriter {
     open: Option<OpenSegment>,
     free: FreeSegments,
     reserve_segments: usize,
-    /// The part of the reserve that no payload at all may take.
+    /// The part of the reserve that no payload may use, not even the meta group's.
     inner_segments: usize,
     next_sequence: u64,
     chain: u64,
     incarnation: u64,
-    /// Every frame up to here is durable.
+    /// Every frame up to this sequence is durable.
     durable_sequence: u64,
-    /// The last frame that holds a record: one that a later frame should vouch for.
+    /// The last frame that contains a record, which a later frame should prove durable.
     vouch_for: u64,
     next_ticket: Ticket,
     queue: FairQueue<Queued>,
     queued_bytes: u64,
-    /// Blocks that the queue takes at most: each record's payload and a frame header of its own.
+    /// An upper bound on the blocks that the queue needs: each record's payload, and one frame header for each.
     queued_blocks: u64,
-    /// The same of entries that Raft has taken in this turn, and has not handed over yet.
+    /// The same bound as `queued_blocks` for entries that Raft has accepted in this turn, but has not pushed yet.
     reserved_blocks: u64,
     in_flight: VecDeque<InFlight>,
-    /// In order. What recovery found is not here: the frame that opens the log vouches for all of it.
+    /// In sequence order. Frames that recovery found are not listed, since the opening frame proves them all durable.
     unvouched: VecDeque<Unvouched>,
     wants_frame: bool,
-    /// So many more frames may have payload, except for that of the `exempt` groups.
+    /// How many more frames may carry payload of groups that are not `exempt`.
     payload_frames: usize,
-    /// Its memory serves the next header, once it is written.
+    /// The previous frame header, whose buffer is reused once its write has completed.
     last_header: Bytes,
     exempt: Vec<GroupId>,
     is_open: bool,
@@ -117,7 +117,7 @@ impl LogWriter {
         Self::with_settings(disk, geometry, tail, LogSettings::default())
     }
 
-    /// A writer with settings of one's own.
+    /// A writer with custom settings.
     ///
     /// # Panics
     /// If a setting is outside its bounds.
@@ -161,13 +161,13 @@ impl LogWriter {
         }
     }
 
-    /// The same with a seeded fault, if there is one.
+    /// Injects a fault for mutation testing, if one is set.
     pub(crate) const fn seeded(mut self, seeded: Seeded) -> Self {
         self.seeded = seeded;
         self
     }
 
-    /// The disk has more segments. None of them is free yet.
+    /// Adopts the geometry of an expanded disk. None of the new segments is free yet.
     pub(crate) const fn grow(&mut self, geometry: Geometry) {
         self.geometry = geometry;
     }
@@ -198,12 +198,12 @@ impl LogWriter {
         ticket
     }
 
-    /// Keeps room for an entry with this payload, which is going to be pushed in this turn.
+    /// Reserves space for an entry with this payload, which will be pushed in this turn.
     pub(crate) fn reserve(&mut self, payload: &[u8]) {
         self.reserved_blocks += reserved_for(payload);
     }
 
-    /// That entry is pushed now, or never will be.
+    /// Releases the space that [`Self::reserve`] took, because the entry is pushed now or never will be.
     pub(crate) fn unreserve(&mut self, payload: &[u8]) {
         self.reserved_blocks -= reserved_for(payload);
     }
@@ -223,18 +223,18 @@ impl LogWriter {
         self.queued_bytes
     }
 
-    /// The same, of one group.
+    /// Bytes of headers and payload of one group that wait for a frame.
     pub fn queued_bytes_of(&self, group: GroupId) -> u64 {
         self.queue.bytes_of(group)
     }
 
-    /// Frames under way.
+    /// The number of frames that are being written.
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// Whether the frame that opens the log is durable. Until then nothing that recovery found may be relied on by
-    /// others: nothing vouches for its last frames, so damage to them would be taken for a torn write.
+    /// Whether the frame that opens the log is durable. Until then, nothing that recovery found may be exposed: no
+    /// frame proves the last ones durable, so their corruption would be taken for a torn write.
     pub const fn is_open(&self) -> bool {
         self.is_open
     }
@@ -252,15 +252,16 @@ impl LogWriter {
         }
     }
 
-    /// From now on only so many frames get payload, except that of these groups. Records without any go on, unless they are behind a
-    /// held one of their own group.
+    /// Allows only `frames` more frames with payload, except for the `exempt` groups. Records without payload continue,
+    /// unless they are queued behind a held record of their own group.
     pub(crate) fn limit_payload(&mut self, frames: usize, exempt: &[GroupId]) {
         self.payload_frames = frames;
         self.exempt.clear();
         self.exempt.extend_from_slice(exempt);
     }
 
-    /// Returns whether the next record may go although payload is held.
+    /// Moves an exempt group's record to the front if need be. Returns whether the first record may be written although
+    /// payload is held back.
     fn put_exempt_first(&mut self) -> bool {
         let may_go = |next: &Queued| next.payload.is_empty() || self.exempt.contains(&next.group());
         self.queue.peek().is_some_and(may_go) || self.queue.promote(&self.exempt)
@@ -270,8 +271,8 @@ impl LogWriter {
         self.payload_frames == 0 && !self.wants_frame
     }
 
-    /// A write has ended well. Gives, if more is durable than before, of each group with a record in that the last one: all
-    /// records of the group up to it are durable. None at all in the frame that opens the log, or in one that only vouches.
+    /// Handles a successful write. If frames have become durable, returns the last ticket of each group in each of
+    /// them: the group's records up to that ticket are durable. The list is empty if those frames have no records.
     pub fn completed(&mut self, io: IoId) -> Option<Vec<(GroupId, Ticket)>> {
         let frame = self.in_flight.iter_mut().find(|frame| frame.io == io)?;
         frame.is_done = true;
@@ -297,35 +298,35 @@ impl LogWriter {
         durable
     }
 
-    /// Asks for a frame without records, if the last records are durable but no later frame says so.
+    /// Requests an empty frame if the last records are durable, but no later frame says so.
     ///
-    /// Damage to a frame that nothing vouches for looks like a torn write. A core that has been idle for a moment calls
-    /// this, so that only damage during that moment can be mistaken.
+    /// Corruption of a frame that no later frame vouches for looks like a torn write. A core calls this after a short
+    /// idle time, so that only corruption within that time can be misjudged.
     pub fn vouch(&mut self) {
         let is_idle = self.queue.is_empty() && self.in_flight.is_empty() && !self.is_exhausted();
         self.wants_frame |= is_idle && self.vouch_for == self.durable_sequence;
     }
 
-    /// Whether a durable frame vouches for the one that the disk's block belongs to, so that recovery does not read its
-    /// payload. True of no block before the log is open.
+    /// Whether a later durable frame vouches for the frame that contains this disk block, so that recovery does not
+    /// verify its payload. Always false before the log is open.
     pub fn is_vouched(&self, block: u64) -> bool {
         self.is_open && !self.unvouched.iter().any(|frame| frame.blocks.contains(&block))
     }
 
     /// Blocks of payload that can still be pushed, whatever frames they end up in; queued and reserved ones are already subtracted.
     ///
-    /// It is a promise, so it assumes the worst: every block in a frame of its own, every segment left when its last
-    /// 1 MiB is not used, and the reserve kept for records without payload.
+    /// This is a guarantee, so it assumes the worst: every block is in a frame of its own, and the last 1 MiB of every
+    /// segment stays unused. It excludes the reserve for records without payload.
     pub fn free_blocks(&self) -> u64 {
         self.free_blocks_beyond(self.reserve_segments)
     }
 
-    /// The same for what may take half of the reserve.
+    /// Like [`Self::free_blocks`], for the meta group, which may use half of the reserve.
     pub fn free_blocks_in_reserve(&self) -> u64 {
         self.free_blocks_beyond(self.inner_segments)
     }
 
-    /// Sets the free segments that payload leaves, and those that what may use the reserve leaves.
+    /// Sets how many segments must stay free after ordinary payload, and after payload that may use the reserve.
     pub(crate) const fn set_floors(&mut self, reserve_segments: usize, inner_segments: usize) {
         (self.reserve_segments, self.inner_segments) = (reserve_segments, inner_segments);
     }
@@ -339,8 +340,8 @@ impl LogWriter {
         sure.saturating_sub((self.queued_blocks + self.reserved_blocks) / 2)
     }
 
-    /// Whether not even the queued records and one more without payload are sure to find room. What is left is kept for
-    /// the frames that open the log; if there is nothing left even for them, [`Self::is_open`] never becomes true.
+    /// Whether the queued records, plus one without payload, might not fit. The remaining space is kept for the frames
+    /// that open the log. If even that is used up, [`Self::is_open`] never becomes true.
     pub fn is_exhausted(&self) -> bool {
         self.free.is_empty() && self.room_blocks() <= self.queued_blocks + OPENING_BLOCKS
     }
@@ -350,12 +351,12 @@ impl LogWriter {
         sequence <= self.durable_sequence
     }
 
-    /// Every frame up to this one is durable.
+    /// The sequence up to which all frames are durable.
     pub const fn durable_sequence(&self) -> u64 {
         self.durable_sequence
     }
 
-    /// Whether the frame of this sequence is not cut off the log.
+    /// Whether the frame of this sequence has not been truncated from the log.
     pub fn has_frame(&self, sequence: u64) -> bool {
         self.window.front().is_some_and(|first| first.sequence <= sequence)
     }
@@ -365,7 +366,7 @@ impl LogWriter {
         self.window.len()
     }
 
-    /// The mean length of its frames, taking its last segment for full.
+    /// The mean length of the log's frames, assuming that its last segment is full.
     pub(crate) fn frame_bytes_mean(&self) -> u64 {
         let frames: u64 = self
             .window
@@ -374,15 +375,14 @@ impl LogWriter {
         self.window.len() as u64 * self.geometry.segment_size / frames.max(1)
     }
 
-    /// The place of the frame at `offset` among the segments that the log is in, counted from its beginning; `None` if the
-    /// frame stands before it.
+    /// The index, among the log's segments, of the one that contains `offset`; `None` if it is not part of the log.
     pub fn ordinal(&self, offset: u64) -> Option<usize> {
         let segment = self.geometry.segment_of(offset)?;
         self.window.iter().position(|begins| begins.segment == segment)
     }
 
-    /// The place of the frame of this sequence, or of a later one if it was not composed yet, among the segments that the log
-    /// is in.
+    /// The index, among the log's segments, of the one that contains the frame `sequence`. For a frame that is not
+    /// composed yet, that is the last segment.
     pub fn ordinal_of(&self, sequence: u64) -> usize {
         let behind = self.window.partition_point(|begins| begins.sequence <= sequence);
         behind.saturating_sub(1)
@@ -394,7 +394,8 @@ impl LogWriter {
         Some(open.cursor).filter(|cursor| *cursor < self.geometry.segment_end(open.segment))
     }
 
-    /// The next frame begins a segment, and is wanted: a checkpoint can take everything before it out of the log.
+    /// Closes the open segment and requests a frame in a new one, so that a checkpoint can truncate everything before
+    /// it.
     pub fn end_segment(&mut self) {
         if let Some(open) = &mut self.open {
             open.cursor = self.geometry.segment_end(open.segment);
@@ -402,17 +403,17 @@ impl LogWriter {
         }
     }
 
-    /// The beginning that the log would have if the segments before this place in the window were cut off; `None` if not all
-    /// of them are durable, or nothing of this one is.
+    /// The log's beginning if it were truncated before its segment at index `ordinal`; `None` if that segment's first
+    /// frame is not durable yet.
     pub fn beginning(&self, ordinal: usize) -> Option<LogBeginning> {
         let begins = *self.window.get(ordinal)?;
         (begins.sequence <= self.durable_sequence).then_some(begins)
     }
 
-    /// The log begins here from now on. Gives the segments that are no longer part of it.
+    /// Truncates the log before `begins`. Returns the segments that were cut off.
     ///
     /// # Panics
-    /// If it is no place of the log.
+    /// If `begins` is not the start of one of the log's segments.
     pub fn begin_at(&mut self, begins: LogBeginning) -> Vec<SegmentEpoch> {
         assert!(self.window.contains(&begins), "{begins:?} is no place of the log");
         let count = self.window.iter().take_while(|place| **place != begins).count();
@@ -424,8 +425,7 @@ impl LogWriter {
         .collect()
     }
 
-    /// Takes a free segment for what is not part of the log, if more than `floor` are free. Gives
-    /// the block of its header, too.
+    /// Takes a free segment for a use outside the log, if more than `floor` are free. Also returns its encoded header.
     pub fn take_segment(&mut self, head: HeadKind, floor: usize) -> Option<(SegmentEpoch, Bytes)> {
         if self.free.len() <= floor {
             return None;
@@ -448,7 +448,7 @@ impl LogWriter {
         header.encode()
     }
 
-    /// Takes this segment out of the free ones until it is released, if it is free and more than `floor` are.
+    /// Withdraws a free segment until it is released, if more than `floor` segments are free.
     pub(crate) fn withdraw(&mut self, segment: u32, floor: usize) -> Option<SegmentEpoch> {
         (self.free.len() > floor).then(|| self.free.take_this(segment))?
     }
@@ -458,22 +458,21 @@ impl LogWriter {
         self.free.in_order()
     }
 
-    /// A segment may be begun anew, under this epoch.
+    /// Adds a segment to the free ones, with the epoch of its next use.
     pub fn release(&mut self, freed: SegmentEpoch) {
         self.free.add(freed);
     }
 
-    /// Whether the segment may be begun.
     pub(crate) fn is_free(&self, segment: u32) -> bool {
         self.free.has(segment)
     }
 
-    /// How many segments may be begun.
+    /// The number of free segments.
     pub fn free_segments_count(&self) -> usize {
         self.free.len()
     }
 
-    /// How many segments were begun for the log since it was opened.
+    /// How many segments the log has started since it was opened.
     pub const fn segments_begun(&self) -> u64 {
         self.segments_begun
     }
@@ -483,22 +482,22 @@ impl LogWriter {
         self.next_sequence
     }
 
-    /// The segments that may be begun.
+    /// The free segments in ascending order.
     pub fn free_segments(&self) -> impl Iterator<Item = u32> + '_ {
         self.free.numbers()
     }
 
-    /// Whether the log would go on in this segment, if it were free.
+    /// Whether the log would continue in this segment if it were free.
     pub(crate) fn would_take_next(&self, segment: u32) -> bool {
         self.free.would_be_next(segment)
     }
 
-    /// Those of them that have been written before.
+    /// The free segments that have been written before.
     pub(crate) fn used_free_segments(&self) -> impl Iterator<Item = u32> + '_ {
         self.free.used()
     }
 
-    /// Bytes from `offset` to the end of its segment: what a read of a frame's header must not pass.
+    /// Bytes from `offset` to the end of its segment, which bound a read of a frame's header.
     pub fn bytes_to_segment_end(&self, offset: u64) -> u32 {
         self.geometry.segment_of(offset).map_or(0, |segment| {
             u32::try_from(self.geometry.segment_end(segment) - offset).unwrap_or(u32::MAX)
@@ -570,14 +569,14 @@ impl LogWriter {
         })
     }
 
-    /// Blocks of a frame with the next record, or with none.
+    /// The length in blocks of a frame with only the next queued record, or with no record if the queue is empty.
     fn next_blocks(&mut self) -> u64 {
         self.queue.peek().map_or(1, |next| {
             u64::from(header_blocks_for(next.record.encoded_len())) + u64::from(next.payload_blocks())
         })
     }
 
-    /// Begins the next free segment; gives the block of its header. `None` if there is no more.
+    /// Opens the next free segment, and returns its encoded header. `None` if no segment is free.
     fn begin_segment(&mut self) -> Option<Bytes> {
         let SegmentEpoch { segment, epoch } = self.free.take()?;
         self.segments_begun += 1;
@@ -631,7 +630,7 @@ impl LogWriter {
         batch
     }
 
-    /// Encodes the batch at the cursor of the open segment and moves the cursor behind it.
+    /// Encodes the batch as a frame at the cursor of the open segment, and advances the cursor past it.
     fn encode_frame(&mut self, batch: Vec<Queued>, buffers: &mut Vec<Bytes>) -> (Vec<Placed>, Vec<PlacedPortion>) {
         let Some(open) = &mut self.open else {
             return (Vec::new(), Vec::new());
@@ -703,7 +702,7 @@ impl LogWriter {
     }
 }
 
-/// Its blocks and a frame header of its own; nothing for an entry without payload, for which the reserve is.
+/// The blocks to reserve for a payload: its own and one frame header. An entry without payload uses the disk's reserve.
 const fn reserved_for(payload: &[u8]) -> u64 {
     match payload.len() as u64 / BLOCK_BYTES {
         0 => 0,
@@ -711,7 +710,7 @@ const fn reserved_for(payload: &[u8]) -> u64 {
     }
 }
 
-/// The record in the log's own terms, and its payload. The place of the payload is not known yet.
+/// Splits a record into its frame format and its payload. The payload's offset is filled in when the frame is encoded.
 fn to_frame_record(record: Record) -> (FrameRecord, Bytes) {
     let bare = match record {
         Record::Entry {

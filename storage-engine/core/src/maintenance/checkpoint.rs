@@ -27,9 +27,10 @@
 //!
 //! # When it happens
 //! A checkpoint starts on request, when the log is too long (`disk::space::window`), when too many leaves have changed, or to free space.
-//! Under random writes it rewrites nearly all pages of small maps, however little the log has grown. So one that is meant to free space is deferred
-//! until it frees more segments than writers have left. That is at least half of what garbage collection keeps free, and less as
-//! writers come closer to stalling. Where freed segments are discarded, a deletion or a large trim causes one, too.
+//! Under random writes it rewrites nearly all pages of small maps, however little the log has grown. So a checkpoint to
+//! free space is deferred until it frees more segments than writers have left. That is at least half of what garbage
+//! collection keeps free, and less as writers come closer to stalling. If freed segments are discarded, a deletion or a
+//! large trim causes a checkpoint too.
 //!
 //! Blocks that are still in the log cannot be defragmented ([`crate::maintenance::collect`]), and those of a volume that is only read
 //! would stay there forever. So they also trigger a checkpoint, but rarely. The log first moves to a new segment, and everything before
@@ -45,8 +46,9 @@
 //! follows T in the log, so recovery finds what it would find had the event come just after the checkpoint.
 //!
 //! # State transfers
-//! What a replica has received of a state is in its map, and only checkpoints store it: recovery does not replay it from the log. So a
-//! start could not fall back from such a checkpoint to the one before, and its anchor is written to both locations.
+//! The part of a state transfer that a replica has received is in its map, and only checkpoints store it: recovery does
+//! not replay it from the log. So recovery could not fall back from such a checkpoint to the previous one, and its
+//! anchor is written to both locations.
 
 mod counts;
 mod reservation;
@@ -77,44 +79,45 @@ use sweep::Listing;
 pub(crate) use sweep::Sweep;
 use writer::{Index, Plan, Writer};
 
-/// The shortest time between checkpoints that free nothing, in segments of the log.
+/// The minimum distance, in log segments, between checkpoints that are due only to the log's length.
 const PAUSE_SEGMENTS: u64 = 1;
-/// The shortest time between checkpoints that are made only to put volumes in order: one writes up to 12 KiB for each block that was written
-/// since the last.
+/// The minimum interval between checkpoints that only serve defragmentation. Each writes up to 12 KiB for every block
+/// that was written since the last one.
 const ORDER_PAUSE: Duration = Duration::from_secs(60);
-/// How long after the last checkpoint a blocked write causes another, although that is not known to free anything.
+/// How long after the last checkpoint a blocked write triggers another, even if that is not known to free anything.
 const INDEX_PAUSE: Duration = Duration::from_secs(1);
-/// How long after the last checkpoint there is another only to have empty segments discarded, and their least part of the disk, as a divisor.
+/// A checkpoint that only gets empty segments discarded runs at most this often, and only if they exceed the fraction
+/// 1/`DISCARD_PART` of the disk.
 const DISCARD_PAUSE: Duration = Duration::from_secs(10);
 const DISCARD_PART: usize = 128;
 
 /// The checkpoints of one disk.
 pub(crate) struct Checkpoints {
-    /// Of the last one.
+    /// The generation of the last durable checkpoint.
     generation: u64,
     index: Index,
     under: Option<Writer>,
-    /// The log's window was so long when the last one was begun, in segments ever begun.
+    /// How many segments the log had started when the last checkpoint began.
     begun_at: u64,
-    /// The same when it was last found that none would shorten a log beyond its usual length.
+    /// How many segments the log had started when it was last examined for exceeding its usual length.
     held_at: u64,
     is_wanted: bool,
     next_for_index: Timestamp,
     next_for_discards: Timestamp,
-    /// Not before then is there another to put volumes in order.
+    /// The earliest time for another checkpoint that only serves defragmentation.
     next_for_order: Timestamp,
-    /// The next one to put volumes in order waits until so many segments were begun.
+    /// The next checkpoint for defragmentation waits until the log has started this many segments.
     order_waits_for: Option<u64>,
 }
 
-/// The groups of the disk, and the numbers under which others were dropped.
+/// The disk's groups, and the replica id under which each dropped group was last dropped.
 pub(crate) struct Replicas<'a> {
     pub(crate) groups: &'a mut BTreeMap<GroupId, Group>,
     pub(crate) dropped: &'a BTreeMap<GroupId, ReplicaId>,
 }
 
 impl Checkpoints {
-    /// Checkpoints that go on behind the one that recovery began at. With `is_wanted`, the first begins at once.
+    /// Continues after the checkpoint `generation`, which recovery loaded. With `is_wanted`, the next begins at once.
     pub(crate) const fn new(generation: u64, sweep: Sweep, is_wanted: bool) -> Self {
         Self {
             generation,
@@ -135,12 +138,12 @@ impl Checkpoints {
         }
     }
 
-    /// The index goes on behind what recovery knows to be used.
+    /// Resumes appending to the index at `next_block`, the first block that recovery knows to be unused.
     pub(crate) fn go_on_in(&mut self, segment: u32, epoch: u64, next_block: u64) {
         self.index.head.go_on_in(segment, epoch, next_block);
     }
 
-    /// Somebody asks for one.
+    /// Requests a checkpoint.
     pub(crate) const fn ask(&mut self) {
         self.is_wanted = true;
     }
@@ -204,14 +207,15 @@ impl Checkpoints {
         if context.segments.without_life_count() > beyond && self.lifeless(context).len() > beyond {
             return true;
         }
-        // Cutting the log frees nothing at once: it makes more segments that may be emptied.
+        // Truncating the log frees nothing at once, but gives garbage collection more segments to choose from.
         let cuts_any = || choose_beginning(context, groups).is_some_and(|beginning| beginning.ordinal > 0);
         // Garbage in index segments is counted nowhere, and only a checkpoint collects it.
         let is_last_resort = || context.now >= self.next_for_index && context.is_first_waiter_blocked();
         beyond == 0 && ((window > 2 && cuts_any()) || is_last_resort())
     }
 
-    /// Whether the log is longer than usual, and half of the usual length could go. That is looked into once for each new segment.
+    /// Whether the log exceeds its usual length, and half of that length could be truncated to speed up recovery. This
+    /// is checked once for each new segment.
     fn is_due_for_start(&mut self, context: &DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
         let (usual, begun): (usize, u64) = (context.window_segments_usual(), context.log.segments_begun());
         context.log.window_len() > usual
@@ -220,7 +224,8 @@ impl Checkpoints {
             && choose_beginning(context, groups).is_some_and(|beginning| beginning.ordinal + 1 >= usual / 2)
     }
 
-    /// Whether blocks would leave the log that are to be put in order. Sees to it that they will.
+    /// Whether a checkpoint would truncate log segments with blocks that await defragmentation. First closes the log's
+    /// open segment, so that it can be truncated too.
     fn is_due_for_order(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
         if !context.defrag.is_held_by_log() {
             return false;
@@ -246,7 +251,7 @@ impl Checkpoints {
         false
     }
 
-    /// The moment T.
+    /// Begins a checkpoint: captures the state of all groups and freezes their maps. This is the moment T.
     fn begin(&mut self, context: &mut DiskContext, replicas: &mut Replicas<'_>) {
         let Some(Beginning { ordinal, begins }) = choose_beginning(context, replicas.groups) else {
             return;
@@ -311,15 +316,15 @@ impl Checkpoints {
         self.under = Some(Writer::new(context, plan, table, unused));
     }
 
-    /// The segments that nothing durable will name when this checkpoint is durable, those of the index aside: they hold the
-    /// checkpoint before.
+    /// The segments that nothing durable will refer to once this checkpoint is durable. Index segments are excluded,
+    /// because they contain the previous checkpoint.
     fn lifeless(&self, context: &DiskContext) -> Vec<u32> {
         let cold: &[u32] = context.checkpoint_needs.cold_segments();
         let lifeless = context.segments.without_life().into_iter();
         lifeless.filter(|segment| !cold.contains(segment)).collect()
     }
 
-    /// A write has ended well. Says whether it was one of a checkpoint.
+    /// Handles a successful write. Returns whether it was a checkpoint's.
     pub(crate) fn written(&mut self, context: &mut DiskContext, replicas: &mut Replicas<'_>, io: IoId) -> bool {
         let Some(under) = self.under.as_mut().filter(|under| under.is_waiting_for(io)) else {
             return false;
@@ -332,7 +337,7 @@ impl Checkpoints {
         true
     }
 
-    /// The checkpoint is durable: what only the one before named may go.
+    /// Completes a durable checkpoint: truncates the log, and retires what only the previous checkpoint referred to.
     fn install(&mut self, context: &mut DiskContext, replicas: &mut Replicas<'_>, under: &Writer) {
         self.generation = under.plan.generation;
         let origin: Option<LogOrigin> = Some(LogOrigin::new(under.plan.begins, &under.table));
@@ -353,7 +358,7 @@ impl Checkpoints {
         }
         let retired: RetiredMaps = std::mem::take(&mut context.retired);
         for group in under.table.groups.iter().filter(|group| !retired.has(group.group)) {
-            // One that was renewed since has another Raft log.
+            // A replica that was recreated since the checkpoint began has another Raft log.
             if let Some(present) = replicas.groups.get_mut(&group.group)
                 && present.created_sequence == group.created_sequence
             {
@@ -381,7 +386,7 @@ impl Checkpoints {
     }
 }
 
-/// Whether a checkpoint would cut a damaged header off the log. Sees to it that one will.
+/// Whether a checkpoint would truncate a corrupt header from the log. Closes the open segment if the header is in it.
 fn is_due_for_damage(context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> bool {
     let Some(damaged) = context
         .checkpoint_needs
@@ -396,26 +401,26 @@ fn is_due_for_damage(context: &mut DiskContext, groups: &BTreeMap<GroupId, Group
     choose_beginning(context, groups).is_some_and(|beginning| beginning.ordinal > damaged)
 }
 
-/// Where a log may begin.
+/// A segment at which the log may begin after truncation.
 struct Beginning {
-    /// The segment's place among those that the log is in.
+    /// The segment's index among the log's segments.
     ordinal: usize,
     begins: LogBeginning,
 }
 
-/// The start of the segment at which the log may begin once the state as it is now is durable.
+/// The segment at which the log may begin once the current state is durable.
 fn choose_beginning(context: &DiskContext, groups: &BTreeMap<GroupId, Group>) -> Option<Beginning> {
     let log = &context.log;
-    // A start looks in the log for the record that a replica begins with. A checkpoint that was durable before that would take away
-    // what the replica was until then, or what it promised.
+    // Recovery looks in the log for the record that creates a replica. A checkpoint that became durable before that
+    // record would lose the replica's earlier state, or what it promised.
     if !groups.values().all(|group| log.is_durable(group.created_sequence)) {
         return None;
     }
-    // Writers wait, or are about to: nothing is kept for who is behind.
+    // When writers wait for space, or are about to, no log is kept for lagging followers.
     let is_pressing: bool = context.is_pressed();
     let is_for_order =
         context.defrag.is_held_by_log() && !is_pressing && context.checkpoint_needs.damaged_frame().is_none();
-    // The segments that stay for followers that may come to lack them, and for those that do.
+    // How many segments to keep in case a follower falls behind, and how many for a follower that lacks them already.
     let (kept, kept_if_lacked): (usize, usize) = match (is_pressing, is_for_order) {
         (true, _) => (1, 1),
         (false, true) => (0, log.window_len()),

@@ -10,10 +10,10 @@ use crate::disk::pager::Unseen;
 use crate::group::Group;
 use crate::time::Timestamp;
 
-/// The clones of a disk that are led here and not whole yet.
+/// The clones whose leaders are on this disk, and that are not flattened yet.
 pub(crate) struct Flattener {
     due: BTreeSet<GroupId>,
-    /// The clone of the last turn.
+    /// The clone that took the last step.
     last: GroupId,
     next: Timestamp,
 }
@@ -27,14 +27,14 @@ impl Flattener {
         }
     }
 
-    /// The group has changed.
+    /// Schedules a group that has changed, if it has blocks to copy from its base.
     pub(crate) fn note(&mut self, context: &DiskContext, number: GroupId, group: &Group) {
         if group.is_to_fill(context) {
             self.due.insert(number);
         }
     }
 
-    /// When the next turn is.
+    /// When the next flattening step is due.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         (!self.due.is_empty()).then_some(self.next)
     }
@@ -43,14 +43,14 @@ impl Flattener {
         self.due.is_empty()
     }
 
-    /// Takes the turns that are due; gives the groups that have something new to do.
+    /// Takes the flattening steps that are due. Returns the groups that have new work.
     pub(crate) fn step(
         &mut self,
         context: &mut DiskContext,
         groups: &mut BTreeMap<GroupId, Group>,
     ) -> BTreeSet<GroupId> {
         let mut begun = BTreeSet::new();
-        // Those that need leaves which are evicted: in the next turn.
+        // Clones that need evicted leaves are retried in the next turn.
         let mut later = BTreeSet::new();
         while context.now >= self.next {
             let behind = self.due.range(self.last.next()..).next();

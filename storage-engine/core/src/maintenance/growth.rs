@@ -1,11 +1,11 @@
-//! Extends a running disk over what its device has grown by.
+//! Expands a running disk after its device has grown.
 //!
 //! The core writes the superblocks itself, because it also scrubs them: that check is suspended meanwhile, or it could write an old copy
 //! over a new one. The steps, each durable before the next:
 //! 1. Read the block at the new end. If that fails, the device is not that large, and nothing has changed.
-//! 2. Write the second copy there. A start still finds the first copy, with the old size.
-//! 3. Write the first copy. If it is torn, a start finds the second at the device's end.
-//! 4. Take the new segments in as a start on a grown disk does: as used, without live blocks. The next checkpoint frees them.
+//! 2. Write the second copy there. Recovery still finds the first copy, with the old size.
+//! 3. Write the first copy. If it is torn, recovery finds the second at the device's end.
+//! 4. Add the new segments as recovery of an expanded disk does: as used, without live blocks. The next checkpoint frees them.
 //!
 //! So nothing is written to a new segment until both copies name it, and a durable checkpoint lists it as free. The first new segment
 //! contains the old second copy, which nothing reads or writes after step 3.
@@ -32,7 +32,7 @@ struct Attempt {
     step: Step,
 }
 
-/// See the module.
+/// The expansion of the disk that is in progress, if any.
 #[derive(Default)]
 pub(crate) struct Growth(Option<Attempt>);
 
@@ -78,7 +78,7 @@ impl Growth {
         self.0 = Some(attempt);
     }
 
-    /// A write has ended well. Returns whether it was one of these.
+    /// Handles a successful write. Returns whether it was one of the expansion's superblocks.
     pub(crate) fn written(&mut self, context: &mut DiskContext, scrub: &mut SuperblockScrub, io: IoId) -> bool {
         if let Some(attempt) = self.0.as_mut().filter(|own| own.step == Step::SecondCopy(io)) {
             attempt.step = Step::FirstCopy(attempt.write(context, 0));

@@ -13,15 +13,15 @@ use crate::group::Group;
 use crate::map::LEAF_SLOTS;
 use crate::time::Timestamp;
 
-/// Slots that a step looks at: 16 MiB of a volume, at most some 200 microseconds.
+/// How many slots one step merges: 16 MiB of a volume, in at most about 200 microseconds.
 const STEP_SLOTS: u64 = 8 * LEAF_SLOTS;
-/// From one step to the next: at most a fifth of the thread's time.
+/// The pause between two steps, which keeps merging below a fifth of the thread's time.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// The groups of a disk that have something to merge.
 pub(crate) struct Merger {
     groups: BTreeSet<GroupId>,
-    /// The group of the last step: they take turns.
+    /// The group that took the last step. Groups are served round robin.
     last: GroupId,
     next: Timestamp,
 }
@@ -35,7 +35,7 @@ impl Merger {
         }
     }
 
-    /// The group has changed.
+    /// Schedules a group that has changed, if it has deleted snapshots to merge.
     pub(crate) fn note(&mut self, number: GroupId, group: &Group) {
         if group.is_merging() {
             self.groups.insert(number);
@@ -59,7 +59,7 @@ impl Merger {
         };
         let group = groups.get_mut(&number);
         let Some(has_more) = group.map_or(Some(false), |group| group.merge_step(context, STEP_SLOTS)) else {
-            // It is this group's turn until its leaves are here, and they stay for it.
+            // The group keeps its turn until its leaves are loaded, which keeps them from being evicted.
             return;
         };
         self.last = number;

@@ -9,10 +9,10 @@ use crate::disk::DiskContext;
 use crate::group::Group;
 use crate::time::Timestamp;
 
-/// From one step to the next.
+/// The pause between two steps.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// The volumes that are led here and being reverted.
+/// The volumes whose leaders are on this disk, and that are being reverted.
 #[derive(Default)]
 pub(crate) struct Reverter {
     due: BTreeSet<GroupId>,
@@ -21,7 +21,7 @@ pub(crate) struct Reverter {
 }
 
 impl Reverter {
-    /// The group has changed.
+    /// Schedules a group that has changed, if it has a revert to continue.
     pub(crate) fn note(&mut self, context: &DiskContext, number: GroupId, group: &Group) {
         if group.is_to_revert(context) {
             self.due.insert(number);

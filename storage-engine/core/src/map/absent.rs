@@ -8,15 +8,15 @@ use std::cell::{Cell, RefCell};
 
 use super::layer::LeafId;
 
-/// Leaves that are evicted.
+/// The evicted leaves that an operation needs.
 pub(crate) type Missing = Vec<LeafId>;
 
-/// A look ends when so many were noted: what it would see further on is worth nothing, and they are enough to be read at once.
+/// A lookup ends after this many misses. Its result is invalid anyway, and these are enough to load at once.
 const NOTED_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Absent {
-    /// Looks under way, one within the other.
+    /// The nesting depth of the lookups in progress.
     looks: Cell<u32>,
     noted: RefCell<Missing>,
 }
@@ -31,12 +31,13 @@ impl Absent {
         self.noted.borrow_mut().push(leaf);
     }
 
-    /// Whether so much is evicted that there is no use in looking further.
+    /// Whether the lookup has met so many evicted leaves that it should stop.
     pub(super) fn is_enough(&self) -> bool {
         self.noted.borrow().len() >= NOTED_MAX
     }
 
-    /// Runs a look; gives what was seen, which is worth nothing if anything was missing, and that.
+    /// Runs a lookup. Returns its result and the evicted leaves that it met. The result is valid only if there are
+    /// none.
     pub(super) fn during<T>(&self, look: impl FnOnce() -> T) -> (T, Missing) {
         let known = self.noted.borrow().len();
         self.looks.set(self.looks.get() + 1);

@@ -7,33 +7,34 @@ use cairn_api::history::Point;
 use cairn_api::ids::SnapshotId;
 use cairn_format::transfer::PRIVATE_SNAPSHOT;
 
-/// The id of a leader's mark ([`super::state`]), and of a receiver's private snapshots ([`super::transfer`]).
+/// The reserved id of the snapshot that a leader keeps for a state transfer, its *mark* ([`super::state`]), and of a
+/// receiver's private snapshots ([`super::transfer`]).
 pub(super) const MARK: SnapshotId = PRIVATE_SNAPSHOT;
 
-/// What stands for the time after the last snapshot where a snapshot's index is meant.
+/// Stands for the live volume wherever a snapshot's Raft index is expected.
 pub(super) const NOW: u64 = u64::MAX;
 
 /// One snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Link {
     pub(super) id: SnapshotId,
-    /// The volume's size when it was made.
+    /// The volume's size when the snapshot was taken.
     pub(super) size_blocks: u64,
     pub(super) is_deleted: bool,
 }
 
 impl Link {
-    /// Whether it is a user's snapshot or recovery point, and not deleted.
+    /// Whether this is a user's snapshot or recovery point, and is not deleted.
     pub(super) fn is_users(&self) -> bool {
         !self.is_deleted && self.id != MARK
     }
 }
 
-/// Snapshots by the index of the entry that made each.
+/// A volume's snapshots, by the Raft index of the entry that created each.
 #[derive(Default)]
 pub(super) struct Chain {
     links: BTreeMap<u64, Link>,
-    /// Those that are not deleted.
+    /// The indices of the snapshots that are not deleted.
     living: BTreeSet<u64>,
     by_id: BTreeMap<SnapshotId, u64>,
     /// The highest id that was ever made or deleted.
@@ -47,7 +48,7 @@ impl Chain {
             size_blocks,
             is_deleted: false,
         };
-        // A point that is kept changes its id.
+        // A recovery point that is kept as a snapshot changes its id.
         if let Some(former) = self.links.insert(at, link)
             && self.by_id.get(&former.id) == Some(&at)
         {
@@ -58,13 +59,13 @@ impl Chain {
         self.spend(id);
     }
 
-    /// Adds one that cannot be found by its id.
+    /// Adds an internal snapshot, which cannot be found by id.
     pub(super) fn add_private(&mut self, at: u64, size_blocks: u64) {
         self.add(at, MARK, size_blocks);
         self.by_id.remove(&MARK);
     }
 
-    /// As if no user had ever made one.
+    /// Makes all snapshots internal and frees their ids, as if no user had ever created one.
     pub(super) fn make_all_private(&mut self) {
         self.links.values_mut().for_each(|link| link.id = MARK);
         (self.by_id, self.id_last) = (BTreeMap::new(), SnapshotId(0));
@@ -75,7 +76,7 @@ impl Chain {
         self.links.get(&at).map(|link| !link.is_deleted)
     }
 
-    /// Hides a snapshot; gives its index.
+    /// Marks a snapshot as deleted. Returns its index.
     pub(super) fn delete(&mut self, id: SnapshotId) -> Option<u64> {
         self.spend(id);
         let at: u64 = *self.by_id.get(&id)?;
@@ -83,7 +84,7 @@ impl Chain {
         Some(at)
     }
 
-    /// Hides the snapshot of this index.
+    /// Marks the snapshot of this index as deleted.
     pub(super) fn delete_at(&mut self, at: u64) {
         self.living.remove(&at);
         if let Some(link) = self.links.get_mut(&at) {
@@ -92,7 +93,7 @@ impl Chain {
         }
     }
 
-    /// Takes a deleted snapshot, of whose delta nothing is left, out of the order.
+    /// Removes a deleted snapshot whose delta is completely merged.
     pub(super) fn remove(&mut self, at: u64) {
         self.links.remove(&at);
     }
@@ -102,7 +103,7 @@ impl Chain {
         Some((at, *self.links.get(&at)?))
     }
 
-    /// No snapshot of this id, or a lower one, is made any more. Marks and points spend nothing.
+    /// Prevents later snapshots with this id or a lower one. Ignores the ids of internal snapshots and recovery points.
     pub(super) fn spend(&mut self, id: SnapshotId) {
         if id != MARK && Point::of(id).is_none() {
             self.id_last = self.id_last.max(id);
@@ -113,7 +114,7 @@ impl Chain {
         self.id_last
     }
 
-    /// Whether there is none, not even one that is being merged away.
+    /// Whether there is no snapshot, not even a deleted one that is still being merged.
     pub(super) fn is_empty(&self) -> bool {
         self.links.is_empty()
     }
@@ -122,33 +123,34 @@ impl Chain {
         self.living.last().copied()
     }
 
-    /// This one if it is not deleted, or else the next older one that is not.
+    /// The newest snapshot at or before the index `at` that is not deleted.
     pub(super) fn living_from(&self, at: u64) -> Option<u64> {
         self.living.range(..=at).next_back().copied()
     }
 
-    /// The next older one that is not deleted.
+    /// The newest snapshot before the index `at` that is not deleted.
     pub(super) fn older(&self, at: u64) -> Option<u64> {
         self.living.range(..at).next_back().copied()
     }
 
-    /// Those of users that are not deleted, oldest first: a mark is nobody's.
+    /// The users' snapshots that are not deleted, oldest first. Internal snapshots are excluded.
     pub(super) fn users(&self) -> impl DoubleEndedIterator<Item = (u64, Link)> {
         self.living().filter(|(_, link)| link.is_users())
     }
 
-    /// The indices of those in a range.
+    /// The indices of the users' snapshots in `range` that are not deleted.
     pub(super) fn users_in(&self, range: RangeInclusive<u64>) -> impl DoubleEndedIterator<Item = u64> {
         let is_users = |at: &u64| self.links.get(at).is_some_and(Link::is_users);
         self.living.range(range).copied().filter(is_users)
     }
 
-    /// The end of the interval between snapshots, deleted ones included, in which `birth` is: a snapshot's index, or [`NOW`].
+    /// The index of the first snapshot at or after `birth`, deleted ones included, or [`NOW`]. It names the interval
+    /// between snapshots that contains `birth`.
     pub(super) fn interval(&self, birth: u64) -> u64 {
         self.links.range(birth..).next().map_or(NOW, |(at, _)| *at)
     }
 
-    /// The oldest deleted one that is not merged away yet.
+    /// The oldest deleted snapshot that is not completely merged yet.
     pub(super) fn oldest_deleted(&self) -> Option<u64> {
         if self.links.len() == self.living.len() {
             return None;
@@ -156,22 +158,22 @@ impl Chain {
         self.links.iter().find(|(_, link)| link.is_deleted).map(|(at, _)| *at)
     }
 
-    /// Those that are not deleted, oldest first.
+    /// The snapshots that are not deleted, oldest first.
     pub(super) fn living(&self) -> impl DoubleEndedIterator<Item = (u64, Link)> {
         self.living.iter().filter_map(|at| Some((*at, *self.links.get(at)?)))
     }
 
-    /// All, those that are being merged away included, oldest first.
+    /// All snapshots, oldest first, including deleted ones that are still being merged.
     pub(super) fn all(&self) -> impl Iterator<Item = (u64, Link)> {
         self.links.iter().map(|(at, link)| (*at, *link))
     }
 
-    /// How many [`Self::users`] gives.
+    /// The number of users' snapshots that are not deleted.
     pub(super) fn users_count(&self) -> usize {
         self.by_id.len() - usize::from(self.by_id.contains_key(&MARK))
     }
 
-    /// The recovery points, by their times.
+    /// The recovery points, ordered by time.
     pub(super) fn points(&self) -> impl Iterator<Item = Point> {
         let first: Point = Point { unix_s: 0, tag: 0 };
         self.by_id.range(first.id()..).filter_map(|(id, _)| Point::of(*id))

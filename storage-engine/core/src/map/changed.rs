@@ -21,57 +21,57 @@ use super::view::View;
 use super::volume::{check, leaves_of, slots_of};
 use crate::mutation::mutated;
 
-/// So many unchanged leaves are skipped in the time that one is compared in.
+/// Skipping this many unchanged leaves takes as long as comparing one.
 const SKIPS_PER_LEAF: usize = 4;
 
-/// What a changed block is at the later time.
+/// The content of a changed block in the later snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeKind {
-    /// Data, to be read.
+    /// The block contains data.
     Data,
     /// Zeros, allocated or not.
     Zero,
 }
 
-/// Blocks in a row that have changed.
+/// A run of consecutive changed blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// First block.
+    /// The volume address of the first block.
     pub lba: Lba,
-    /// Blocks.
+    /// The number of blocks.
     pub blocks: u64,
-    /// What they are now.
+    /// The blocks' content in the later snapshot.
     pub kind: ChangeKind,
 }
 
-/// The first rows of what changed.
+/// One page of the list of changed blocks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangedRows {
-    /// In order.
+    /// The changed runs, in address order.
     pub rows: Vec<Change>,
-    /// Where to go on, if there is more.
+    /// The address at which the next page begins; `None` after the last.
     pub next: Option<Lba>,
 }
 
-/// Slots in a row as a time shows them.
+/// A run of slots as a snapshot or the live volume shows it.
 #[derive(Clone, Copy)]
 struct Visible {
     end: usize,
-    /// The entry that filled them: 0 from a base, `None` if there is nothing.
+    /// The Raft index that wrote the slots: 0 if they were copied from a base, `None` for a hole.
     birth: Option<u64>,
     kind: ChangeKind,
 }
 
-/// Which of two times a difference leads to.
+/// The direction of a difference: towards the later snapshot, or back to the earlier one for a revert.
 #[derive(Clone, Copy)]
 enum Towards {
     Later,
-    /// Slots that were born after this index are there already.
+    /// Towards the earlier snapshot. Slots that were written after this index are already reverted.
     Earlier(LogIndex),
 }
 
 impl Towards {
-    /// What slots become, if they differ.
+    /// The content that the slots get in this direction; `None` if they need no change.
     fn kind(self, old: Visible, new: Visible) -> Option<ChangeKind> {
         match self {
             _ if new.birth == old.birth => None,
@@ -82,8 +82,8 @@ impl Towards {
 }
 
 impl<'a> View<'a> {
-    /// The blocks in a range that changed from `from` (an earlier time of the same map; `None`: an empty volume) to this time,
-    /// in order, as long rows as there are.
+    /// The blocks in a range that changed between `from` and this view, as maximal runs in address order. `from` is an
+    /// earlier view of the same map, or `None` for an empty volume.
     ///
     /// # Panics
     /// If the range leaves the volume.
@@ -145,16 +145,17 @@ impl<'a> View<'a> {
         })
     }
 
-    /// As [`Self::changed_since`] from `lba` to the end of the volume, but no more than so many leaves are looked at and rows
-    /// given. Parts may cut a row.
+    /// One page of [`Self::changed_since`] from `lba` to the end of the volume. It compares at most `leaves_max` leaves
+    /// and returns at most `rows_max` runs. A run may be split between pages.
     ///
     /// # Panics
-    /// If `lba` is beyond the volume, or nothing may be looked at.
+    /// If `lba` is beyond the volume, or a limit is 0.
     pub fn changes_from(self, from: Option<View<'a>>, lba: Lba, leaves_max: usize, rows_max: usize) -> ChangedRows {
         self.page(from, Towards::Later, lba, leaves_max, rows_max)
     }
 
-    /// The same for what a revert to `target` has to write, except what was written after the index `begun`.
+    /// Like [`Self::changes_from`], for the blocks that a revert to `target` has to write. Omits blocks written after
+    /// the index `begun`.
     pub(crate) fn changes_back(
         self,
         target: Self,
@@ -200,7 +201,7 @@ impl<'a> View<'a> {
         ChangedRows { rows, next }
     }
 
-    /// `false` if the leaves of a number are known to show the same at `from` and at this time.
+    /// `false` if the leaves of this number are known to have the same content in `from` and in this view.
     fn may_differ(self, from: Option<Self>, number: u64) -> bool {
         let Some(from) = from else { return true };
         let is_younger = |owner: Owner| {
@@ -216,13 +217,13 @@ impl<'a> View<'a> {
                 .any(|at| at < self.at || is_younger(Owner::Delta(at)))
     }
 
-    /// Whether this is an earlier time of the same map than `other`, or the same one.
+    /// Whether this view is no later than `other`, a view of the same map.
     pub const fn is_by(&self, other: &Self) -> bool {
         self.at <= other.at
     }
 }
 
-/// What pieces, which are in order, show from a slot on. Those before it are dropped.
+/// The run that the sorted `pieces` show from `slot` on. Drops the pieces before `slot`.
 fn visible(pieces: &mut &[Piece<'_>], slot: usize) -> Visible {
     while let [first, rest @ ..] = pieces
         && first.range().end <= slot

@@ -5,7 +5,7 @@ use super::leaf::{Content, LEAF_SLOTS};
 use super::view::View;
 use super::{BlockMap, leaf::Piece};
 
-/// Slots without data of one kind and birth in a row.
+/// A run of slots without data that have the same kind and birth index.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct DigestRow {
     lba: u64,
@@ -70,7 +70,8 @@ impl View<'_> {
         self.digest_from(0)
     }
 
-    /// The same, without the tombstones below a fill position. They hide nothing, and a witness's changes may leave one for a hole.
+    /// Like [`Self::digest`], but ignores tombstones below `filled_blocks`. They hide no base, and changes from a
+    /// witness may leave one in place of a hole.
     fn digest_from(self, filled_blocks: u64) -> u32 {
         let mut digest = Digest::default();
         for span in self.spans(0..self.size_blocks().next_multiple_of(LEAF_SLOTS)) {
@@ -92,7 +93,7 @@ impl View<'_> {
 }
 
 impl BlockMap {
-    /// The digest of the volume as it is, continued by id, index and digest of every snapshot.
+    /// The digest of the live volume, extended by the id, index and digest of every snapshot.
     pub fn digest(&self) -> u32 {
         let mut digest = Digest {
             crc: self.now().digest_from(self.filled_blocks()),

@@ -44,12 +44,13 @@ use super::volume::leaf_ranges;
 use super::{BlockMap, DiskBlock};
 use crate::mutation::mutated;
 
-/// The birth of what was filled.
+/// The birth index of blocks that were copied from the base.
 const BIRTH: u64 = 0;
 
 impl BlockMap {
-    /// Fills the clone from `lba` on: `skip` blocks need nothing, those behind them are on the disk from `first` on and have these
-    /// checksums. Says whether that is what comes next; if not, nothing was changed.
+    /// Applies a flattening step at `lba`: `skip` blocks need no copy, and the next ones are on the disk from `first`
+    /// on, with these checksums. Returns `false`, and changes nothing, unless the step begins at the fill position and
+    /// fits the base.
     pub fn fill_from_base(&mut self, lba: Lba, skip: u64, first: DiskBlock, crcs: &[u32]) -> bool {
         let range = self.base_range();
         let start = lba.0.saturating_add(skip);
@@ -69,13 +70,13 @@ impl BlockMap {
         true
     }
 
-    /// The oldest time at which a user can look: if that does not show the base at an address, none does.
+    /// The oldest view that a user can read. If it does not show the base at an address, no view does.
     pub(crate) fn oldest_time(&self) -> super::View<'_> {
         let oldest = self.chain.users().next();
         oldest.map_or_else(|| self.now(), |(at, link)| self.view_at(at, link.size_blocks))
     }
 
-    /// Fills slots of one leaf.
+    /// Inserts blocks that were copied from the base into slots of one leaf.
     pub(super) fn fill_leaf(&mut self, number: u64, slots: Range<usize>, first: DiskBlock, crcs: &[u32]) {
         let origin: usize = slots.start;
         for (range, time) in self.newest_times_of_base(number, slots) {
@@ -92,7 +93,8 @@ impl BlockMap {
         }
     }
 
-    /// Splits slots of a leaf by the newest time that shows the base there, if any does.
+    /// Splits slots of a leaf into ranges, each with the newest snapshot (or [`NOW`]) that shows the base there, if any
+    /// does.
     fn newest_times_of_base(&self, number: u64, slots: Range<usize>) -> Vec<(Range<usize>, Option<u64>)> {
         let mut found: Vec<(Range<usize>, Option<u64>)> = Vec::new();
         let mut open: Vec<Range<usize>> = Vec::new();
@@ -121,7 +123,7 @@ impl BlockMap {
         found
     }
 
-    /// Cuts slots of a leaf into those that have something at a time (`true`) and those that have nothing.
+    /// Splits slots of a leaf into ranges that are mapped in the snapshot `time` (`true`), and ranges that are holes.
     fn parts(&self, time: u64, number: u64, range: Range<usize>) -> Vec<(Range<usize>, bool)> {
         let mut parts = Vec::new();
         let mut next = range.start;

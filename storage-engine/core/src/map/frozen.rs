@@ -23,22 +23,23 @@ use super::paging::Marks;
 use super::{BlockMap, DiskRun};
 use crate::mutation::mutated;
 
-/// By default no checkpoint is in progress.
+/// A map's state for checkpoints. By default no checkpoint is in progress.
 #[derive(Default)]
 pub(super) struct Frozen {
-    /// Alternates at each T. A leaf is dirty from the present round or from the one before, because each checkpoint ends.
+    /// Alternates when a checkpoint begins. One bit is enough: each checkpoint completes, so a leaf became dirty in
+    /// this round or the previous one.
     pub(super) round: bool,
-    /// The leaves that have become dirty since the last T.
+    /// The leaves that have become dirty since the last checkpoint began.
     pub(super) dirty: BTreeSet<LeafId>,
-    /// The leaves that were patched, settled or removed since then.
+    /// The leaves that were patched, settled or removed since the last checkpoint began.
     pub(super) changed: BTreeSet<LeafId>,
     /// The leaves whose pages are still to be encoded.
     pub(super) pending: BTreeSet<LeafId>,
-    /// Pending leaves that have changed, as they were.
+    /// Copies of pending leaves from before they changed, as they were when the checkpoint began.
     aside: BTreeMap<LeafId, Leaf>,
     superseded: BTreeMap<LeafId, StoredLeaf>,
     restated: BTreeSet<LeafId>,
-    /// Blocks that were displaced at T, and that the pages written for T do not have any more.
+    /// Blocks that were displaced when the checkpoint began, and that its new pages do not refer to any more.
     pub(super) released: Vec<DiskRun>,
     /// The generation of the first checkpoint that had this map.
     pub(super) since: Option<u64>,
@@ -52,7 +53,7 @@ impl Frozen {
         }
     }
 
-    /// The patch of a clean leaf that is not pending is about to change.
+    /// Preserves the stored form of a clean leaf that is not pending, before its patch changes.
     pub(super) fn before_patch(&mut self, id: LeafId, stored: &StoredLeaf) {
         self.changed.insert(id);
         self.supersede(id, stored);
@@ -60,7 +61,8 @@ impl Frozen {
 }
 
 impl Marks {
-    /// A leaf is about to become dirty for the first time since T. `stored` is its stored form if it was clean.
+    /// Preserves a leaf for the checkpoint before it first becomes dirty in this round. `stored` is its stored form if
+    /// it was clean.
     pub(super) fn first_change(&mut self, id: LeafId, leaf: &Leaf, stored: Option<&StoredLeaf>) {
         self.frozen.dirty.insert(id);
         if self.frozen.pending.contains(&id) {
@@ -74,7 +76,8 @@ impl Marks {
 }
 
 impl BlockMap {
-    /// The moment T of the checkpoint `generation`. Returns the generation of the first checkpoint that had this map.
+    /// Freezes the map for the checkpoint `generation`. Returns the generation of the first checkpoint that had this
+    /// map.
     ///
     /// # Panics
     /// If the previous checkpoint has not written and listed all leaves.
@@ -90,7 +93,7 @@ impl BlockMap {
         *frozen.since.get_or_insert(generation)
     }
 
-    /// The checkpoint has listed all that it will.
+    /// Ends the frozen view, after the checkpoint has listed its leaves.
     pub(crate) fn thaw(&mut self) {
         let frozen: &mut Frozen = &mut self.marks.frozen;
         frozen.superseded.clear();
@@ -98,8 +101,8 @@ impl BlockMap {
         frozen.is_active = false;
     }
 
-    /// Visits the leaves of T that are on the disk, in order from `from` to `until`. Each leaf that is looked at takes one of `budget`.
-    /// Returns where to continue if that runs out.
+    /// Visits the frozen leaves that have a stored form, in order from `from` to `until`. Each leaf uses one unit of
+    /// `budget`. Returns where to continue if that runs out.
     pub(crate) fn visit_frozen(
         &self,
         (from, until): (LeafId, impl RangeBounds<LeafId>),
@@ -134,7 +137,8 @@ impl BlockMap {
         walk().err().flatten()
     }
 
-    /// As [`Self::visit_frozen`] for the restated leaves, once all pages are durable. One without a stored form was removed.
+    /// Like [`Self::visit_frozen`] for the leaves whose stored form has changed, once all pages are durable. A removed
+    /// leaf is visited with `None`.
     pub(crate) fn visit_restated(
         &self,
         from: LeafId,
@@ -156,13 +160,14 @@ impl BlockMap {
         self.marks.frozen.restated.contains(&id)
     }
 
-    /// Makes a leaf pending so that its page moves. Returns `false` if it has changed since T: then the page must stay.
+    /// Schedules a leaf's page to be rewritten elsewhere. Returns `false` if the leaf has changed since the checkpoint
+    /// began, so that the page must stay.
     pub(crate) fn rewrite(&mut self, id: LeafId) -> bool {
         let frozen: &mut Frozen = &mut self.marks.frozen;
         !frozen.superseded.contains_key(&id) && frozen.pending.insert(id)
     }
 
-    /// The blocks that the counts of T have, and its pages and patches do not.
+    /// Takes the blocks that the checkpoint's live counts include, but its pages and patches do not refer to.
     pub(crate) fn take_released(&mut self) -> Vec<DiskRun> {
         std::mem::take(&mut self.marks.frozen.released)
     }
@@ -171,7 +176,7 @@ impl BlockMap {
         self.marks.frozen.pending.iter().copied()
     }
 
-    /// Appends the page of a pending leaf as it was at T. Returns its checksum and its summary.
+    /// Appends the page of a pending leaf as it was when the checkpoint began. Returns its checksum and its summary.
     ///
     /// # Panics
     /// If the leaf is evicted.
@@ -199,7 +204,7 @@ impl BlockMap {
         (page::encode(key, runs, buffer).1, leaf.summary())
     }
 
-    /// The leaf is pending no more.
+    /// Records that a pending leaf's page is encoded, and drops any copy of the leaf.
     pub(crate) fn page_encoded(&mut self, id: LeafId) {
         self.marks.frozen.pending.remove(&id);
         if let Some(leaf) = self.marks.frozen.aside.remove(&id) {
@@ -207,7 +212,8 @@ impl BlockMap {
         }
     }
 
-    /// The page of a leaf at T is durable. Returns whether the pager is to queue the leaf.
+    /// Records that the checkpoint's page of a leaf is durable. Returns whether the pager should queue the leaf for
+    /// eviction.
     pub(crate) fn set_page(&mut self, id: LeafId, written: StoredLeaf) -> bool {
         let is_unchecked: bool = mutated!(self.seeded, PageOfThePast);
         let (layer, marks): (Option<&mut Layer>, &mut Marks) = self.layer_and_marks(id.owner);

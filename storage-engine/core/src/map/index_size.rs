@@ -1,4 +1,5 @@
-//! What block maps take in a checkpoint. It is updated with each change of a leaf, so that the ledger never walks a map.
+//! The size of block maps in a checkpoint. It is updated with each change of a leaf, so that the ledger never walks a
+//! map.
 
 use cairn_format::listing::StoredLeaf;
 use cairn_format::page::page_bytes;
@@ -8,11 +9,11 @@ use cairn_format::table::LEAF_BYTES;
 /// The size of one map, or of all on a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct IndexSize {
-    /// In memory or evicted. Each has an entry in the table.
+    /// The number of leaves, in memory or evicted. Each has an entry in the table.
     pub(crate) leaves: usize,
-    /// The pages of clean leaves.
+    /// The bytes of the pages of clean leaves.
     pub(crate) clean_bytes: usize,
-    /// An upper bound on the pages of dirty leaves.
+    /// An upper bound on the bytes of the pages of dirty leaves.
     pub(crate) dirty_bytes: usize,
     /// The slots of all patches, and the blocks that they displace.
     pub(crate) patch_slots: usize,
@@ -20,15 +21,15 @@ pub(crate) struct IndexSize {
 }
 
 impl IndexSize {
-    /// What a range of zeros adds for each leaf that it covers.
+    /// The bytes that a range of zeros adds for each leaf that it covers.
     pub(crate) const ZERO_LEAF_BYTES: u64 = (LEAF_BYTES + page_bytes(1, 0)) as u64;
 
-    /// What listing all leaves takes.
+    /// The bytes of the directory entries of all leaves, with their patches.
     pub(crate) const fn listing_bytes(&self) -> u64 {
         (self.leaves * LEAF_BYTES + self.patch_slots * PATCH_SLOT_BYTES) as u64
     }
 
-    /// What the next checkpoint has to write of it, at most.
+    /// An upper bound on the bytes that the next checkpoint has to write.
     pub(crate) const fn unwritten_bytes(&self) -> u64 {
         self.listing_bytes() + self.dirty_bytes as u64
     }
@@ -37,21 +38,21 @@ impl IndexSize {
         self.unwritten_bytes() + self.clean_bytes as u64
     }
 
-    /// A leaf has this stored form from now on.
+    /// Adds a leaf's stored form to the sums.
     pub(super) fn add(&mut self, stored: &StoredLeaf) {
         self.clean_bytes += usize::from(stored.page.bytes);
         self.patch_slots += stored.patch.slots().len();
         self.displaced_blocks += stored.patch.displaced_count();
     }
 
-    /// It is about to change, or to be out of date.
+    /// Subtracts a leaf's stored form, before it changes or becomes outdated.
     pub(super) fn remove(&mut self, stored: &StoredLeaf) {
         self.clean_bytes -= usize::from(stored.page.bytes);
         self.patch_slots -= stored.patch.slots().len();
         self.displaced_blocks -= stored.patch.displaced_count();
     }
 
-    /// One of the maps in this sum has changed its size.
+    /// Updates a sum over several maps, after one of them has changed its size.
     pub(crate) const fn replace(&mut self, before: Self, now: Self) {
         self.leaves = self.leaves + now.leaves - before.leaves;
         self.clean_bytes = self.clean_bytes + now.clean_bytes - before.clean_bytes;

@@ -16,29 +16,29 @@ use super::runs::Span;
 use super::space::Counts;
 use super::volume::{leaves_of, slots_of};
 
-/// Where a slot is.
+/// The layer of a block map that a slot belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Owner {
-    /// The volume as it is.
+    /// The live volume.
     Head,
-    /// What the snapshot made by the entry of this index keeps of what was replaced since.
+    /// The blocks that the snapshot at this Raft index keeps, because the volume has overwritten them since.
     Delta(u64),
 }
 
-/// A leaf of a map.
+/// Identifies a leaf of a block map.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LeafId {
-    /// Whose it is.
+    /// The layer that the leaf belongs to.
     pub owner: Owner,
-    /// The first block of the volume that it covers / [`super::LEAF_SLOTS`].
+    /// The first volume block that the leaf covers, divided by [`super::LEAF_SLOTS`].
     pub number: u64,
 }
 
 impl LeafId {
-    /// The first that a map can have, in the order of owners and numbers.
+    /// The lowest leaf id, in the order of owners and numbers.
     pub(crate) const FIRST: Self = Self::head(0);
 
-    /// A leaf of the volume as it is.
+    /// A leaf of the live volume.
     pub(crate) const fn head(number: u64) -> Self {
         let owner = Owner::Head;
         Self { owner, number }
@@ -50,7 +50,7 @@ impl LeafId {
         Self { owner, number }
     }
 
-    /// The place behind it, of the same owner.
+    /// The id of the next leaf of the same owner.
     pub(crate) const fn next(self) -> Self {
         let number = self.number + 1;
         Self { number, ..self }
@@ -64,7 +64,7 @@ impl LeafId {
         }
     }
 
-    /// What its pages are named by.
+    /// The key that identifies this leaf's page on the disk.
     pub(crate) const fn page_key(self, group: GroupId) -> LeafKey {
         LeafKey {
             group,
@@ -85,7 +85,7 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    /// The pieces in a range, holes included, of the leaves that are there.
+    /// The pieces of the existing leaves in a range, including their holes.
     pub(super) fn spans<'a>(
         &'a self,
         owner: Owner,
@@ -105,7 +105,8 @@ impl Layer {
 #[derive(Default)]
 pub(super) struct Deltas {
     pub(super) layers: BTreeMap<u64, Layer>,
-    /// Which have a leaf, here or evicted: (leaf number, index). Finds those of one leaf without a look at all others.
+    /// An index of (leaf number, snapshot index) for all leaves, evicted or not. It finds the deltas that have a leaf
+    /// without visiting the others.
     holders: BTreeSet<(u64, u64)>,
 }
 
@@ -120,7 +121,7 @@ impl Deltas {
         holders.map(|(_, at)| *at)
     }
 
-    /// The leaves of this number in the delta of the snapshot `at` and in newer ones, in order, for who only looks.
+    /// The leaves of this number in the delta of the snapshot `at` and in newer ones, in order, for reading.
     pub(super) fn look_at<'a>(
         &'a self,
         number: u64,
@@ -145,7 +146,8 @@ impl Deltas {
         }
     }
 
-    /// Puts slots, of which the delta has none at their places, into it; `interval` is that of their birth.
+    /// Inserts a piece into a delta, which must have no slots there. `interval` is the snapshot interval of the piece's
+    /// birth.
     pub(super) fn put(&mut self, at: u64, number: u64, piece: &Piece<'_>, interval: u64, marks: &mut Marks) {
         self.holders.insert((number, at));
         let layer = self.layers.entry(at).or_default();
@@ -161,7 +163,7 @@ impl Deltas {
         self.holders.contains(&(number, at))
     }
 
-    /// Puts a whole leaf, which the delta does not have, into it; its slots are counted by the caller.
+    /// Inserts a whole leaf that the delta does not have. The caller adds its slots to the returned counts.
     pub(super) fn put_leaf(&mut self, at: u64, number: u64, leaf: Leaf, marks: &mut Marks) -> &mut Counts {
         self.holders.insert((number, at));
         let layer = self.layers.entry(at).or_default();
@@ -176,13 +178,13 @@ impl Deltas {
         layer.leaves.put_evicted(number, stored, marks)
     }
 
-    /// Takes the first leaf out of a delta; its slots are counted by the caller.
+    /// Removes the first leaf of a delta. The caller updates the slot counts.
     pub(super) fn pop_leaf(&mut self, at: u64, marks: &mut Marks) -> Option<(u64, Leaf)> {
         let number: u64 = self.layers.get(&at)?.leaves.numbers(0..u64::MAX).next()?;
         Some((number, self.take_leaf(at, number, marks)?))
     }
 
-    /// The same for the leaf of a number.
+    /// Removes the leaf `number` of a delta. The caller updates the slot counts.
     pub(super) fn take_leaf(&mut self, at: u64, number: u64, marks: &mut Marks) -> Option<Leaf> {
         self.holders.remove(&(number, at));
         self.layers.get_mut(&at)?.leaves.take(LeafId::delta(at, number), marks)
@@ -201,7 +203,7 @@ impl Deltas {
         None
     }
 
-    /// Bytes of memory that it takes to know where all leaves are.
+    /// The memory of the directories and the index of all deltas' leaves.
     pub(super) fn directory_bytes(&self) -> usize {
         let layers = self.layers.values().map(|layer| layer.leaves.directory_bytes());
         layers.sum::<usize>() + self.holders.len() * size_of::<(u64, u64)>()

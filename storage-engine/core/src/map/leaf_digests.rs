@@ -19,7 +19,7 @@ use super::layer::Owner;
 use super::leaf::{Content, LEAF_SLOTS, Piece};
 use super::{BlockMap, Missing, Touching};
 
-/// Evicted leaves that are asked for at once.
+/// The limit on evicted leaves that are requested at once.
 const MISSING_MAX: usize = 32;
 
 /// A bijection in which every bit changes every other: the finaliser of SplitMix64.
@@ -59,7 +59,7 @@ impl BlockMap {
         missing
     }
 
-    /// The digest of the leaves of a number, and how many they are.
+    /// The combined digest of the leaves of this number in all layers, and how many such leaves there are.
     fn leaf_digest(&self, number: u64) -> (u64, usize) {
         let (mut sum, mut leaves): (u64, usize) = (0, 0);
         for (owner, leaf) in self.leaves_at(number, 0) {

@@ -1,5 +1,5 @@
-//! The directory of the head's or one delta's leaves, by number. A leaf is either in memory (*here*) or *evicted*: only in a page on
-//! the disk.
+//! The directory of the head's or one delta's leaves, by number. A leaf is either in memory or *evicted*: only in a
+//! page on the disk.
 //!
 //! A leaf is *clean* if its stored form, a page and a [patch](super::patch), gives its content. It may then be evicted, and is reloaded
 //! from those. Only a blind write or move changes an evicted leaf: any other change must load it first.
@@ -22,17 +22,17 @@ use super::{DiskRun, patch};
 pub(crate) const DIRECTORY_BYTES: usize = 2 * ENTRY_BYTES;
 const ENTRY_BYTES: usize = size_of::<u64>() + size_of::<Kept>();
 
-/// A leaf, here or evicted.
+/// The directory entry of a leaf, which is in memory or evicted.
 struct Kept {
-    /// `None` if it is evicted.
+    /// `None` if the leaf is evicted.
     leaf: Option<Box<Leaf>>,
-    /// Meaningful only while it is clean.
+    /// The leaf's page and patch. Meaningful only while the leaf is clean.
     stored: StoredLeaf,
-    /// The round in which it last became dirty (`super::frozen`); `None` if it is clean.
+    /// The checkpoint round in which the leaf last became dirty (`super::frozen`); `None` if it is clean.
     changed_in: Option<bool>,
-    /// It was looked at since it was last considered for being evicted.
+    /// The CLOCK reference bit: the leaf was used since it was last considered for eviction.
     is_used: Cell<bool>,
-    /// It stands in the queue of those that may be evicted.
+    /// The leaf is in the pager's eviction queue.
     is_queued: bool,
 }
 
@@ -57,22 +57,22 @@ impl Kept {
         }
     }
 
-    /// Its stored form, if it is clean. An evicted leaf always is.
+    /// The leaf's stored form, if it is clean. An evicted leaf always is.
     fn stored(&self) -> Option<&StoredLeaf> {
         self.changed_in.is_none().then_some(&self.stored)
     }
 
-    /// Whether a change of these slots can be a patch. A pending leaf is about to get another page.
+    /// Whether a change of these slots can be a patch. Not if the checkpoint in progress is about to write a new page.
     fn may_patch(&self, id: LeafId, slots: &Range<usize>, marks: &Marks) -> bool {
         self.stored()
             .is_some_and(|stored| patch::has_room(stored, slots, marks.patch_slots_max))
             && !marks.frozen.pending.contains(&id)
     }
 
-    /// It is about to become dirty, or to go.
+    /// Marks the leaf dirty, before it is changed or removed.
     ///
     /// # Panics
-    /// If it is evicted: a change of what is not known would lose what was there.
+    /// If the leaf is evicted: changing it unread would lose its content.
     #[expect(clippy::panic, reason = "the invariant above")]
     fn touch(&mut self, id: LeafId, marks: &mut Marks) -> &mut Leaf {
         let Some(leaf) = &mut self.leaf else {
@@ -95,14 +95,14 @@ impl Kept {
     }
 }
 
-/// What became of a leaf that was to be evicted.
+/// The outcome of an attempt to evict a leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Eviction {
-    /// It was evicted.
+    /// The leaf was evicted.
     Done,
-    /// It was looked at lately: it is considered again later.
+    /// The leaf was used recently, and gets a second chance.
     Used,
-    /// It cannot go now, or is gone already.
+    /// The leaf is dirty or pending, or is not in memory.
     Not,
 }
 
@@ -130,20 +130,20 @@ impl Leaves {
         self.kept.contains_key(&number)
     }
 
-    /// The numbers in a range, here or evicted.
+    /// The numbers of the leaves in a range, evicted or not.
     pub(super) fn numbers(&self, range: Range<u64>) -> impl DoubleEndedIterator<Item = u64> {
         let is_any = range.start < range.end;
         let range = if is_any { range } else { 0..0 };
         self.kept.range(range).map(|(number, _)| *number)
     }
 
-    /// A leaf for who only looks; one that is evicted is noted, and looks like none.
+    /// A leaf for reading. An evicted one is recorded in `absent`, and returned as `None`.
     pub(super) fn look(&self, owner: Owner, number: u64, absent: &Absent) -> Option<&Leaf> {
         let kept = self.kept.get(&number)?;
         Self::seen(kept, owner, number, absent)
     }
 
-    /// A leaf, which then counts as used, or else its stored form.
+    /// A leaf if it is in memory, or else its stored form. Marks it as used.
     pub(super) fn here_or_stored(&self, number: u64) -> Option<Result<&Leaf, &StoredLeaf>> {
         let kept: &Kept = self.kept.get(&number)?;
         kept.is_used.set(true);
@@ -158,7 +158,7 @@ impl Leaves {
         kept.leaf.as_deref()
     }
 
-    /// As [`Self::look`], for all in a range of numbers; up to where enough is evicted.
+    /// Like [`Self::look`] for a range of leaf numbers. Stops once `absent` has enough misses.
     pub(super) fn look_at<'a>(
         &'a self,
         owner: Owner,
@@ -169,17 +169,17 @@ impl Leaves {
         kept.filter_map(move |(number, kept)| Some((*number, Self::seen(kept, owner, *number, absent)?)))
     }
 
-    /// A leaf for who is about to change it.
+    /// A leaf that the caller is about to change.
     ///
     /// # Panics
-    /// If it is evicted.
+    /// If the leaf is evicted.
     pub(super) fn here(&self, number: u64) -> Option<&Leaf> {
         let kept = self.kept.get(&number)?;
         assert!(kept.leaf.is_some(), "leaf {number} is evicted and about to change");
         kept.leaf.as_deref()
     }
 
-    /// Whether it is evicted; one that is here counts as looked at.
+    /// Whether a leaf is evicted. Marks it as used.
     pub(super) fn is_evicted(&self, number: u64) -> bool {
         self.kept.get(&number).is_some_and(|kept| {
             kept.is_used.set(true);
@@ -187,14 +187,14 @@ impl Leaves {
         })
     }
 
-    /// All that are here.
+    /// All leaves that are in memory.
     pub(super) fn all_here(&self) -> impl Iterator<Item = (u64, &Leaf)> {
         self.kept
             .iter()
             .filter_map(|(number, kept)| Some((*number, kept.leaf.as_deref()?)))
     }
 
-    /// The stored forms of those that are evicted.
+    /// The stored forms of the evicted leaves.
     pub(super) fn all_evicted(&self) -> impl Iterator<Item = (u64, &StoredLeaf)> {
         let evicted = self.kept.iter().filter(|(_, kept)| kept.leaf.is_none());
         evicted.map(|(number, kept)| (*number, &kept.stored))
@@ -205,12 +205,12 @@ impl Leaves {
         self.kept.range(number..).map(|(number, kept)| (*number, kept.stored()))
     }
 
-    /// The stored form of one that is clean.
+    /// The stored form of a leaf, if it is clean.
     pub(super) fn stored(&self, number: u64) -> Option<&StoredLeaf> {
         self.kept.get(&number)?.stored()
     }
 
-    /// Whether a leaf is known to have no slot that was born after `birth`. It need not be here.
+    /// Whether a leaf is known to have no slot written after the Raft index `birth`. It may be evicted.
     pub(super) fn is_born_by(&self, number: u64, birth: u64) -> bool {
         self.kept.get(&number).is_none_or(|kept| {
             kept.leaf
@@ -220,9 +220,10 @@ impl Leaves {
         })
     }
 
-    /// Counts a leaf with a later birth in full. Another one costs its rows, or a page read on both sides unless it is full.
+    /// Estimates the cost, in blocks, of a state transfer to a replica that has applied the index `birth`. A leaf with
+    /// a later write counts in full. Any other costs one block if it is full, and otherwise a page read on both sides.
     pub(super) fn transfer_blocks(&self, birth: u64) -> u64 {
-        /// Those of 1 TiB, so that one turn can afford the scan. The others count as changed.
+        /// The leaves of 1 TiB, so that one turn can afford the scan. Further leaves count as changed.
         const SCANNED_MAX: usize = 1 << 19;
         const PAGE_READS_BLOCKS: u64 = 16;
         let blocks = |kept: &Kept| match kept.leaf.as_deref().map_or(kept.stored.summary, Leaf::summary) {
@@ -234,7 +235,7 @@ impl Leaves {
             + self.kept.len().saturating_sub(SCANNED_MAX) as u64 * LEAF_SLOTS
     }
 
-    /// Whether a leaf is known to have data in every slot. It need not be here.
+    /// Whether a leaf is known to have data in every slot. It may be evicted.
     pub(super) fn is_full(&self, number: u64) -> bool {
         self.kept.get(&number).is_some_and(|kept| {
             kept.leaf
@@ -244,12 +245,12 @@ impl Leaves {
         })
     }
 
-    /// Where the page is of one that is evicted.
+    /// The location of a leaf's page, if the leaf is evicted.
     pub(super) fn evicted(&self, number: u64) -> Option<PagePlace> {
         Some(self.kept.get(&number).filter(|kept| kept.leaf.is_none())?.stored.page)
     }
 
-    /// Where the page is of one that is clean and in memory.
+    /// The location of a leaf's page, if the leaf is clean and in memory.
     pub(super) fn cached(&self, number: u64) -> Option<PagePlace> {
         Some(
             self.kept
@@ -260,17 +261,17 @@ impl Leaves {
         )
     }
 
-    /// Makes a leaf dirty that is in memory.
+    /// Marks a leaf that is in memory as dirty.
     pub(super) fn make_dirty(&mut self, id: LeafId, marks: &mut Marks) {
         if let Some(kept) = self.kept.get_mut(&id.number) {
             kept.touch(id, marks);
         }
     }
 
-    /// Changes these slots of a leaf, made if there is none.
+    /// Changes these slots of a leaf, which is created if it does not exist.
     ///
     /// # Panics
-    /// If it is evicted.
+    /// If the leaf is evicted.
     pub(super) fn change<R>(
         &mut self,
         id: LeafId,
@@ -319,7 +320,7 @@ impl Leaves {
         }
     }
 
-    /// Puts a leaf where there is none.
+    /// Inserts a leaf, which must not exist yet.
     pub(super) fn put(&mut self, id: LeafId, leaf: Leaf, marks: &mut Marks) {
         let before = self.kept.insert(id.number, Kept::new(id, leaf, marks));
         assert!(before.is_none(), "{id:?} is there already");
@@ -328,7 +329,7 @@ impl Leaves {
     /// Takes a leaf out.
     ///
     /// # Panics
-    /// If it is evicted.
+    /// If the leaf is evicted.
     pub(super) fn take(&mut self, id: LeafId, marks: &mut Marks) -> Option<Leaf> {
         self.kept.get_mut(&id.number)?.touch(id, marks);
         let leaf = self.kept.remove(&id.number)?.leaf?;
@@ -338,13 +339,13 @@ impl Leaves {
         Some(*leaf)
     }
 
-    /// Takes out the first, without accounting for it.
+    /// Removes the first leaf of a discarded map, without updating the map's accounting.
     pub(super) fn dismantle(&mut self, owner: Owner) -> Option<Dismantled> {
         let (number, Kept { leaf, stored, .. }) = self.kept.pop_first()?;
         Some(leaf.map_or(Dismantled::Evicted(LeafId { owner, number }, stored), Dismantled::Here))
     }
 
-    /// One that a checkpoint has, and that need not be here. Returns `false`, and changes nothing, if there is one already.
+    /// Adds a leaf of a checkpoint as evicted. Returns `false`, and changes nothing, if the leaf exists.
     pub(super) fn put_evicted(&mut self, number: u64, stored: StoredLeaf, marks: &mut Marks) -> bool {
         let Entry::Vacant(entry) = self.kept.entry(number) else {
             return false;
@@ -364,7 +365,7 @@ impl Leaves {
         }
     }
 
-    /// The page of one that was evicted has this leaf; says whether it is to be queued.
+    /// Loads an evicted leaf from the content of its page. Returns whether the pager should queue it for eviction.
     pub(super) fn load(&mut self, id: LeafId, mut leaf: Leaf, marks: &mut Marks) -> bool {
         let Some(kept) = self.kept.get_mut(&id.number).filter(|kept| kept.leaf.is_none()) else {
             return false;
@@ -381,8 +382,8 @@ impl Leaves {
         !std::mem::replace(&mut kept.is_queued, true)
     }
 
-    /// Evicts a leaf that is in the queue, if it is clean and nobody has looked at it lately. Unless it was only `Used` it is in the
-    /// queue no more.
+    /// Evicts a queued leaf if it is clean and was not used recently. The leaf leaves the queue, unless the result is
+    /// `Used`.
     pub(super) fn evict(&mut self, id: LeafId, marks: &mut Marks) -> Eviction {
         let Some(kept) = self.kept.get_mut(&id.number) else {
             return Eviction::Not;
@@ -402,13 +403,14 @@ impl Leaves {
         }
     }
 
-    /// Says that a leaf is in the queue, or is not; gives what was said before.
+    /// Records whether a leaf is in the eviction queue. Returns the previous value.
     pub(super) fn set_queued(&mut self, number: u64, is_queued: bool) -> bool {
         let kept = self.kept.get_mut(&number);
         kept.is_some_and(|kept| std::mem::replace(&mut kept.is_queued, is_queued))
     }
 
-    /// The leaf's page of T is durable. Says whether it is to be queued; `None` if it has become dirty or gone since T.
+    /// Records that the checkpoint's page of a leaf is durable. Returns whether to queue the leaf for eviction; `None`
+    /// if it has become dirty or was removed since the checkpoint began.
     pub(super) fn set_page(
         &mut self,
         id: LeafId,
@@ -438,7 +440,7 @@ impl Leaves {
         Some(kept.leaf.is_some() && !std::mem::replace(&mut kept.is_queued, true))
     }
 
-    /// Bytes of memory that it takes to know where they all are.
+    /// The memory of the directory entries.
     pub(super) fn directory_bytes(&self) -> usize {
         self.kept.len() * ENTRY_BYTES
     }

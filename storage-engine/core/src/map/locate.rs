@@ -15,7 +15,7 @@ use super::volume::place;
 use super::{BlockMap, DiskBlock};
 use crate::mutation::mutated;
 
-/// A lookup finds blocks in so many runs at most: enough for a database's page of 16 KiB, however it was written.
+/// The limit on runs that a lookup returns: enough for a database page of 16 KiB, however it was written.
 pub(crate) const RUNS_MAX: usize = 4;
 
 /// The checksums of a small read.
@@ -32,7 +32,7 @@ pub(crate) enum Located {
     Data(DiskBlock, Crcs),
     /// Two or more runs, in the volume's order.
     Scattered(Vec<Run>),
-    /// Only this page knows about these slots.
+    /// The leaf is evicted, and its page must be read to resolve these slots.
     InPage(LeafId, PagePlace, Range<usize>),
 }
 
@@ -74,7 +74,7 @@ impl BlockMap {
     }
 }
 
-/// The slots by the patch, and by the page's data where the patch lacks them.
+/// Resolves slots from the patch, and from the page's data where the patch lacks them.
 fn over_page(patch: &Patch, page: impl Iterator<Item = (usize, u64, u32)>, slots: Range<usize>) -> Option<Located> {
     let mut page = page.peekable();
     let mut runs: SmallVec<Run, RUNS_MAX> = SmallVec::new();

@@ -1,8 +1,8 @@
-//! Why a leaf of a checkpoint, or of a staged state, cannot be part of a map.
+//! Why a leaf from a checkpoint or a state transfer is inconsistent with its map.
 
 use super::DiskBlock;
 
-/// What a leaf names, and its map does not have.
+/// A leaf refers to a block, address or snapshot that its map cannot have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Misfit {
     #[error("{0:?} is not a place on a disk")]

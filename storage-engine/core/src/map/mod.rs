@@ -83,12 +83,12 @@ pub(crate) use self::state::{LocatedBlock, Marked, StagedMap};
 pub use self::view::View;
 pub use self::volume::{BaseState, BlockMap};
 
-/// The maps of a disk's groups, for who looks through several of them and has no business with the groups.
+/// Access to the maps of a disk's groups, for code that reads several maps and needs nothing else of the groups.
 pub(crate) trait Maps {
-    /// That of this group, if it is on the disk.
+    /// The map of this group, if it is on the disk.
     fn map(&self, group: GroupId) -> Option<&BlockMap>;
 
-    /// The same, if clones may read from it.
+    /// The map of this group, if clones may read their base from it.
     fn source_map(&self, group: GroupId) -> Option<&BlockMap>;
 }
 
@@ -107,22 +107,22 @@ impl DiskBlock {
     }
 }
 
-/// Blocks that lie together on the disk.
+/// Blocks that are contiguous on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct DiskRun {
-    /// The disk's block that they start at.
+    /// The disk address of the first block.
     pub block: u64,
-    /// How many.
+    /// The number of blocks.
     pub count: u64,
 }
 
 impl DiskRun {
-    /// So many blocks from this one on.
+    /// The run of `count` blocks from `block` on.
     pub const fn new(block: u64, count: u64) -> Self {
         Self { block, count }
     }
 
-    /// The disk's blocks.
+    /// The range of disk addresses.
     pub const fn blocks(self) -> std::ops::Range<u64> {
         self.block..self.block + self.count
     }
@@ -137,54 +137,54 @@ pub enum Slot {
     Zero,
     /// Trimmed in a clone: reads as zeros, whatever the base has.
     Trimmed,
-    /// Data.
+    /// The block contains data.
     Data {
-        /// Where it is.
+        /// The data's address on the disk.
         block: DiskBlock,
         /// CRC32C of its 4 KiB.
         crc: u32,
     },
 }
 
-/// Blocks of one kind in a row.
+/// A run of consecutive blocks of one kind.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MapRun<'a> {
     /// Data that is contiguous on the disk.
     Data {
-        /// First block.
+        /// The volume address of the first block.
         lba: Lba,
-        /// Where its data is; that of each further block follows it.
+        /// The disk address of the first block. The others follow it.
         block: DiskBlock,
         /// CRC32C of each block; borrowed from the map unless the run was joined.
         crcs: Cow<'a, [u32]>,
-        /// Blocks: as many as there are checksums.
+        /// The number of blocks, which equals the number of checksums.
         blocks: u64,
     },
     /// Allocated zeros.
     Zeros {
-        /// First block.
+        /// The volume address of the first block.
         lba: Lba,
-        /// Blocks.
+        /// The number of blocks.
         blocks: u64,
     },
     /// Trimmed over a base: reads as zeros.
     Trimmed {
-        /// First block.
+        /// The volume address of the first block.
         lba: Lba,
-        /// Blocks.
+        /// The number of blocks.
         blocks: u64,
     },
-    /// Nothing: reads as zeros, or as what a base has there.
+    /// Unmapped blocks, which read as zeros, or as the base's blocks in a clone.
     Hole {
-        /// First block.
+        /// The volume address of the first block.
         lba: Lba,
-        /// Blocks.
+        /// The number of blocks.
         blocks: u64,
     },
 }
 
 impl MapRun<'_> {
-    /// First block.
+    /// The volume address of the first block.
     pub const fn lba(&self) -> Lba {
         match self {
             Self::Data { lba, .. } | Self::Zeros { lba, .. } | Self::Trimmed { lba, .. } | Self::Hole { lba, .. } => {
@@ -193,7 +193,7 @@ impl MapRun<'_> {
         }
     }
 
-    /// Blocks.
+    /// The number of blocks.
     pub const fn blocks(&self) -> u64 {
         match self {
             Self::Data { blocks, .. }

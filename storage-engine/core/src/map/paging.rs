@@ -24,40 +24,40 @@ use super::volume::{BaseState, leaves_of, slots_of};
 use super::{BlockMap, DiskBlock, DiskRun, IndexSize, Misfit};
 use crate::mutation::mutated;
 
-/// Marks of one map.
+/// A map's bookkeeping: memory use, checkpoint state, and blocks that have become garbage.
 #[derive(Default)]
 pub(super) struct Marks {
     pub(super) frozen: Frozen,
-    /// Data that nothing names any more.
+    /// Blocks that no slot refers to any more, and that the segments still count as live.
     garbage: Vec<DiskRun>,
-    /// Bytes of the leaves in memory, those aside included.
+    /// The bytes of the leaves in memory, including the copies that a checkpoint keeps.
     bytes: usize,
-    /// Those of them that could be evicted.
+    /// The part of `bytes` that could be evicted.
     pub(super) clean_bytes: usize,
-    /// Leaves that are evicted.
+    /// The number of evicted leaves.
     pub(super) evicted: usize,
     pub(super) index: IndexSize,
     /// The most slots that a patch may get.
     pub(super) patch_slots_max: usize,
-    /// What the pager was last told.
+    /// The weight that was last reported to the pager.
     told: Weight,
 }
 
-/// What the leaves of a map take.
+/// The memory and checkpoint space that the leaves of a map use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Weight {
-    /// Bytes in memory.
+    /// The bytes of the leaves in memory.
     pub(crate) bytes: usize,
-    /// Those of them that may be evicted.
+    /// The part of `bytes` that could be evicted.
     pub(crate) clean: usize,
-    /// Leaves that are evicted.
+    /// The number of evicted leaves.
     pub(crate) evicted: usize,
-    /// Leaves that have changed since the last checkpoint began. Some count twice.
+    /// The number of leaves that have changed since the last checkpoint began. Some count twice.
     pub(crate) changed: usize,
     pub(crate) index: IndexSize,
 }
 
-/// What the leaves of a map took before, and take now.
+/// A map's weight at the last report, and its current weight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WeightChange {
     pub(crate) before: Weight,
@@ -65,26 +65,24 @@ pub(crate) struct WeightChange {
 }
 
 impl Marks {
-    /// A dirty leaf is added to the map, or has just changed.
+    /// Accounts for a dirty leaf that was added to the map, or has just changed.
     pub(super) fn count_dirty(&mut self, leaf: &Leaf) {
         self.came(leaf.memory_bytes());
         self.index.leaves += 1;
         self.index.dirty_bytes += leaf.page_bytes_max();
     }
 
-    /// A dirty leaf is removed from the map, or is about to change.
+    /// Subtracts a dirty leaf that is removed from the map, or is about to change.
     pub(super) fn uncount_dirty(&mut self, leaf: &Leaf) {
         self.went(leaf.memory_bytes());
         self.index.leaves -= 1;
         self.index.dirty_bytes -= leaf.page_bytes_max();
     }
 
-    /// So many bytes are in memory more.
     pub(super) const fn came(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
-    /// So many bytes are in memory less.
     pub(super) const fn went(&mut self, bytes: usize) {
         self.bytes -= bytes;
     }
@@ -112,7 +110,7 @@ impl Marks {
         self.index.add(stored);
     }
 
-    /// A leaf's page has told which blocks its patch displaces.
+    /// Frees the blocks that a leaf's patch has displaced, after loading its page has revealed their addresses.
     pub(super) fn settle(&mut self, id: LeafId, stored: &mut StoredLeaf, displaced: Vec<DiskRun>) {
         if self.frozen.pending.contains(&id) {
             self.frozen.released.extend(&displaced);
@@ -135,20 +133,20 @@ impl Marks {
     }
 }
 
-/// What somebody is about to change.
+/// Which slots an operation is about to change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Touching {
-    /// Slots of the volume as it is.
+    /// Slots of the live volume.
     Head,
-    /// The same, by writing data. That may need no leaf.
+    /// Slots of the live volume, by writing data. A blind write needs no leaf in memory.
     Write,
-    /// Slots of any time.
+    /// Slots of the live volume and of any snapshot.
     All,
 }
 
 impl BlockMap {
-    /// The map of a volume of this size, over a base of which so much is filled, with these snapshots and no slots yet: [`Self::put_evicted`]
-    /// brings them.
+    /// Restores a map from a checkpoint, with its size, base and snapshots, but without slots. [`Self::put_evicted`]
+    /// adds the leaves.
     pub fn restored(size_blocks: u64, base: BaseState, snapshots: &[TableSnapshot], snapshot_last: SnapshotId) -> Self {
         let mut map = Self::new(size_blocks);
         map.set_base(base.base, base.filled_blocks);
@@ -161,7 +159,7 @@ impl BlockMap {
         map
     }
 
-    /// Its snapshots, those included that are being merged away, as [`Self::restored`] takes them.
+    /// The snapshots in the form that [`Self::restored`] takes, including deleted ones that are still being merged.
     pub fn to_snapshots(&self) -> Vec<TableSnapshot> {
         let links = self.chain.all();
         links
@@ -169,13 +167,13 @@ impl BlockMap {
                 at,
                 id: link.id,
                 size_blocks: link.size_blocks,
-                // A leader's mark is kept for as long as this core runs.
+                // A leader's internal snapshot for a state transfer does not survive a restart.
                 is_deleted: link.is_deleted || (link.id == MARK && self.transfer.is_none()),
             })
             .collect()
     }
 
-    /// Counts the slots of a leaf of a checkpoint from its runs. Says what is wrong if they cannot be this map's.
+    /// Adds the runs of a checkpoint's leaf to the slot counts. Fails if they are inconsistent with this map.
     pub(crate) fn count_runs(&mut self, key: LeafKey, runs: &[PageRun<'_>]) -> Result<(), Misfit> {
         for run in runs {
             if let PageSlots::Data { block, crcs } = run.slots {
@@ -211,17 +209,17 @@ impl BlockMap {
         }
     }
 
-    /// The directory has had this map since the checkpoint `generation`.
+    /// Records that the checkpoints' directory has had this map since the checkpoint `generation`.
     pub(crate) const fn set_since(&mut self, generation: u64) {
         self.marks.frozen.since = Some(generation);
     }
 
-    /// From now on a patch may get so many slots.
+    /// Sets the limit on the slots of one patch.
     pub(crate) const fn allow_patches(&mut self, slots_max: usize) {
         self.marks.patch_slots_max = slots_max;
     }
 
-    /// Counts data slots of a checkpoint, which were born in the same interval between snapshots as `birth`.
+    /// Adds a checkpoint's count of data slots that were written in the same interval between snapshots as `birth`.
     pub(crate) fn put_count(&mut self, owner: u64, birth: u64, slots: u64) -> Result<(), Misfit> {
         let layer: &mut Layer = match owner {
             0 => &mut self.head,
@@ -231,36 +229,36 @@ impl BlockMap {
         Ok(())
     }
 
-    /// A leaf that is evicted has come back: it is in this page. Says whether the pager is to queue it. Blocks may become
-    /// garbage.
+    /// Loads an evicted leaf from its page. Returns whether the pager should queue it for eviction. Displaced blocks
+    /// may become garbage.
     pub fn load(&mut self, page: &LeafPage) -> bool {
         self.load_leaf(LeafId::of_page(page.key), Leaf::of_page(page))
     }
 
-    /// The same, with the page's leaf.
+    /// Like [`Self::load`], with the page already converted to a leaf.
     pub(crate) fn load_leaf(&mut self, id: LeafId, leaf: Leaf) -> bool {
         let (layer, marks) = self.layer_and_marks(id.owner);
         layer.is_some_and(|layer| layer.leaves.load(id, leaf, marks))
     }
 
-    /// Evicts a leaf, if nobody needs it.
+    /// Evicts a leaf if it is clean and was not used recently.
     pub(crate) fn evict(&mut self, leaf: LeafId) -> Eviction {
         let (layer, marks) = self.layer_and_marks(leaf.owner);
         layer.map_or(Eviction::Not, |layer| layer.leaves.evict(leaf, marks))
     }
 
-    /// Says that a leaf is in the pager's queue, or is not; gives what was said before.
+    /// Records whether a leaf is in the pager's eviction queue. Returns the previous value.
     pub(crate) fn set_queued(&mut self, leaf: LeafId, is_queued: bool) -> bool {
         let (layer, _) = self.layer_and_marks(leaf.owner);
         layer.is_some_and(|layer| layer.leaves.set_queued(leaf.number, is_queued))
     }
 
-    /// Where the page is of a leaf that is evicted.
+    /// The location of a leaf's page, if the leaf is evicted.
     pub fn evicted(&self, leaf: LeafId) -> Option<PagePlace> {
         self.layer(leaf.owner)?.leaves.evicted(leaf.number)
     }
 
-    /// Where the page is of a leaf that is clean and in memory. Nothing reads that page before the next start.
+    /// The location of a leaf's page, if the leaf is clean and in memory. No lookup reads that page meanwhile.
     pub(crate) fn cached(&self, leaf: LeafId) -> Option<PagePlace> {
         self.layer(leaf.owner)?.leaves.cached(leaf.number)
     }
@@ -282,7 +280,7 @@ impl BlockMap {
         self.marks.bytes
     }
 
-    /// What the leaves take, and took when this was last asked.
+    /// The map's weight now, and at the previous call.
     pub(crate) fn weigh(&mut self) -> WeightChange {
         let now = Weight {
             bytes: self.marks.bytes,
@@ -295,7 +293,7 @@ impl BlockMap {
         WeightChange { before, now }
     }
 
-    /// The first leaf at or behind a place in the order of owners and numbers.
+    /// The first existing leaf at or after `from`, in the order of owners and numbers.
     pub(crate) fn leaf_from(&self, from: LeafId) -> Option<LeafId> {
         let own = |LeafId { owner, number }| {
             let number = self.layer(owner)?.leaves.numbers(number..u64::MAX).next()?;
@@ -309,12 +307,12 @@ impl BlockMap {
         own(from).or_else(|| later.into_iter().find_map(own))
     }
 
-    /// Whether a look that goes on is in vain, and enough is known of what is evicted.
+    /// Whether the current lookup has met so many evicted leaves that it should stop.
     pub(crate) fn is_look_over(&self) -> bool {
         self.absent.is_enough()
     }
 
-    /// Looks at the map; what is missing if leaves are evicted that matter.
+    /// Runs a read-only lookup. Fails with the leaves to load if it meets evicted ones.
     pub fn look<'a, T>(&'a self, look: impl FnOnce(&'a Self) -> T) -> Result<T, Missing> {
         let (seen, missing) = self.absent.during(|| look(self));
         if missing.is_empty() || mutated!(self.seeded, MissingTakenForHole) {
@@ -324,7 +322,7 @@ impl BlockMap {
         }
     }
 
-    /// The leaves that are evicted and must be here before the blocks of a range change.
+    /// The evicted leaves that must be loaded before the blocks of a range change.
     pub(crate) fn evicted_for(&self, touching: Touching, range: Range<u64>) -> Missing {
         let mut missing = Missing::new();
         if !self.is_any_evicted() || range.is_empty() {
@@ -356,7 +354,7 @@ impl BlockMap {
         missing
     }
 
-    /// The leaves that are evicted and must be here before so many slots of deleted snapshots are merged.
+    /// The evicted leaves that must be loaded before the next `slots_max` slots of deleted snapshots are merged.
     pub(crate) fn evicted_for_merge(&self, slots_max: u64) -> Missing {
         let mut missing = Missing::new();
         let Some(at) = self.chain.oldest_deleted().filter(|_| self.is_any_evicted()) else {
@@ -374,7 +372,7 @@ impl BlockMap {
         missing
     }
 
-    /// Those that are evicted among so many leaves, from one on.
+    /// The evicted ones among the first `leaves` leaves from `from` on.
     pub(crate) fn evicted_from(&self, from: LeafId, leaves: usize) -> Missing {
         let next = |leaf: &LeafId| self.leaf_from(leaf.next());
         let leaves = std::iter::successors(self.leaf_from(from), next).take(leaves);
@@ -388,7 +386,7 @@ impl BlockMap {
         }
     }
 
-    /// Where the pages of leaves are that have not changed since.
+    /// The locations of the pages of all clean leaves.
     pub fn pages(&self) -> impl Iterator<Item = PagePlace> {
         self.layers()
             .flat_map(|(_, layer)| layer.leaves.stored_from(0))
@@ -408,17 +406,17 @@ impl BlockMap {
         self.marks.garbage.len()
     }
 
-    /// What became garbage since this was last asked.
+    /// Takes the blocks that have become garbage since the last call.
     pub fn take_garbage(&mut self) -> Vec<DiskRun> {
         std::mem::take(&mut self.marks.garbage)
     }
 
-    /// All data that the leaves in memory name.
+    /// The disk runs of all data that the leaves in memory refer to.
     pub fn data(&self) -> impl Iterator<Item = DiskRun> {
         self.leaves().flat_map(|(_, leaf)| leaf.data())
     }
 
-    /// Takes any leaf out of a discarded map, which is good for nothing else afterwards.
+    /// Removes one leaf of a discarded map. The map must not be used for anything else afterwards.
     pub(crate) fn dismantle(&mut self) -> Option<Dismantled> {
         self.head
             .leaves
@@ -428,7 +426,7 @@ impl BlockMap {
 }
 
 impl super::chain::Chain {
-    /// A snapshot as a checkpoint shows it.
+    /// Adds a snapshot from a checkpoint.
     fn restore(&mut self, at: u64, id: SnapshotId, size_blocks: u64, is_deleted: bool) {
         match id {
             MARK => self.add_private(at, size_blocks),

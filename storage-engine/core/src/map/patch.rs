@@ -25,32 +25,34 @@ use super::relocate::block_in;
 use super::{DiskBlock, DiskRun};
 
 const DISPLACED_MAX: usize = 5;
-/// A patch is at most this part of its page, as a divisor. Beyond that, rewriting the page costs less than listing the patch again.
+/// A patch is at most this fraction (1/n) of its page. Beyond that, rewriting the page costs less than listing the
+/// patch again.
 const PAGE_PART: usize = 4;
-/// What all patches of a disk are meant to take in the directory, which a start reads.
+/// The target size of all patches of a disk in the checkpoints' directory, which recovery reads.
 const BUDGET_BYTES: usize = 384 << 20;
-/// With shorter patches, pages would cost more than the data.
+/// Patches may always have this many slots. With fewer, rewriting pages would cost more than writing the data.
 const SLOTS_MIN: usize = 3;
 
-/// The most slots that a patch gets on a disk with so many leaves, and so many bytes of memory for them. Under uniform writes, patches
-/// are half as long on average, and then take a quarter of that memory at most.
+/// The limit on a patch's slots, on a disk with `leaves` leaves and `memory_bytes` of memory for them. Under uniform
+/// writes, patches are half as long on average, and then take a quarter of that memory at most.
 pub fn patch_slots_max(memory_bytes: usize, leaves: usize) -> usize {
     let mean_bytes: usize = BUDGET_BYTES.min(memory_bytes / 4) / leaves.max(1);
     (2 * mean_bytes / PATCH_SLOT_BYTES).clamp(SLOTS_MIN, PATCH_SLOTS_MAX)
 }
 
-/// Whether the patch has room for these slots, if patches may have `slots_max`.
+/// Whether these slots fit in the leaf's patch, which may have up to `slots_max`.
 pub(super) fn has_room(stored: &StoredLeaf, slots: &Range<usize>, slots_max: usize) -> bool {
     let after: usize = stored.patch.slots().len() + stored.patch.lacks(slots);
     after <= slots_max && after * PATCH_SLOT_BYTES * PAGE_PART <= usize::from(stored.page.bytes)
 }
 
-/// Whether these slots may be overwritten without the page, provided that the patch has room and the volume no snapshot.
+/// Whether these slots may be overwritten without reading the page, provided that they fit in the patch and the volume
+/// has no snapshot.
 pub(super) fn allows_blind(stored: &StoredLeaf, slots: &Range<usize>) -> bool {
     stored.summary.is_full() && stored.patch.displaced_count() + stored.patch.lacks(slots) <= DISPLACED_MAX
 }
 
-/// Records slots of a leaf in memory that have just changed.
+/// Copies slots of a loaded leaf that have just changed into its patch.
 pub(super) fn record(stored: &mut StoredLeaf, leaf: &Leaf, slots: Range<usize>) {
     for piece in leaf.pieces(slots) {
         for (skipped, slot) in piece.range().enumerate() {
@@ -69,7 +71,7 @@ pub(super) fn record(stored: &mut StoredLeaf, leaf: &Leaf, slots: Range<usize>) 
     stored.summary = leaf.summary();
 }
 
-/// Records a blind write of the slots from `first` on.
+/// Records an overwrite of the slots from `first` on in the patch of an evicted leaf, without reading its page.
 pub(super) fn record_blind(
     stored: &mut StoredLeaf,
     first: usize,

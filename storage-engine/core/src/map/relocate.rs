@@ -1,4 +1,4 @@
-//! Moving data on the disk: the one slot that names a block is changed, wherever it is.
+//! Relocation of data on the disk: updates the one slot that refers to a block, in the live volume or a snapshot.
 //!
 //! # Blind moves
 //! A block can be moved without reading its leaf, by a [patch](super::patch), if the caller knows that it is counted, and knows its birth
@@ -18,7 +18,7 @@ use super::{BlockMap, DiskBlock, Touching};
 use crate::mutation::mutated;
 
 impl BlockMap {
-    /// What the slot has that names this block at an address, if there is one.
+    /// The birth index and checksum of the slot at `lba` that refers to the disk block `named`, if there is one.
     pub(crate) fn stamp_of(&self, lba: Lba, named: DiskBlock) -> Option<Stamp> {
         let (number, slot): (u64, usize) = place(lba.0);
         let mut pieces = self.leaves_at(number, 0).filter_map(|(_, leaf)| leaf.piece(slot));
@@ -31,7 +31,8 @@ impl BlockMap {
         })
     }
 
-    /// Visits the blocks of the leaves of a number. Returns whether all of them are in memory.
+    /// Visits the disk blocks of the leaves of this number in all layers. Returns whether all those leaves are in
+    /// memory.
     pub(crate) fn visit_data(&self, number: u64, mut visit: impl FnMut(u64)) -> bool {
         self.look(|map| {
             map.leaves_at(number, 0)
@@ -40,7 +41,8 @@ impl BlockMap {
         .is_ok()
     }
 
-    /// If a counted block can be moved blindly: whether its slot displaces another.
+    /// `None` unless a live block can be moved without reading its leaf. Otherwise, whether its patched slot displaces
+    /// another block.
     fn blind_move(&self, lba: Lba, old: DiskBlock, stamp: Stamp) -> Option<bool> {
         let (number, slot): (u64, usize) = place(lba.0);
         let is_in_head: bool =
@@ -64,7 +66,7 @@ impl BlockMap {
         }
     }
 
-    /// Moves a block that is counted because of this map, if its leaf is evicted and need not be read. Returns whether it did.
+    /// Moves a live block of this map by a patch, if its leaf is evicted and need not be read. Returns whether it did.
     pub(crate) fn relocate_blindly(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock, stamp: Stamp) -> bool {
         let Some(displaces) = self.blind_move(lba, old, stamp) else {
             return false;
@@ -98,14 +100,15 @@ impl BlockMap {
         }
     }
 
-    /// Notes that the data of a block, at `lba` of the volume or of one of its snapshots, is at `new` instead of `old`. Says
-    /// whether any slot named `old`: if none did, the block was garbage already. Changes nothing if leaves are evicted that may name it.
+    /// Moves the block at `lba` of the volume or a snapshot from the disk address `old` to `new`. Returns `false` if no
+    /// slot refers to `old`, which was then garbage already. Fails, and changes nothing, if an evicted leaf may refer
+    /// to it.
     pub(crate) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) -> Result<bool, Missing> {
         let (number, slot) = place(lba.0);
         let is_unchecked = mutated!(self.seeded, MovedUnchecked);
         let names = |leaf: &Leaf| block_in(leaf, slot).is_some_and(|block| block == old || is_unchecked);
         let holder = self.look(|map| {
-            // Most are the head's: the deltas need not be looked at then.
+            // Most blocks belong to the live volume, and then the deltas need not be searched.
             let head = map.head_leaf(number).filter(|leaf| names(leaf)).map(|_| Owner::Head);
             let holds = |(at, leaf)| names(leaf).then_some(Owner::Delta(at));
             head.or_else(|| map.deltas.look_at(number, 0, &map.absent).find_map(holds))
@@ -122,7 +125,7 @@ impl BlockMap {
     }
 }
 
-/// Where the data of a slot is, if it has any.
+/// The disk address of a slot's data, if it has any.
 pub(super) fn block_in(leaf: &Leaf, slot: usize) -> Option<DiskBlock> {
     match leaf.piece(slot)?.content {
         Content::Data { block, .. } => Some(block),

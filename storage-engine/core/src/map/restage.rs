@@ -26,24 +26,25 @@ use super::volume::slots_of;
 use super::{BlockMap, DiskBlock, DiskRun};
 use crate::mutation::mutated;
 
-/// Visiting the leaves of one number takes as long as restaging so many slots.
+/// Visiting the leaves of one number takes as long as restaging this many slots.
 pub(super) const LEAF_COST: u64 = 32;
 
-/// A row of a state, whose data is on this disk.
+/// A row of a state transfer, whose data is already on this disk.
 #[derive(Clone, Debug)]
 pub(crate) struct StagedRow {
-    /// The index of its snapshot, or 0 for the head.
+    /// The index of the row's snapshot, or 0 for the live volume.
     pub(crate) owner: LogIndex,
     pub(crate) row: Row,
-    /// Where the data starts that came with it.
+    /// The disk address of the data that came with the row.
     pub(crate) block: DiskBlock,
 }
 
-/// Rows do not fit the map: it lacks data that was not sent, or one time would have two slots.
+/// Transferred rows are inconsistent with the map: it lacks data that was not sent, or one snapshot would have two
+/// slots at an address.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Mismatch;
 
-/// Slots of the map or of the state. Data that was not sent is a hole here.
+/// A run of slots from the replica's own map or from the transferred state. Data that was not sent appears as a hole.
 #[derive(Clone, Copy)]
 struct Cell<'a> {
     piece: Piece<'a>,
@@ -51,11 +52,11 @@ struct Cell<'a> {
     is_own: bool,
 }
 
-/// Slots change their time. `None` stands for outside the map.
+/// Moves a run of slots from one snapshot's layer to another's. `None` stands for outside the map.
 struct Move {
     from: Option<u64>,
     to: Option<u64>,
-    /// Without its checksums, which cannot be borrowed from a map that changes.
+    /// The slots without their checksums, which cannot be borrowed from a map that changes.
     piece: Piece<'static>,
     crcs: Range<usize>,
 }
@@ -82,9 +83,9 @@ impl Moves {
 }
 
 impl BlockMap {
-    /// Stages the addresses up to `end` that are next, as far as they are in the leaves of `number`, which must be in memory. `rows` and
-    /// the `kept` slots of the head are all that the state has there after `have`.
-    /// Tells `born` of the blocks that the map gains, and returns the cost in slots.
+    /// Stages the next addresses of a transfer, up to `end`, within the leaves of `number`, which must be in memory.
+    /// `rows` and the `kept` slots of the head are all that the transferred state has there after `have`. Calls `born`
+    /// with the blocks that the map gains, and returns the cost in slots.
     pub(crate) fn stage_leaf(
         &mut self,
         number: u64,
@@ -117,7 +118,8 @@ impl BlockMap {
         Ok(cost)
     }
 
-    /// Adds a cell of the state for each run of kept slots. Each must be a slot of the replica's own head.
+    /// Adds a cell of the transferred state for each run of `kept` slots. Each must be a slot of the replica's own
+    /// head.
     fn add_kept<'a>(
         &'a self,
         number: u64,
@@ -153,7 +155,8 @@ impl BlockMap {
         if found == kept.count() { Ok(()) } else { Err(Mismatch) }
     }
 
-    /// Passes over the leaves of `number`, of whose head the state keeps every slot, if the directory agrees. Returns the cost in slots.
+    /// Skips the leaves of `number`, in whose head the transferred state keeps every slot, if the directory confirms
+    /// that they are unchanged. Returns the cost in slots.
     pub(crate) fn skip_unchanged(&mut self, number: u64) -> Option<u64> {
         if !self.is_unchanged(number, self.transfer()?.have, self.filled_blocks()) {
             return None;
@@ -176,7 +179,8 @@ impl BlockMap {
         cost
     }
 
-    /// Frees the slots of all times whose birth is as asked, in the leaves of `number`, which must be in memory. Returns the cost in slots.
+    /// Frees the slots of all layers whose birth index satisfies `is_freed`, in the leaves of `number`, which must be
+    /// in memory. Returns the cost in slots.
     pub(super) fn free_born(&mut self, number: u64, is_freed: impl Fn(u64) -> bool) -> u64 {
         let (mut moves, mut cost): (Moves, u64) = (Moves::default(), LEAF_COST);
         for cell in self.cells(number, 0..SLOTS) {
@@ -243,7 +247,7 @@ impl BlockMap {
         }
     }
 
-    /// Decides for the cells of the same addresses, by the module's table.
+    /// Plans the moves for the cells that cover the same addresses, by the table in the module's documentation.
     fn plan(&self, number: u64, have: u64, column: &[Cell<'_>], moves: &mut Moves) -> Result<(), Mismatch> {
         let mut time_before: Option<u64> = None;
         for same in column.chunk_by(|one, other| one.piece.birth == other.piece.birth) {
@@ -272,7 +276,7 @@ impl BlockMap {
         Ok(())
     }
 
-    /// Takes all slots out before it puts any in, because one may take the place of another.
+    /// Executes the moves. Removes all slots before it inserts any, because one may take the place of another.
     fn make(&mut self, number: u64, moves: &Moves, mut born: impl FnMut(DiskRun)) {
         let piece_of = |own: &Move| with_crcs(own.piece, &moves.crcs[own.crcs.clone()]);
         let mut left: BTreeSet<u64> = BTreeSet::new();
@@ -326,12 +330,12 @@ impl StagedRow {
         self.row.lba.0..self.row.lba.0 + u64::from(self.row.slots)
     }
 
-    /// Whether it lies in one leaf, as the rows of every release do.
+    /// Whether a row lies within one leaf, as the rows of every release do.
     pub(crate) fn is_in_one_leaf(row: &Row) -> bool {
         row.lba.0 % LEAF_SLOTS + u64::from(row.slots) <= LEAF_SLOTS
     }
 
-    /// Its slots in the leaves of `number`. Data that was not sent is a hole.
+    /// The row's slots in the leaf `number`. Data that was not sent appears as a hole.
     pub(super) fn piece(&self, number: u64) -> Piece<'_> {
         self.cell(number).piece
     }

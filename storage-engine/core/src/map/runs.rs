@@ -1,4 +1,4 @@
-//! Joins what the leaves hold into runs.
+//! Joins the pieces of leaves into maximal runs.
 
 use std::borrow::Cow;
 use std::iter::Peekable;
@@ -10,7 +10,7 @@ use cairn_format::entry::ENTRY_BLOCKS_MAX;
 use super::MapRun;
 use super::leaf::{Content, LEAF_SLOTS, Piece};
 
-/// A piece of a leaf, with its place in the volume.
+/// A piece of a leaf, with its address in the volume.
 pub(super) struct Span<'a> {
     pub(super) lba: u64,
     pub(super) piece: Piece<'a>,
@@ -26,14 +26,14 @@ impl<'a> Span<'a> {
 }
 
 /// A data run is joined across births and leaves only up to this length, because joining copies checksums. It is the
-/// longest read that a gateway makes, so no read is cut in two by either.
+/// longest read that a gateway makes, so the limit splits no read.
 const JOINED_BLOCKS_MAX: u64 = ENTRY_BLOCKS_MAX as u64;
 
-/// Iterates over the runs of a range: maximal, but for long data (see [`JOINED_BLOCKS_MAX`]).
+/// Iterates over the runs of a range. They are maximal, except for data longer than [`JOINED_BLOCKS_MAX`].
 pub(super) struct Runs<'a, S: Iterator<Item = Span<'a>>> {
-    /// What is still to come.
+    /// The addresses that are not visited yet.
     range: Range<u64>,
-    /// The spans of the leaves that are there.
+    /// The pieces of the existing leaves. Gaps between them are holes.
     spans: Peekable<S>,
 }
 
@@ -45,8 +45,8 @@ impl<'a, S: Iterator<Item = Span<'a>>> Runs<'a, S> {
         }
     }
 
-    /// The length of the span at `lba` if it is of this kind; then it is consumed. A gap between spans is a hole and
-    /// handled by the caller.
+    /// Consumes the next span and returns its length, if it starts at `lba` and has this kind. A gap between spans is a
+    /// hole, which the caller handles.
     fn take_like(&mut self, lba: u64, kind: Content<'static>) -> Option<u64> {
         let span = self.spans.peek()?;
         if span.lba != lba || span.piece.content != kind {
@@ -57,7 +57,7 @@ impl<'a, S: Iterator<Item = Span<'a>>> Runs<'a, S> {
         Some(blocks)
     }
 
-    /// The end of the row of this kind that begins at `lba`.
+    /// The end of the run of this kind that begins at `lba`.
     fn row_end(&mut self, mut lba: u64, kind: Content<'static>) -> u64 {
         while let Some(blocks) = self.take_like(lba, kind) {
             lba += blocks;

@@ -10,10 +10,10 @@ use super::volume::{Heir, retire_leaf};
 use crate::mutation::mutated;
 
 impl BlockMap {
-    /// Makes a snapshot of the volume as the entries up to and including `at` made it, if there is none of this id yet. Gives
-    /// the index that made it; `None` if the id is spent: it, or a higher one, was made or deleted before, so that a
-    /// request that comes late does not bring back what was deleted. Costs nothing that grows with the volume or the
-    /// number of snapshots.
+    /// Creates a snapshot of the volume as of the Raft index `at`, unless one with this id exists. Returns the
+    /// snapshot's index. Returns `None` if this id or a higher one was created or deleted before, so that a late
+    /// request does not bring back a deleted snapshot. The cost is independent of the volume's size and of the number
+    /// of snapshots.
     pub fn create_snapshot(&mut self, id: SnapshotId, at: LogIndex) -> Option<LogIndex> {
         if let Some((at, _)) = self.chain.find(id) {
             return Some(LogIndex(at));
@@ -30,7 +30,8 @@ impl BlockMap {
         Some(at)
     }
 
-    /// Renames a point, and returns its index. `None` if the point is gone or the id is spent; it is spent afterwards.
+    /// Turns a recovery point into the snapshot `id`, and returns its index. `None` if the point is gone or the id is
+    /// used up. The id is used up afterwards in any case.
     pub(crate) fn keep_point(&mut self, point: SnapshotId, id: SnapshotId) -> Option<LogIndex> {
         if let Some((at, link)) = self
             .chain
@@ -43,7 +44,7 @@ impl BlockMap {
         self.index_of(id)
     }
 
-    /// The entry that made a snapshot which is not deleted.
+    /// The Raft index that created a snapshot, unless the snapshot is deleted.
     pub(crate) fn index_of(&self, id: SnapshotId) -> Option<LogIndex> {
         self.chain.find(id).map(|(at, _)| LogIndex(at))
     }
@@ -56,7 +57,7 @@ impl BlockMap {
             .map(|(_, link)| link.id)
     }
 
-    /// The recovery points, by their times.
+    /// The recovery points, ordered by time.
     pub(crate) fn points(&self) -> impl Iterator<Item = Point> {
         self.chain.points()
     }
@@ -71,12 +72,12 @@ impl BlockMap {
                 .all(|(_, layer)| layer.counts.total() == 0)
     }
 
-    /// Whether no snapshot of this id can be made any more.
+    /// Whether this id is used up, so that no snapshot can be created with it.
     pub const fn is_spent(&self, id: SnapshotId) -> bool {
         id.get() <= self.chain.id_last().get()
     }
 
-    /// Deletes a snapshot, and spends its id; says whether there was one. What it kept goes in the steps of [`Self::merge_step`].
+    /// Deletes a snapshot and uses up its id. Returns whether it existed. [`Self::merge_step`] frees its blocks later.
     pub fn delete_snapshot(&mut self, id: SnapshotId) -> bool {
         self.chain.delete(id).is_some()
     }
@@ -86,8 +87,8 @@ impl BlockMap {
         self.chain.oldest_deleted().is_some()
     }
 
-    /// Merges up to `slots_max` slots of deleted snapshots into those that inherit them; says whether there is more to do. No
-    /// snapshot reads differently for it.
+    /// Merges up to `slots_max` slots of deleted snapshots into the snapshots that inherit them. Returns whether more
+    /// remain. No snapshot's content changes.
     pub fn merge_step(&mut self, slots_max: u64) -> bool {
         let Some(at) = self.chain.oldest_deleted() else {
             return false;
@@ -129,8 +130,8 @@ impl BlockMap {
         self.is_merging()
     }
 
-    /// Takes a snapshot of whose delta nothing is left out of the order. The interval that it ended becomes part of the next:
-    /// for the head, and for every newer delta; the older ones have nothing that was born in it.
+    /// Removes a deleted snapshot whose delta is empty. The interval that it ended joins the next one, in the counts of
+    /// the head and of every newer delta. Older deltas have no slot that was born in it.
     pub(super) fn forget(&mut self, at: u64) {
         self.chain.remove(at);
         let into = self.chain.interval(at);

@@ -15,7 +15,7 @@ use super::BlockMap;
 use super::chain::NOW;
 use super::layer::{LeafId, Owner};
 
-/// Slots with data by the interval of their birth.
+/// Counts data slots by the interval between snapshots in which they were written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Counts {
     intervals: BTreeMap<u64, u64>,
@@ -31,7 +31,7 @@ impl Counts {
     }
 
     /// # Panics
-    /// If there are not so many: every slot that goes was counted when it came.
+    /// If the interval has fewer than `slots`: every slot that is removed was counted when it was added.
     pub(super) fn sub(&mut self, interval: u64, slots: u64) {
         if slots == 0 {
             return;
@@ -45,7 +45,7 @@ impl Counts {
         self.total -= slots;
     }
 
-    /// The interval `from` is part of the interval `to` from here on.
+    /// Merges the count of the interval `from` into the interval `to`.
     pub(super) fn join(&mut self, from: u64, to: u64) {
         if let Some(count) = self.intervals.remove(&from) {
             *self.intervals.entry(to).or_default() += count;
@@ -56,57 +56,58 @@ impl Counts {
         self.total
     }
 
-    /// Those born after a snapshot.
+    /// The number of data slots that were written after the snapshot `at`.
     pub(super) fn born_after(&self, at: u64) -> u64 {
         self.intervals.range(at + 1..).map(|(_, count)| count).sum()
     }
 }
 
-/// What the volume as it is takes on the disk, in blocks.
+/// The disk space of a volume and its snapshots, in blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HeadSpace {
-    /// Blocks with data.
+    /// Blocks of the live volume that contain data.
     pub allocated: u64,
-    /// Those of them that a snapshot shows, too.
+    /// The part of `allocated` that a snapshot shows too.
     pub shared: u64,
     /// Blocks with data that the volume has replaced and snapshots keep.
     pub snapshots: u64,
-    /// Blocks that deleted snapshots kept: an older snapshot inherits each, or it becomes garbage, step by step. And those that
-    /// are kept for a replica which is behind the log: the same becomes of them.
+    /// Blocks of deleted snapshots that are not merged yet, and blocks kept for a state transfer to a lagging replica.
+    /// Each will be inherited by an older snapshot, or become garbage.
     pub merging: u64,
 }
 
 impl HeadSpace {
-    /// Blocks on the disk in all.
+    /// All blocks that the volume and its snapshots use on the disk.
     pub const fn stored(&self) -> u64 {
         self.allocated + self.snapshots + self.merging
     }
 
-    /// Blocks with data that only the volume as it is shows.
+    /// Blocks of the live volume that no snapshot shares.
     pub const fn exclusive(&self) -> u64 {
         self.allocated - self.shared
     }
 }
 
-/// A snapshot and what it takes on the disk.
+/// A snapshot and its disk space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotSpace {
-    /// Its id.
+    /// The snapshot's id.
     pub id: SnapshotId,
-    /// The entry that made it.
+    /// The Raft index of the entry that created the snapshot.
     pub at: LogIndex,
-    /// The volume's size when it was made, in blocks.
+    /// The volume's size when the snapshot was taken, in blocks.
     pub size_blocks: u64,
-    /// Blocks that the volume has replaced since, and no newer snapshot shows: what its deletion frees or hands on.
+    /// Blocks that the volume has overwritten since, and that no newer snapshot shows. Deletion frees them, or passes
+    /// them to an older snapshot.
     pub kept: u64,
-    /// Those of them that no older snapshot shows either: what its deletion frees.
+    /// The part of `kept` that no older snapshot shows either, which deletion frees.
     pub exclusive: u64,
     /// Whether data was written or trimmed since. `kept` does not tell: a newer snapshot, also a deleted one, may keep those blocks.
     pub is_outdated: bool,
 }
 
 impl BlockMap {
-    /// What the volume as it is, and all its snapshots together, take.
+    /// The disk space of the live volume and all its snapshots.
     pub fn space(&self) -> HeadSpace {
         let newest = self.chain.users().next_back();
         let born_since = match newest {
@@ -124,7 +125,8 @@ impl BlockMap {
         }
     }
 
-    /// Blocks of a range whose data would become garbage if they were written anew: those that no user's snapshot shows.
+    /// How many blocks of a range would become garbage if they were overwritten: those with data that no user's
+    /// snapshot shows.
     pub fn replaceable_blocks(&self, lba: Lba, blocks: u64) -> u64 {
         let newest: Option<u64> = self.chain.users().next_back().map(|(at, _)| at);
         let spans = self.head.spans(Owner::Head, lba.0..lba.0 + blocks, &self.absent);
@@ -154,12 +156,12 @@ impl BlockMap {
         self.chain.users_count()
     }
 
-    /// How many of them are not recovery points.
+    /// The number of users' snapshots that are not recovery points.
     pub(crate) fn named_snapshot_count(&self) -> usize {
         self.snapshot_count() - self.points().count()
     }
 
-    /// All its counts, as a checkpoint stores them.
+    /// The map's slot counts, in the form that a checkpoint stores.
     pub(crate) fn slot_counts(&self, group: GroupId) -> impl Iterator<Item = SlotCount> {
         self.layers().flat_map(move |(owner, layer)| {
             let owner: u64 = LeafId { owner, number: 0 }.page_key(group).owner;
@@ -172,7 +174,7 @@ impl BlockMap {
         })
     }
 
-    /// The last interval of the head ends at `at` from here on.
+    /// Ends the head's current interval at a new snapshot of index `at`.
     pub(super) fn close_interval(&mut self, at: u64) {
         self.head.counts.join(NOW, at);
     }

@@ -21,26 +21,25 @@ use super::volume::{BaseState, leaves_of, place, slots_of};
 use super::{BlockMap, DiskBlock, Misfit};
 use crate::mutation::mutated;
 
-/// What keeps the state at an index.
+/// Which snapshot preserves the state that a leader transfers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Marked {
-    /// A snapshot of the mark's own.
+    /// An internal snapshot that was created for the transfer.
     Own,
-    /// A user's, which happens to be of that very index.
+    /// A user's snapshot that happens to have the same index.
     Users,
 }
 
-/// Data at one address after the other, contiguous on the disk.
+/// One block of data: its address in the volume, its address on the disk, and its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LocatedBlock {
-    /// The place in the volume of the first one.
     pub(crate) lba: Lba,
     pub(crate) block: DiskBlock,
     pub(crate) crc: u32,
 }
 
 impl BlockMap {
-    /// Keeps the state at `at`, which is the last index in the map; `None` if that cannot be done now.
+    /// Preserves the state at `at`, the last applied index, for a transfer. `None` if that is not possible now.
     pub(crate) fn mark(&mut self, at: LogIndex) -> Option<Marked> {
         match self.chain.is_living(at.get()) {
             _ if self.transfer.is_some() => None,
@@ -51,12 +50,12 @@ impl BlockMap {
         }
     }
 
-    /// Whether the state at a mark is still there: a user may delete the snapshot that keeps it.
+    /// Whether the state at `at` is still preserved: a user may delete the snapshot that keeps it.
     pub(crate) fn is_marked(&self, at: LogIndex) -> bool {
         self.chain.is_living(at.get()) == Some(true)
     }
 
-    /// The blocks that become garbage when a mark of its own is dropped.
+    /// How many blocks become garbage when the internal snapshot for a transfer is dropped.
     pub(crate) fn mark_blocks(&self) -> u64 {
         let Some((at, layer)) = self
             .chain
@@ -68,7 +67,7 @@ impl BlockMap {
         layer.counts.born_after(self.chain.older(*at).unwrap_or(0))
     }
 
-    /// Ends keeping it.
+    /// Stops preserving the state for a transfer, and deletes its internal snapshot if it has one.
     pub(crate) fn unmark(&mut self, marked: Marked) {
         if marked == Marked::Own {
             self.delete_snapshot(MARK);
@@ -91,8 +90,8 @@ impl BlockMap {
             && slots_of(number, &(filled_blocks..self.filled_blocks())).is_empty()
     }
 
-    /// An estimate of what a state costs for a replica that has applied `have`, in blocks. It leaves out what a flatten has copied and
-    /// what newer snapshots keep, which costs the same from the log.
+    /// Estimates the cost, in blocks, of a state transfer to a replica that has applied `have`. It omits what
+    /// flattening has copied and what newer snapshots keep, which would cost the same from the log.
     pub(crate) fn transfer_blocks(&self, have: LogIndex) -> u64 {
         self.head
             .leaves
@@ -100,7 +99,7 @@ impl BlockMap {
             .min(self.allocated_blocks())
     }
 
-    /// What the state at `mark` has in these slots of a leaf, by owner, and for each in the order of the addresses.
+    /// The pieces that the state at index `mark` has in these slots of a leaf, grouped by layer and sorted by address.
     pub(crate) fn state_at(&self, mark: LogIndex, number: u64, slots: Range<usize>) -> Vec<(Owner, Vec<Piece<'_>>)> {
         let mut owned: BTreeMap<Owner, Vec<Piece<'_>>> = BTreeMap::new();
         let head = self.resolve(mark.get(), number, slots.clone());
@@ -123,8 +122,8 @@ impl BlockMap {
         owned.into_iter().collect()
     }
 
-    /// Where the data is, in the volume as it is or in any snapshot, that the entry `birth` wrote to these blocks; `None` if
-    /// any of them is not there.
+    /// Locates the data that the entry `birth` wrote to these blocks, in the live volume or any snapshot. `None` if any
+    /// block is missing.
     pub(crate) fn find(&self, lba: Lba, blocks: u64, birth: LogIndex) -> Option<Vec<LocatedBlock>> {
         find_in(lba, blocks, birth, |number| {
             self.leaves_at(number, 0).map(|(_, leaf)| leaf)
@@ -136,13 +135,13 @@ impl BlockMap {
         self.chain.id_last()
     }
 
-    /// Blocks with data in the volume as it is and in all snapshots.
+    /// The number of data blocks in the live volume and all snapshots.
     pub(crate) fn blocks_in_all(&self) -> u64 {
         let deltas = self.deltas.layers.values().map(|layer| layer.counts.total());
         self.allocated_blocks() + deltas.sum::<u64>()
     }
 
-    /// Those of them that are left once deleted snapshots are merged away.
+    /// The number of data blocks that remain once deleted snapshots are merged.
     pub(crate) fn lasting_blocks(&self) -> u64 {
         let inherited = self.deltas.layers.iter().filter_map(|(at, layer)| {
             Some(layer.counts.total() - layer.counts.born_after(self.chain.living_from(*at)?))
@@ -161,7 +160,8 @@ impl BlockMap {
     }
 }
 
-/// The data that an entry wrote to these blocks, wherever it is in the leaves of each number.
+/// Locates the data that the entry `birth` wrote to these blocks. `leaves` returns the leaves to search for a leaf
+/// number.
 fn find_in<'a, L: Iterator<Item = &'a Leaf>>(
     lba: Lba,
     blocks: u64,
@@ -192,14 +192,14 @@ const fn of_all_owners(number: u64) -> RangeInclusive<(u64, Owner)> {
     (number, Owner::Head)..=(number, Owner::Delta(u64::MAX))
 }
 
-/// A state that recovery puts together from the log of an earlier release (`recovery::logged_transfer`).
+/// A transferred state that recovery assembles from the log of an earlier release (`recovery::logged_transfer`).
 #[derive(Default)]
 pub(crate) struct StagedMap {
     leaves: BTreeMap<(u64, Owner), Leaf>,
 }
 
 impl StagedMap {
-    /// Puts what an owner has at some address. What comes twice is there once.
+    /// Inserts slots of one layer at `lba`. Inserting the same slots again has no effect.
     ///
     /// # Panics
     /// If the slots do not lie in one leaf.
@@ -211,7 +211,7 @@ impl StagedMap {
         leaf.fill(start..end, content, birth.get());
     }
 
-    /// As [`BlockMap::find`], among what was put.
+    /// Like [`BlockMap::find`], among the staged slots.
     pub(crate) fn find(&self, lba: Lba, blocks: u64, birth: LogIndex) -> Option<Vec<LocatedBlock>> {
         find_in(lba, blocks, birth, |number| {
             self.leaves.range(of_all_owners(number)).map(|(_, leaf)| leaf)
@@ -228,7 +228,8 @@ impl StagedMap {
         }
     }
 
-    /// The map of a volume with these snapshots, the ids up to `spent` being spent; the reason if something was staged that it has no place for.
+    /// Builds the map of a volume with these snapshots, in which the ids up to `spent` are used up. Fails if a staged
+    /// leaf does not fit the volume or its snapshots.
     pub(crate) fn into_map(
         self,
         size_blocks: u64,

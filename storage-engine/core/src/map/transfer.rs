@@ -35,39 +35,39 @@ use cairn_format::volume_state::{StateSnapshot, VolumeState};
 use super::volume::leaves_of;
 use super::{BlockMap, LEAF_SLOTS, Missing, Touching};
 
-/// The leaves of so many numbers are read together.
+/// When a leaf is evicted, the leaves of this many following numbers are read ahead.
 const AHEAD_NUMBERS: usize = 16;
-/// Skipping a leaf takes as long as restaging so many slots.
+/// Skipping a leaf takes as long as restaging this many slots.
 const SKIP_COST: u64 = 4;
 
 impl BlockMap {
-    /// The last entry of the state that the map is on its way to.
+    /// The last Raft entry of the state that is being transferred into the map.
     pub(crate) fn transfer_target(&self) -> Option<EntryId> {
         self.transfer().and_then(Transfer::target)
     }
 
-    /// Whether the map is returning to the replica's own state.
+    /// Whether a transfer is being rolled back to the replica's own state.
     pub(crate) fn is_rolling_back(&self) -> bool {
         self.transfer().is_some_and(|transfer| transfer.rollback.is_some())
     }
 
-    /// The transfer of which the map has a part. No entry may be applied meanwhile.
+    /// The state transfer in progress. No entry may be applied meanwhile.
     pub(crate) fn transfer(&self) -> Option<&Transfer> {
         self.transfer.as_deref()
     }
 
-    /// Continues the transfer that a checkpoint has.
+    /// Sets the transfer in progress, such as one that a checkpoint has stored.
     pub(crate) fn restore_transfer(&mut self, transfer: Option<Transfer>) {
         self.transfer = transfer.map(Box::new);
     }
 
-    /// No slot is at or beyond this address. A state may be larger than the replica's own.
+    /// An upper bound on the addresses of slots. A transferred state may be larger than the replica's own volume.
     pub(crate) fn extent_blocks(&self) -> u64 {
         self.transfer()
             .map_or(self.size_blocks(), |transfer| transfer.extent_blocks)
     }
 
-    /// Whether the map, which has applied `have`, has a place for each snapshot of a state.
+    /// Whether the map, which has applied `have`, can represent each snapshot of a transferred state.
     pub(crate) fn may_stage(&self, have: LogIndex, state: &VolumeState) -> bool {
         let birth_max: LogIndex = self.transfer().map_or(have, |transfer| transfer.birth_max);
         state
@@ -79,7 +79,7 @@ impl BlockMap {
             })
     }
 
-    /// Begins to stage a state for which [`Self::may_stage`] holds, in place of any other.
+    /// Begins to stage a state for which [`Self::may_stage`] holds, and abandons any other transfer.
     pub(crate) fn begin_transfer(&mut self, have: LogIndex, state: &VolumeState, held_blocks: u64) {
         self.delete_others(have.get() + 1, &state.snapshots);
         if self.transfer.is_none() {
@@ -111,7 +111,8 @@ impl BlockMap {
         }));
     }
 
-    /// Goes on with the transfer of `state`, but with `empty` as the replica's own state, at the index `have`.
+    /// Discards the replica's own state to free space, and continues the transfer of `state` over the volume `empty` at
+    /// the index `have`.
     pub(crate) fn disown(&mut self, have: LogIndex, empty: &Self, state: &VolumeState) {
         self.delete_others(0, &state.snapshots);
         self.chain.make_all_private();
@@ -147,7 +148,8 @@ impl BlockMap {
         deleted.into_iter().rev().for_each(|at| self.forget(at));
     }
 
-    /// The state has no further slot before `end`, and neither has the map.
+    /// Advances the transfer to the address `end`. Neither the transferred state nor the map has further slots before
+    /// it.
     pub(crate) fn skip_to(&mut self, end: u64) {
         self.transfer.iter_mut().for_each(|transfer| transfer.staged.end = end);
     }
@@ -155,7 +157,7 @@ impl BlockMap {
     /// Makes the staged state the map's own.
     ///
     /// # Panics
-    /// If it is not complete, or is another one.
+    /// If the transfer is not complete, or is of another state.
     pub(crate) fn install_transfer(&mut self, state: &VolumeState) {
         assert_eq!(
             self.transfer().and_then(Transfer::completed),
@@ -173,14 +175,15 @@ impl BlockMap {
         self.set_base(state.base, state.filled_blocks);
     }
 
-    /// From now on the transfer, if there is one, is rolled back.
+    /// Starts rolling back the transfer in progress, if there is one.
     pub(crate) fn begin_rollback(&mut self) {
         if let Some(transfer) = &mut self.transfer {
             transfer.rollback.get_or_insert(0);
         }
     }
 
-    /// Rolls about `slots_max` slots back, and ends the transfer after the last. Returns the leaves that it needs in order to go on.
+    /// Rolls back about `slots_max` slots, and ends the transfer after the last. Returns the evicted leaves that it
+    /// needs to continue.
     pub(crate) fn roll_back(&mut self, slots_max: u64) -> Missing {
         let mut cost: u64 = 0;
         while cost < slots_max
@@ -219,7 +222,7 @@ impl BlockMap {
             || leaves_of(&self.base_range()).contains(&number)
     }
 
-    /// The evicted leaves of a number. If there are any, also those of the next numbers that will be needed.
+    /// The evicted leaves of this number. If there are any, also those of the next numbers that `is_needed` selects.
     pub(crate) fn evicted_ahead(&self, number: u64, is_needed: impl Fn(u64) -> bool) -> Missing {
         let evicted = |number: u64| {
             let blocks: Range<u64> = number * LEAF_SLOTS..(number + 1) * LEAF_SLOTS;
@@ -234,7 +237,8 @@ impl BlockMap {
     }
 }
 
-/// What a later transfer need not be sent: the part that this one has staged, and the two longest that it has not overtaken.
+/// The address prefixes that a later transfer can skip: the one that this transfer has staged, and the two longest
+/// earlier ones that extend beyond it.
 fn known_after(Transfer { staged, earlier, .. }: &Transfer) -> [Prefix; 3] {
     let [shortest, middle, longest]: [Prefix; 3] = *earlier;
     let middle: Prefix = if middle == longest { shortest } else { middle };

@@ -33,7 +33,8 @@ impl BlockMap {
         found
     }
 
-    /// Whether the volume or a snapshot of a user has any of this owner's slots in a range. Others only wait to be merged away.
+    /// Whether the live volume or a user's snapshot shows any of this layer's slots in a range. Other slots only await
+    /// merging.
     pub(crate) fn is_any_visible(&self, owner: Owner, range: Range<u64>) -> bool {
         owner == Owner::Head
             || self.layer(owner).is_some_and(|layer| {

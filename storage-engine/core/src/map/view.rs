@@ -12,10 +12,10 @@ use super::runs::{Runs, Span};
 use super::volume::{check, leaves_of, place, slot_of, slots_of};
 use super::{BlockMap, MapRun, Slot};
 
-/// Numbers of leaves that one step of a walk over a map looks at: 256 MiB of a full volume.
+/// How many leaf numbers one step of a walk over a map covers: 256 MiB of a full volume.
 const STEP_NUMBERS: usize = 128;
 
-/// The volume at one time: as a snapshot shows it, or as it is.
+/// A read-only view of a snapshot or of the live volume.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     map: &'a BlockMap,
@@ -40,7 +40,7 @@ impl BlockMap {
         }
     }
 
-    /// The volume as the applied entries have made it. What a transfer has staged is no part of that.
+    /// The live volume, as of the last applied entry. It excludes what a state transfer has staged.
     pub fn now(&self) -> View<'_> {
         View {
             map: self,
@@ -62,8 +62,8 @@ impl BlockMap {
         self.head.leaves.numbers(leaves_of(range)).take(most).count()
     }
 
-    /// The slots of one leaf that hold something at a time, in order, as the module's third rule has it: of each address the
-    /// first slot found in the snapshot's delta, in the newer ones and in the head, if it was born by then.
+    /// The mapped pieces of one leaf in the snapshot `at`, in order (rule 3 of [`super`]). For each address, that is
+    /// the first slot found in the snapshot's delta, the newer deltas and the head, if it was written by `at`.
     pub(super) fn resolve(&self, at: u64, number: u64, slots: Range<usize>) -> Vec<Piece<'_>> {
         let mut found = Vec::new();
         let mut open = vec![slots];
@@ -107,7 +107,7 @@ impl BlockMap {
     }
 }
 
-/// Either way to the pieces: the head is read most, and needs no resolving.
+/// An iterator over the pieces of either kind of view. The live volume is read most, and needs no search of deltas.
 enum Spans<H, P> {
     Head(H),
     Past(P),
@@ -125,18 +125,18 @@ impl<'a, H: Iterator<Item = Span<'a>>, P: Iterator<Item = Span<'a>>> Iterator fo
 }
 
 impl<'a> View<'a> {
-    /// The volume's size at that time.
+    /// The volume's size in this view.
     pub const fn size_blocks(&self) -> u64 {
         self.size_blocks
     }
 
-    /// The entry that made the snapshot; `None` for the volume as it is.
+    /// The Raft index that created the snapshot; `None` for the live volume.
     pub fn at(&self) -> Option<LogIndex> {
         (self.at != NOW).then_some(LogIndex(self.at))
     }
 
-    /// The pieces that hold something in a range, in order, with their places in the volume; of the volume as it is,
-    /// holes, too.
+    /// The mapped pieces in a range, in order, with their volume addresses. A view of the live volume also returns
+    /// holes.
     pub(super) fn spans(self, range: Range<u64>) -> impl Iterator<Item = Span<'a>> {
         if self.at == NOW {
             Spans::Head(self.map.head.spans(Owner::Head, range, &self.map.absent))
@@ -167,14 +167,14 @@ impl<'a> View<'a> {
     /// As [`BlockMap::runs`].
     ///
     /// # Panics
-    /// If the range leaves the volume as it was.
+    /// If the range is beyond the volume's size in this view.
     pub fn runs(self, lba: Lba, blocks: u64) -> impl Iterator<Item = MapRun<'a>> {
         check(lba, blocks.max(1), self.size_blocks);
         let range = lba.0..lba.0 + blocks;
         Runs::new(range.clone(), self.spans(range))
     }
 
-    /// What the map knows of one block at that time.
+    /// The slot of one block in this view.
     pub fn slot(self, lba: Lba) -> Slot {
         check(lba, 1, self.size_blocks);
         let (number, slot) = place(lba.0);

@@ -18,16 +18,16 @@ use super::witness::Mirror;
 use super::{DiskBlock, MapRun, Slot, patch};
 use crate::mutation::{Seeded, mutated};
 
-/// What a volume shows where it has nothing of its own.
+/// A clone's base snapshot, and the progress of flattening.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BaseState {
-    /// What lies below it, if it is a clone that is not whole yet.
+    /// The base snapshot, if the volume is a clone that is not flattened yet.
     pub base: Option<Base>,
-    /// Up to which block it is filled, or was when it became whole; 0 for a volume that is no clone.
+    /// The address up to which the base was copied; 0 for a volume that never was a clone.
     pub filled_blocks: u64,
 }
 
-/// Where the blocks of a volume are. See the module's documentation.
+/// Maps the blocks of a volume and its snapshots to disk addresses and checksums.
 pub struct BlockMap {
     pub(super) size_blocks: u64,
     base: Option<Base>,
@@ -60,7 +60,7 @@ impl BlockMap {
         }
     }
 
-    /// A fault for testing the tests.
+    /// Injects a fault for mutation testing.
     pub(crate) const fn set_seeded(&mut self, seeded: Seeded) {
         self.seeded = seeded;
     }
@@ -70,10 +70,10 @@ impl BlockMap {
         self.size_blocks
     }
 
-    /// Makes the volume larger; what is new is holes, without a base below. Snapshots keep their sizes.
+    /// Expands the volume. The new blocks are holes that show no base. Snapshots keep their sizes.
     ///
     /// # Panics
-    /// If it would become smaller: blocks beyond the end would be reached by nobody and freed by nobody.
+    /// If the volume would shrink: blocks beyond its end could be neither read nor freed.
     pub fn grow(&mut self, size_blocks: u64) {
         assert!(
             size_blocks >= self.size_blocks,
@@ -83,32 +83,32 @@ impl BlockMap {
         self.size_blocks = size_blocks;
     }
 
-    /// What shows where there is nothing, if the volume is a clone that is not whole yet.
+    /// The base snapshot that unmapped blocks read from, if the volume is a clone that is not flattened yet.
     pub const fn base(&self) -> Option<Base> {
         self.base
     }
 
-    /// Up to which block it is filled, or was when it became whole; 0 for a volume that is no clone.
+    /// The address up to which the base was copied; 0 for a volume that never was a clone.
     pub const fn filled_blocks(&self) -> u64 {
         self.filled_blocks
     }
 
-    /// Puts the map over a base, of which nothing shows below `filled_blocks`; or over none.
+    /// Sets or removes the base snapshot, which is not visible below the address `filled_blocks`.
     pub const fn set_base(&mut self, base: Option<Base>, filled_blocks: u64) {
         (self.base, self.filled_blocks) = (base, filled_blocks);
     }
 
-    /// The blocks through which the base shows where there is nothing; an empty range without a base.
+    /// The addresses at which unmapped blocks read from the base; an empty range without a base.
     pub fn base_range(&self) -> Range<u64> {
         let end = self.base.map_or(self.filled_blocks, |base| base.blocks);
         self.filled_blocks..end.max(self.filled_blocks)
     }
 
-    /// Notes that the data of the blocks from `lba` on is on the disk from `first` on, with these checksums; the entry
-    /// `birth` wrote it.
+    /// Maps the blocks from `lba` on to the disk blocks from `first` on, with these checksums. `birth` is the Raft
+    /// index of the write.
     ///
     /// # Panics
-    /// If the range is empty or leaves the volume: whoever proposes an entry checks that before.
+    /// If the range is empty or beyond the volume. The leader checks that before it proposes an entry.
     pub fn write(&mut self, lba: Lba, first: DiskBlock, crcs: &[u32], birth: LogIndex) {
         let blocks = crcs.len() as u64;
         check(lba, blocks, self.size_blocks);
@@ -139,8 +139,8 @@ impl BlockMap {
                 .is_some_and(|stored| patch::allows_blind(stored, slots))
     }
 
-    /// Makes the blocks read as zeros: allocated ones, or holes. Without allocation it costs what it drops, not what it
-    /// covers.
+    /// Makes the blocks read as zeros: allocated zeros, or holes. Without `allocate`, the cost depends on the data that
+    /// is dropped, not on the length of the range.
     ///
     /// # Panics
     /// As [`Self::write`].
@@ -191,12 +191,12 @@ impl BlockMap {
         }
     }
 
-    /// Changes slots of one leaf of the head, making it if it is not there and dropping it if nothing is left.
+    /// Changes slots of one leaf of the live volume. Creates the leaf if need be, and drops it if it becomes empty.
     pub(super) fn fill(&mut self, number: u64, slots: Range<usize>, content: Content<'_>, birth: u64) {
         self.replace(number, slots, content, birth, self.heir());
     }
 
-    /// The same, with the snapshot that gets what is replaced.
+    /// Like [`Self::fill`], but `heir` names the snapshot that inherits the replaced slots.
     #[inline]
     pub(super) fn replace(
         &mut self,
@@ -225,7 +225,7 @@ impl BlockMap {
         self.head.counts.add(self.chain.interval(birth), born.unwrap_or(0));
     }
 
-    /// A whole leaf is no longer the head's, if there is one.
+    /// Removes a leaf from the live volume, if it exists. Its slots move to the newest snapshot, or become garbage.
     fn retire_leaf(&mut self, number: u64) {
         let Some(leaf) = self.head.leaves.take(LeafId::head(number), &mut self.marks) else {
             return;
@@ -235,7 +235,7 @@ impl BlockMap {
         retire_leaf(&self.chain, deltas, marks, &mut self.head.counts, number, leaf, heir);
     }
 
-    /// Whose delta gets what the head replaces.
+    /// The snapshot that inherits the slots that the live volume overwrites: the newest one.
     fn heir(&self) -> Option<Heir> {
         let newest = self.chain.newest().filter(|_| !mutated!(self.seeded, OldSlotDropped))?;
         Some(Heir {
@@ -244,12 +244,13 @@ impl BlockMap {
         })
     }
 
-    /// The leaf of the volume as it is, for who only looks.
+    /// A leaf of the live volume, for reading.
     pub(super) fn head_leaf(&self, number: u64) -> Option<&Leaf> {
         self.head.leaves.look(Owner::Head, number, &self.absent)
     }
 
-    /// The leaves of a number in the deltas of the snapshot `at` and newer ones, and last the head's, for who only looks.
+    /// The leaves of this number, for reading: in the delta of the snapshot `at`, in newer deltas, and last in the
+    /// head.
     pub(super) fn leaves_at(&self, number: u64, at: u64) -> impl Iterator<Item = (Owner, &Leaf)> {
         let deltas = self.deltas.look_at(number, at, &self.absent);
         let head = self.head_leaf(number).into_iter().map(|leaf| (Owner::Head, leaf));
@@ -272,7 +273,7 @@ impl BlockMap {
         Some(LogIndex(piece.birth))
     }
 
-    /// What there is at an address, in the head and in every delta: where a block of these data may be.
+    /// The slots at an address in every delta and in the live volume.
     pub fn slots_at(&self, lba: Lba) -> impl Iterator<Item = Slot> {
         let (leaf, slot) = place(lba.0);
         self.leaves_at(leaf, 0)
@@ -287,7 +288,7 @@ impl BlockMap {
         self.now().runs(lba, blocks)
     }
 
-    /// The runs of all that one owner has in a range, whoever shows it.
+    /// The runs that one layer stores in a range, whichever snapshots show them.
     pub fn runs_of(&self, owner: Owner, lba: Lba, blocks: u64) -> impl Iterator<Item = MapRun<'_>> {
         let range = lba.0..lba.0 + blocks;
         let layers = self.layer(owner).into_iter();
@@ -297,7 +298,7 @@ impl BlockMap {
         )
     }
 
-    /// What one leaf has.
+    /// The mapped pieces of one leaf.
     pub(crate) fn pieces_of(&self, LeafId { owner, number }: LeafId) -> impl Iterator<Item = Piece<'_>> {
         let leaf: Option<&Leaf> = self
             .layer(owner)
@@ -326,18 +327,18 @@ impl BlockMap {
         std::iter::once((Owner::Head, &self.head)).chain(deltas.map(|(at, layer)| (Owner::Delta(*at), layer)))
     }
 
-    /// Whoever has slots: the head, and each delta.
+    /// The map's layers: the head, and each delta.
     pub fn owners(&self) -> impl Iterator<Item = Owner> {
         let deltas = self.deltas.layers.keys().map(|at| Owner::Delta(*at));
         std::iter::once(Owner::Head).chain(deltas)
     }
 
-    /// Blocks of the volume as it is that hold data.
+    /// The number of blocks of the live volume that contain data.
     pub const fn allocated_blocks(&self) -> u64 {
         self.head.counts.total()
     }
 
-    /// The numbers of the head's leaves from this one on, here or evicted, and how many it has in all.
+    /// The numbers of the head's leaves from `number` on, evicted or not, and the head's total number of leaves.
     pub(crate) fn head_leaves_from(&self, number: u64) -> (impl Iterator<Item = u64>, usize) {
         (self.head.leaves.numbers(number..u64::MAX), self.head.leaves.len())
     }
@@ -350,23 +351,23 @@ impl BlockMap {
         })
     }
 
-    /// Bytes of memory that the map takes: its leaves, as far as they are here, and where all of them are.
+    /// The map's memory: its loaded leaves, and the directory of all leaves.
     pub fn memory_bytes(&self) -> usize {
         self.leaves_bytes() + self.head.leaves.directory_bytes() + self.deltas.directory_bytes()
     }
 }
 
-/// The snapshot whose delta gets the slots that another place gives up.
+/// The snapshot whose delta inherits the slots that leave another layer.
 #[derive(Clone, Copy)]
 pub(super) struct Heir {
-    /// Its index.
+    /// The snapshot's Raft index.
     pub(super) at: u64,
-    /// It gets those that were born by then: the same time, unless a fault is seeded.
+    /// The snapshot inherits slots that were written by this index. It equals `at`, unless a test injects a fault.
     pub(super) born_by: u64,
 }
 
-/// Slots leave the place where they were counted: into the delta of the heir, if they were born by its time. Else nobody can see
-/// them any more: this is the one place where a block becomes garbage.
+/// Moves a piece out of the layer that `from` counts, into the heir's delta if it was written by the heir's index.
+/// Otherwise no snapshot shows it, and its blocks become garbage.
 pub(super) fn retire(
     chain: &Chain,
     deltas: &mut Deltas,
@@ -387,7 +388,7 @@ pub(super) fn retire(
     }
 }
 
-/// As [`retire`], for all slots of a leaf: moved as it is if it can be.
+/// Like [`retire`] for all slots of a leaf. The leaf is moved as a unit if possible.
 pub(super) fn retire_leaf(
     chain: &Chain,
     deltas: &mut Deltas,

@@ -31,34 +31,35 @@ use super::restage::{LEAF_COST, part_of};
 use super::volume::{Heir, slots_of};
 use super::{BlockMap, DiskRun, Mismatch, Missing, StagedRow};
 
-/// What a witness's map does not have.
+/// Tracks which part of the log a witness need not store, because the data replicas have it.
 pub(super) struct Mirror {
     entry: EntryId,
-    /// No fill that the map has came later.
+    /// An upper bound on the Raft index of the flattening entries whose blocks the map has.
     filled_at: LogIndex,
-    /// The mirrored index when the last pass over the leaves began.
+    /// The mirrored index when the last pass to free obsolete slots began.
     freed: LogIndex,
-    /// The number of that pass's next leaf.
+    /// The next leaf number of that pass, while it runs.
     next_leaf: Option<u64>,
 }
 
 impl BlockMap {
-    /// Whether it is a witness's.
+    /// Whether this is the map of a witness.
     pub const fn is_witness(&self) -> bool {
         self.witness.is_some()
     }
 
-    /// Of a witness: the entry up to which it has nothing.
+    /// For a witness, the last entry that the data replicas are known to have. The witness keeps only later changes.
     pub fn mirrored(&self) -> Option<EntryId> {
         self.witness.as_ref().map(|mirror| mirror.entry)
     }
 
-    /// Of a witness: the size of its map, which grows with trims too.
+    /// For a witness, the size of its map in a checkpoint, which grows with trims too. Otherwise 0.
     pub(crate) fn witness_index_bytes(&self) -> u64 {
         self.witness.as_ref().map_or(0, |_| self.marks.index.bytes())
     }
 
-    /// Makes it the map of a witness that has applied the log up to `applied`.
+    /// Makes this the map of a witness that has applied the log up to `applied`, and whose data replicas have it up to
+    /// `entry`.
     pub(crate) fn set_mirrored(&mut self, entry: EntryId, applied: LogIndex) {
         self.witness = Some(Box::new(Mirror {
             entry,
@@ -68,21 +69,22 @@ impl BlockMap {
         }));
     }
 
-    /// The data replicas have everything up to this entry, which is applied.
+    /// Records that the data replicas have the log up to `entry`, which this witness has applied.
     pub(crate) fn raise_mirrored(&mut self, entry: EntryId) {
         if let Some(mirror) = &mut self.witness {
             mirror.entry = mirror.entry.max(entry);
         }
     }
 
-    /// The entry of this index has filled blocks from a base.
+    /// Records that the entry at `index` has copied blocks from a base.
     pub(crate) fn note_fill(&mut self, index: LogIndex) {
         if let Some(mirror) = &mut self.witness {
             mirror.filled_at = index;
         }
     }
 
-    /// A witness that has applied `have` takes a mirrored state, which makes all of its slots obsolete.
+    /// Installs a state that the data replicas have on a witness that has applied `have`. All its slots become
+    /// obsolete.
     pub(crate) fn install_mirrored(&mut self, have: LogIndex, state: &VolumeState) {
         self.begin_transfer(have, state, 0);
         self.skip_to(END);
@@ -90,14 +92,15 @@ impl BlockMap {
         self.set_mirrored(state.last(), state.index);
     }
 
-    /// Whether there may be obsolete slots.
+    /// Whether a witness may have slots to free, because the data replicas have them.
     pub(crate) fn is_freeing_mirrored(&self) -> bool {
         self.witness.as_ref().is_some_and(|mirror| {
             mirror.next_leaf.is_some() || (mirror.freed < mirror.entry.index && self.next_leaf(0).is_some())
         })
     }
 
-    /// Looks at about `slots_max` slots, and frees the obsolete ones. Returns the leaves that it needs in order to go on.
+    /// Visits about `slots_max` slots, and frees the obsolete ones. Returns the evicted leaves that it needs to
+    /// continue.
     pub(crate) fn free_mirrored(&mut self, slots_max: u64) -> Missing {
         let Some(mirror) = &mut self.witness else {
             return Missing::new();
@@ -124,7 +127,8 @@ impl BlockMap {
         missing
     }
 
-    /// Whether a witness's changes can be merged into the map: it has no part of another state.
+    /// Whether a witness's changes up to `state` can be merged into the map. They cannot if it has part of another
+    /// transfer.
     pub(crate) fn may_stage_changes(&self, state: &VolumeState) -> bool {
         self.transfer().is_none_or(|transfer| {
             let mut earlier = transfer.earlier.iter();

@@ -2,8 +2,9 @@
 //! from the beginning that the anchor names.
 //!
 //! # When the pages are read
-//! They are needed only to count live blocks. If the table has those counts, large maps start evicted, and a lost page is found when it is
-//! first used or scrubbed. The pages are still read if that is quick and they fit in memory, or if only one anchor is valid.
+//! They are needed only to count live blocks. If the table has those counts, large maps start evicted, and a lost page
+//! is found when it is first used or scrubbed. The pages are still read if that is quick and they fit in memory, or if
+//! only one anchor is valid.
 //!
 //! A table of version 3 also says what most segments are used for, so that their headers need not be read. With only one valid anchor
 //! they are read all the same, because the log may have continued in any segment.
@@ -47,43 +48,43 @@ use crate::log::recovery::{EndedRead, LogRead, RetriedReads, Row, Rows};
 use crate::maintenance::checkpoint::Sweep;
 use crate::map::{BlockMap, DiskRun, LeafId, Misfit};
 
-/// Reads of pages under way at once.
+/// The limit on page reads in flight.
 const READS_MAX: usize = 16;
-/// Pages that take about half a second to read and count.
+/// Up to this size, the maps' pages take about half a second to read and count.
 const QUICK_BYTES_MAX: usize = 256 << 20;
 
-/// What was read of a checkpoint.
+/// The content of a loaded checkpoint.
 pub(crate) struct Loaded {
-    /// Its generation; 0 where there was none yet.
+    /// The checkpoint's generation; 0 if the disk has none yet.
     pub(crate) generation: u64,
-    /// Where it is; `None` where there was none yet.
+    /// The checkpoint's location; `None` if the disk has none yet.
     pub(crate) place: Option<CheckpointPlace>,
-    /// Its table, without the leaves.
+    /// The checkpoint's table, without the leaves.
     pub(crate) table: Table,
-    /// Its directory, and the segments that it refers to.
+    /// The checkpoint's directory, and the index segments that it refers to.
     pub(crate) sweep: Sweep,
-    /// What it says of each segment, if that can be relied on.
+    /// The use of each segment according to the checkpoint; empty if that cannot be relied on.
     pub(crate) uses: Vec<Option<SegmentUse>>,
-    /// How many segments the disk had then, if it has block counts. The disk may have grown since.
+    /// The disk's number of segments at the checkpoint, if that has block counts. The disk may have been expanded
+    /// since.
     pub(crate) segment_count: usize,
     /// The chunks of the table, last first.
     pub(crate) chunks: Vec<ChunkPlace>,
-    /// The replicas. Of the leaves of their maps as many are in memory as may be, in the order in which they were read.
+    /// The replicas. The leaves of their maps that were read first are in memory, as many as fit.
     pub(crate) groups: BTreeMap<GroupId, Recovered>,
-    /// What the leaves take.
+    /// The page cache, which accounts for the memory of those leaves.
     pub(crate) pager: Pager,
-    /// How much of each segment they name.
+    /// The number of live blocks that the maps have in each segment.
     pub(crate) segments: Segments,
-    /// The replicas of which a page is lost, with what is wrong with the disk.
+    /// The replicas that have lost a page, each with a description of the disk's fault.
     pub(crate) lost: BTreeMap<GroupId, String>,
-    /// Its pages were read only because it has no block counts.
+    /// The pages were read only because the checkpoint has no block counts.
     pub(crate) lacks_counts: bool,
-    /// Bytes read.
     pub(crate) bytes_read: u64,
 }
 
 impl Loaded {
-    /// Nothing.
+    /// The state of a disk without a checkpoint.
     fn new(geometry: Geometry, map_bytes_max: u64) -> Self {
         Self {
             generation: 0,
@@ -105,9 +106,7 @@ impl Loaded {
 
 /// How loading ended.
 pub(crate) enum LoadOutcome {
-    /// Well.
     Loaded(Box<Loaded>),
-    /// Not at all.
     Refused(Refusal),
 }
 
@@ -120,7 +119,7 @@ enum ReadFailure {
     Disk(DiskFault),
 }
 
-/// Why a leaf that a checkpoint lists cannot be taken.
+/// Why a leaf that a checkpoint lists is invalid.
 #[derive(Debug, thiserror::Error)]
 enum BadLeaf {
     #[error("a page cannot be at byte {0}")]
@@ -136,21 +135,22 @@ enum CheckpointRead {
     Chunk {
         block: u64,
     },
-    /// The chunk of this number.
+    /// The directory chunk of this number.
     Directory(usize),
     Pages(Stretch),
-    /// One that was flawed among others.
+    /// A page that was invalid in a coalesced read, and is reread on its own.
     PageAlone(Stretch),
 }
 
-/// What one anchor's place holds.
+/// The content of one anchor location.
 enum FoundAnchor {
     Anchor(Anchor),
     Damaged(String),
     Unreadable(String),
 }
 
-/// Loading the last checkpoint of one disk; feed it the results of the reads it asks for.
+/// Loads the last checkpoint of one disk. The caller performs the reads that it requests, and passes their results
+/// back.
 pub(crate) struct Loading {
     disk: DiskId,
     geometry: Geometry,
@@ -161,7 +161,7 @@ pub(crate) struct Loading {
     directory: Option<DirectoryReader>,
     loaded: Loaded,
     stretches: VecDeque<Stretch>,
-    /// Pages that are to be read again, one in each.
+    /// Reads of single pages that were invalid in a coalesced read.
     flawed: VecDeque<Stretch>,
     reads: RetriedReads<CheckpointRead>,
     rows: Rows,
@@ -189,7 +189,7 @@ impl Loading {
         self.rows
     }
 
-    /// The anchors as they were found, once one was chosen.
+    /// The writes that make the chosen anchor durable in both locations; `None` until one is chosen.
     pub(crate) fn anchors(&self) -> Option<Anchors> {
         let chosen = self.chosen?;
         let is_in_place = ANCHOR_OFFSETS.into_iter().zip(&self.anchors).any(|(offset, found)| {
@@ -198,7 +198,7 @@ impl Loading {
         Some(Anchors::found(chosen, is_in_place))
     }
 
-    /// The first reads.
+    /// Appends the reads of both anchors to `out`.
     pub(crate) fn start(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogRead>) {
         for (place, offset) in ANCHOR_OFFSETS.into_iter().enumerate() {
             let length = BLOCK_SIZE;
@@ -207,7 +207,7 @@ impl Loading {
         }
     }
 
-    /// A read has ended. Gives the outcome when there is nothing more to read.
+    /// Handles a completed read. Returns the outcome once nothing is left to read.
     pub(crate) fn completed(
         &mut self,
         io: IoId,
@@ -309,7 +309,8 @@ impl Loading {
         Ok(())
     }
 
-    /// Neither anchor can be believed; `may_come_back` says that one could not be read.
+    /// Refuses a disk on which neither anchor is valid. `may_come_back` says that one was only unreadable, so a retry
+    /// may succeed.
     fn no_anchor(&mut self, first: &str, second: &str, may_come_back: bool) -> Refusal {
         let disk = self.disk;
         let places = format!(
@@ -402,7 +403,7 @@ impl Loading {
         }
     }
 
-    /// All chunks of the table are here.
+    /// Decodes the table, after all its chunks were read.
     fn table(&mut self, offset: u64) -> Result<(), Refusal> {
         let mut bytes = BytesMut::with_capacity(self.chunks.iter().map(Bytes::len).sum());
         for chunk in self.chunks.drain(..).rev() {
@@ -429,7 +430,7 @@ impl Loading {
         }
     }
 
-    /// Reads what is next of the directory, or ends it.
+    /// Starts the next reads of directory chunks. After the last chunk, continues with the block counts.
     fn read_directory(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogRead>) -> Result<(), Refusal> {
         while let Some((number, chunk)) = self.directory.as_mut().and_then(DirectoryReader::next_wanted) {
             self.read_chunk(
@@ -458,7 +459,7 @@ impl Loading {
         self.count()
     }
 
-    /// A chunk of the directory has come.
+    /// Decodes a chunk of the directory that was read, and adds its leaves to the maps.
     fn entries(&mut self, number: usize, offset: u64, bytes: &Bytes) -> Result<(), Refusal> {
         let Some(reader) = &mut self.directory else {
             return Ok(());
@@ -475,7 +476,7 @@ impl Loading {
             .map_err(|bad| self.damaged(offset, bad))
     }
 
-    /// All leaves are known, and evicted. Takes the table's counts, or plans to read the pages.
+    /// Establishes the block counts, once all leaves are listed: takes them from the table, or plans to read the pages.
     fn count(&mut self) -> Result<(), Refusal> {
         let (has_both_anchors, loaded): (bool, &mut Loaded) = (self.has_both_anchors(), &mut self.loaded);
         loaded
@@ -574,7 +575,7 @@ impl Loading {
 }
 
 impl Loaded {
-    /// Takes a leaf that the checkpoint `generation` has listed, unless a later one has.
+    /// Adds a leaf that the checkpoint `generation` has listed, unless a later checkpoint has listed it too.
     fn put_leaf(
         &mut self,
         geometry: &Geometry,
@@ -593,7 +594,7 @@ impl Loaded {
         Ok(())
     }
 
-    /// Counts what a leaf names, and keeps it in memory if there is room.
+    /// Counts the blocks that a leaf refers to, and keeps the leaf in memory if it fits.
     fn put(&mut self, page: &LeafPage, leaf: &PagedLeaf) -> Result<(), BadLeaf> {
         let map: &mut BlockMap = map_of(&mut self.groups, leaf.key.group)?;
         map.count_runs(leaf.key, &leaf.patch.runs(page))?;
@@ -606,7 +607,8 @@ impl Loaded {
         Ok(())
     }
 
-    /// A leaf of a lost replica is not counted. It must leave the map, or discarding that would free its blocks.
+    /// Removes an uncounted leaf of a lost replica. Otherwise discarding the map would free blocks that were never
+    /// counted.
     fn leave_out(&mut self, key: LeafKey) {
         if let Some(found) = self.groups.get_mut(&key.group) {
             found.map.remove_evicted(LeafId::of_page(key));
@@ -614,7 +616,7 @@ impl Loaded {
         }
     }
 
-    /// Takes the table's counts in place of the pages'.
+    /// Takes the block counts from the table, instead of counting the pages.
     fn put_counts(&mut self, counts: &Counts) -> Result<(), BadLeaf> {
         for count in &counts.slots {
             map_of(&mut self.groups, count.group)?.put_count(count.owner, count.interval, count.slots)?;

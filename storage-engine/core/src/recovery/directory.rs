@@ -7,16 +7,16 @@ use cairn_format::directory::{Directory, DirectoryChunk};
 use cairn_format::listing::{Entry, StoredLeaf};
 use cairn_format::page::LeafKey;
 
-/// Chunks that are being read, or wait for a newer one.
+/// The limit on chunks that are being read, or that wait for a newer one.
 const AHEAD_MAX: usize = 16;
 
 pub(super) struct DirectoryReader {
     pub(super) directory: Directory,
-    /// The chunks below these numbers were not asked for yet, and not taken.
+    /// The chunks below `unasked` are not requested yet, and those below `untaken` are not processed yet.
     unasked: usize,
     untaken: usize,
     arrived: BTreeMap<usize, Vec<Entry>>,
-    /// Leaves of which a removal was taken. They may have an even newer entry.
+    /// Leaves for which a removal was processed, so that older entries are ignored. They may have an even newer entry.
     removed: BTreeSet<LeafKey>,
 }
 

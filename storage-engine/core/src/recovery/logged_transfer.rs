@@ -1,7 +1,7 @@
 //! Replays a state transfer that is entirely in the log, between a `StageBegin` and a `StageDone` record.
 //!
-//! Earlier releases stored every transfer that way. Now only the meta group's is, which has no blocks. A volume's is stored by
-//! checkpoints (`group::catch_up`).
+//! Of the transfers that this release writes, only the meta group's is of that kind, and it has no blocks. A volume's
+//! is stored by checkpoints (`group::catch_up`), but the log of an earlier release may contain it.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use cairn_format::volume_state::VolumeState;
 
 use crate::map::{BaseState, BlockMap, Content, DiskBlock, LEAF_SLOTS, LocatedBlock, Misfit, Owner, StagedMap};
 
-/// So many states that were begun before are remembered: leaders change seldom, and each costs the memory of its slots.
+/// How many abandoned transfers are remembered. Leaders seldom change, and each transfer costs the memory of its slots.
 const EARLIER_MAX: usize = 4;
 
 /// Why a staged state cannot be installed.
@@ -26,14 +26,14 @@ pub(crate) enum StagingFlaw {
     Misfit(#[from] Misfit),
 }
 
-/// What was staged of the state at a mark.
+/// The part of a state transfer that was replayed so far.
 pub(super) struct Staging {
     pub(super) mark: LogIndex,
     pub(super) term: Term,
-    /// What the replica's own map had applied when it began.
+    /// The index that the replica's own map had applied when the transfer began.
     pub(super) have: LogIndex,
     map: StagedMap,
-    /// What was staged of other states before, since the last one was installed: data that is there need not come twice.
+    /// What abandoned transfers have staged since the last installation. Data that they have need not be sent again.
     earlier: VecDeque<StagedMap>,
     flaw: Option<StagingFlaw>,
 }
@@ -50,7 +50,7 @@ impl Staging {
         }
     }
 
-    /// The same, after what was staged before.
+    /// Remembers `before`, an abandoned transfer whose data this one may refer to.
     pub(super) fn following(mut self, before: Option<Self>) -> Self {
         if let Some(before) = before {
             self.earlier = before.earlier;
@@ -62,7 +62,7 @@ impl Staging {
         self
     }
 
-    /// Where the data is that an entry wrote to these blocks, in the replica's own map or among what was staged before.
+    /// Locates the data of a row that was not sent, in the replica's own map or in an abandoned transfer.
     fn find(&self, own: &BlockMap, row: &Row) -> Option<Vec<LocatedBlock>> {
         let blocks = u64::from(row.slots);
         let staged = || {
@@ -74,16 +74,16 @@ impl Staging {
         own.find(row.lba, blocks, row.birth).or_else(staged)
     }
 
-    /// Whether what a portion says is kept is in `own`, the replica's map.
+    /// Whether the data of all rows that a portion marks as kept can be found. `own` is the replica's map.
     pub(super) fn is_kept(&self, own: &BlockMap, portion: &Portion) -> bool {
         let kept = |row: &Row| row.content == RowContent::Kept;
         let is_there = |row: &Row| self.find(own, row).is_some();
-        // All are looked for, so that whoever finds leaves evicted knows of all of them.
+        // All rows are looked up, so that the caller learns of all evicted leaves at once.
         let there = portion.rows.iter().filter(|row| kept(row)).map(is_there);
         there.filter(|is_there| !is_there).count() == 0
     }
 
-    /// Takes a portion whose data lies on the disk from `payload_block` on.
+    /// Stages a portion whose data is on the disk from `payload_block` on.
     pub(super) fn take(&mut self, portion: &Portion, payload_block: u64, own: &BlockMap) {
         let owner = match portion.owner {
             LogIndex(0) => Owner::Head,
@@ -106,7 +106,7 @@ impl Staging {
         }
     }
 
-    /// Takes over data that the replica has, as far as it lies together.
+    /// Stages data that the replica already has, in runs that are contiguous on the disk.
     fn keep(&mut self, owner: Owner, found: &[LocatedBlock], birth: LogIndex) {
         for together in found.chunk_by(|before, after| before.block.advance(1) == after.block) {
             let crcs: Vec<u32> = together.iter().map(|found| found.crc).collect();
@@ -136,14 +136,14 @@ impl Staging {
         }
     }
 
-    /// Garbage collection has moved a block of the replica's own map, which may have been kept.
+    /// Follows a block of the replica's own map that garbage collection has moved, since the transfer may refer to it.
     pub(super) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) {
         for map in self.earlier.iter_mut().chain([&mut self.map]) {
             map.relocate(lba, old, new);
         }
     }
 
-    /// The map of the state; the reason if it is not that of `state`, or has a flaw.
+    /// Builds the map of the transferred state. Fails if the staged state is not `state`, or is inconsistent.
     pub(super) fn finish(self, state: &VolumeState) -> Result<BlockMap, StagingFlaw> {
         if (self.mark, self.term) != (state.index, state.term) {
             return Err(StagingFlaw::OtherState(self.mark, state.index));

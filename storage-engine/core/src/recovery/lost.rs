@@ -15,9 +15,9 @@ struct Lost {
     replica: ReplicaId,
     membership: Membership,
     term: Term,
-    /// What is wrong with the disk.
+    /// A description of the disk's fault.
     what: String,
-    /// The log has not come to its creation yet: a drop is that of a predecessor.
+    /// Replay has not reached the replica's creation yet, so a drop record refers to its predecessor.
     is_upcoming: bool,
 }
 
@@ -44,7 +44,8 @@ impl LostReplicas {
         );
     }
 
-    /// The segments that must not be taken for free ones: a later start that can read a lost page replays the moves to them.
+    /// The segments that must not count as free: a later recovery that can read the lost page replays the moves to
+    /// them.
     pub(super) fn held(&self) -> BTreeSet<u32> {
         if self.by_group.is_empty() {
             BTreeSet::new()
@@ -65,7 +66,7 @@ impl LostReplicas {
         }
     }
 
-    /// Each as a replica that has nothing, with what is wrong with the disk.
+    /// The status of each lost replica as if it were empty, with a description of the disk's fault.
     pub(super) fn statuses(self, context: &DiskContext) -> Result<Vec<(GroupStatus, String)>, CommandError> {
         let status = |Lost {
                           spec,

@@ -40,48 +40,49 @@ use crate::disk::{DiskContext, MapFootprint};
 use crate::maintenance::checkpoint::{Checkpoints, Sweep};
 use crate::time::Timestamp;
 
-/// The log is being read.
+/// The phase of recovery in which the log is read and replayed.
 struct Reading {
     recovery: Recovery,
-    /// What the checkpoint was that the log begins at.
+    /// The generation of the checkpoint from which the log is replayed.
     generation: u64,
-    /// It has no counts, or has transfers that the log may have ended.
+    /// A new checkpoint is due at once, because this one has no block counts, or has transfers that the log may have
+    /// ended.
     is_to_replace: bool,
     chunks: Vec<ChunkPlace>,
     sweep: Sweep,
     lost_blocks: LostList,
     origin: Option<LogOrigin>,
-    /// What it says of the segments whose headers are not read.
+    /// The checkpoint's record of the segments whose headers are not read.
     uses: Vec<Option<SegmentUse>>,
     /// [`Loaded::segment_count`].
     segment_count: usize,
-    /// The segments that it lists as free, and as having a bad sector.
+    /// The segments that the checkpoint lists as free, and as having a bad sector.
     suspects: Vec<u32>,
     replay: Replay,
-    /// Leaves that the replay waits for.
+    /// The reads of map pages that the replay waits for.
     leaves: BTreeMap<IoId, PageRead>,
-    /// What was read of the log meanwhile.
+    /// Completed reads of the log that wait while the replay needs pages.
     waiting: VecDeque<(IoId, Result<Bytes, DiskFault>)>,
-    /// How the log ended, while the replay is still to come to its end.
+    /// The outcome of the log's scan, held until the replay has caught up with it.
     outcome: Option<LogOutcome>,
 }
 
-/// See the module.
+/// A core that is recovering its disk.
 pub(crate) struct Recovering {
     loading: Loading,
     reading: Option<Box<Reading>>,
     io: IoNumbers,
-    /// What has come meanwhile.
+    /// Events that have arrived during recovery.
     pub(crate) early: Vec<Event>,
 }
 
-/// What was read, ready to run.
+/// The recovered state, from which the core starts running.
 pub(crate) struct Ready {
     pub(crate) anchors: Anchors,
     pub(crate) context: DiskContext,
     pub(crate) groups: BTreeMap<GroupId, Group>,
     pub(crate) dropped: BTreeMap<GroupId, ReplicaId>,
-    /// The replicas of which a page is lost, with what is wrong with the disk.
+    /// The replicas that have lost a page, each with a description of the disk's fault.
     pub(crate) lost: Vec<(GroupStatus, String)>,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) merger: Merger,
@@ -90,7 +91,7 @@ pub(crate) struct Ready {
 }
 
 impl Recovering {
-    /// Begins to read.
+    /// Begins recovery, and appends its first reads to `reads`.
     pub(crate) fn start(config: &CoreConfig, reads: &mut Vec<LogRead>) -> Self {
         let mut loading = Loading::new(config.disk, config.geometry, config.limits.map_bytes_max);
         let mut io = IoNumbers::default();
@@ -103,7 +104,8 @@ impl Recovering {
         }
     }
 
-    /// A read has ended. Gives the outcome when there is nothing more to read: of the log, or why the checkpoint cannot be used.
+    /// Handles a completed read. Once nothing is left to read, returns the log's outcome, or why the checkpoint is
+    /// unusable.
     pub(crate) fn read(
         &mut self,
         config: &CoreConfig,
@@ -135,7 +137,7 @@ impl Recovering {
         rows
     }
 
-    /// Everything is read: what there is to run, or why the disk cannot be used.
+    /// Builds the running state after everything is read, or says why the disk cannot be used.
     pub(crate) fn finish(
         self,
         config: &CoreConfig,
@@ -260,7 +262,7 @@ impl Reading {
         }
     }
 
-    /// A read has ended: of the log, or of a leaf that its replay waits for.
+    /// Handles a completed read of the log, or of a map page that the replay waits for.
     fn read(
         &mut self,
         io: IoId,
@@ -304,7 +306,8 @@ impl Reading {
     }
 }
 
-/// Finds the segments with bad sectors again. The `free` ones are withdrawn, as far as the next checkpoint can do without them.
+/// Restores the segments with bad sectors. The `free` ones are withdrawn, as far as the next checkpoint can do without
+/// them.
 fn recall_suspects(context: &mut DiskContext, checkpoints: &mut Checkpoints, segment_count: usize, free: &[u32]) {
     context.recall_suspects(segment_count);
     for segment in free {
@@ -326,7 +329,7 @@ fn start_all(
     Ok((groups, merger))
 }
 
-/// The log, to be written on from where it ends.
+/// A writer that continues the log at `tail`.
 fn log_from(config: &CoreConfig, seeded: Seeded, tail: LogTail) -> LogWriter {
     let settings = LogSettings {
         is_fair: config.limits.is_fair,
@@ -335,8 +338,8 @@ fn log_from(config: &CoreConfig, seeded: Seeded, tail: LogTail) -> LogWriter {
     LogWriter::with_settings(config.disk, config.geometry, tail, settings).seeded(seeded)
 }
 
-/// What each segment is used for. A segment that was free at the checkpoint is in use if the log has come there since, if it
-/// holds the checkpoint itself, or blocks that were moved there since.
+/// Assigns each segment its role. A segment that was free at the checkpoint is in use if the log has entered it since,
+/// if it contains the checkpoint itself, or if blocks were moved there since.
 fn assign_roles(
     segments: &mut Segments,
     tail: &mut LogTail,
@@ -374,17 +377,15 @@ fn assign_roles(
     }
 }
 
-/// A log that may be gone on with.
+/// A recovered log that can be continued.
 struct UsableLog {
-    /// Where to go on.
     tail: LogTail,
-    /// What was read.
     summary: LogSummary,
     /// A torn tail was cut off.
     is_torn: bool,
 }
 
-/// What recovery found, if the disk may be used; else why not.
+/// The recovered log if the disk may be used, or else the reason to refuse the disk.
 fn usable(disk: DiskId, outcome: LogOutcome) -> Result<UsableLog, Refusal> {
     match outcome {
         LogOutcome::Clean { tail, summary } => Ok(UsableLog {

@@ -111,7 +111,7 @@ fn reformat(disk: DiskId) -> String {
     )
 }
 
-/// What an unreadable place of the log means, given the evidence that it was acknowledged.
+/// The advice for an unreadable part of the log, depending on whether there is evidence that it was acknowledged.
 fn judge_unreadable(disk: DiskId, evidence: Option<&str>) -> String {
     let retry: String = retry(disk);
     match evidence {

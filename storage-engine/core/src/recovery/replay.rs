@@ -7,7 +7,8 @@
 //! replica whose hard state lagged could start with a configuration more than one change behind its log. It could then be elected by a
 //! quorum that does not intersect those of the current configuration (`group::members`).
 //!
-//! An elided entry proves its own commit. So a witness never leads with one that it has not applied, and would have to send on.
+//! An elided entry (one that a witness gets without its payload) proves its own commit. So a witness never leads with
+//! such an entry unapplied, which it would have to replicate.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -34,51 +35,54 @@ use crate::log::recovery::{RecoveredRecord, RecoverySink};
 use crate::map::{BlockMap, DiskBlock, DiskRun, Missing, Touching};
 use crate::mutation::{Seeded, mutated};
 
-/// Headers kept of each group while replaying, beyond those that are not applied.
+/// How many headers of applied entries each group keeps in memory during replay.
 const HEADERS_KEPT: usize = 4096;
-/// Leaves that are asked for at once.
+/// The limit on evicted leaves that are requested at once.
 const AHEAD_MAX: usize = 256;
 /// Slots of a transfer that are rolled back before their garbage is accounted for.
 const ROLLBACK_SLOTS: u64 = 1 << 16;
 
-/// The groups found so far.
+/// The state of log replay: the groups that were rebuilt so far.
 ///
-/// # Behind a checkpoint
-/// The groups are those of the checkpoint, and the log is read from its beginning, which lies before the moment of the
-/// checkpoint: it repeats some of what the checkpoint contains already.
+/// # After a checkpoint
+/// The groups start as the checkpoint has them. The log's beginning precedes the moment of the checkpoint, so the log
+/// repeats some of what the checkpoint contains.
 ///
-/// - *Entries* that are applied already are only put into the Raft log. One that leaves a gap behind the log's beginning was
-///   replaced later, by an entry behind the beginning, or written anew there: otherwise the one before it would be there.
-/// - *Entries that were written anew* (`group::uncommitted`) are there already, and all that stands behind them stays.
-/// - *Hard states* may be older than the checkpoint's: terms and commits only rise, and so does the vote of a term from nobody to somebody.
-/// - *Records of a group before its creation* are of another replica, which was dropped before the checkpoint: they mean nothing.
-///   The checkpoint says by the sequence of its frame where the creation stands.
-/// - *A transfer* continues from where the checkpoint has it. It is installed at its `StageDone` record, or rolled back before the next
-///   entry is applied. If the checkpoint contains the installation, only the Raft log restarts at that record.
-/// - *Leaves* of the checkpoint may be evicted (`crate::disk::pager`). Then what needs them waits, and all that stands behind it in the log.
-/// - *Moved blocks*: a slot that names the old place names the new one. See `space::collect` for why the order is of no matter. What
-///   was moved before the checkpoint was begun is contained, and must not be done again: the old place may be in use again since, for
-///   the same block of the volume, too.
+/// - *Entries* that are already applied are only put into the Raft log. An entry that leaves a gap after the log's
+///   beginning was later replaced or rewritten, or its predecessor would be there.
+/// - *Rewritten entries* (`group::uncommitted`) are already in the Raft log, and all entries after them stay.
+/// - *Hard states* may be older than the checkpoint's. Terms and commit indices only rise, and within a term a vote is
+///   never taken back.
+/// - *Records of a group before its creation* belong to another replica, which was dropped before the checkpoint, and
+///   are ignored. The checkpoint has the sequence of the frame with the creation.
+/// - *A transfer* continues from where the checkpoint has it. It is installed at its `StageDone` record, or rolled back
+///   before the next entry is applied. If the checkpoint contains the installation, only the Raft log restarts at that
+///   record.
+/// - *Leaves* of the checkpoint may be evicted (`crate::disk::pager`). A record that needs them waits, and so do all
+///   later records.
+/// - *Moved blocks*: a slot with the old location gets the new one. `maintenance::collect` explains why the order does
+///   not matter. A move from before the checkpoint began is contained in it, and must not be repeated: the old location
+///   may have been reused since, even for the same block of the volume.
 pub(crate) struct Replay {
     groups: BTreeMap<GroupId, Recovered>,
     /// Replicas of the checkpoint whose creation is still to come in the log.
     upcoming: BTreeMap<GroupId, Recovered>,
-    /// Groups that the checkpoint knows to have been dropped: what the log still says of them means nothing.
+    /// Groups that were dropped before the checkpoint. Their remaining records in the log are ignored.
     past: BTreeSet<GroupId>,
     /// The first frame that was composed after the checkpoint was begun.
     next_sequence: u64,
-    /// The number under which each group was last dropped.
+    /// The replica id under which each group was last dropped.
     dropped: BTreeMap<GroupId, ReplicaId>,
     /// The last change of members in each group's log that is not known to be committed.
     changes: BTreeMap<GroupId, u64>,
     /// The transfers that are replayed from the log.
     stagings: BTreeMap<GroupId, Staging>,
     pub(super) lost: LostReplicas,
-    /// The first record that made no sense.
+    /// The first record that contradicts the log before it.
     pub(crate) problem: Option<Contradiction>,
-    /// What is to be done next, in order.
+    /// The pending steps, in order.
     steps: VecDeque<ReplayStep>,
-    /// The leaves that the first of them needs, and others that it will.
+    /// The evicted leaves that the first pending step needs, and some that later steps will need.
     missing: Option<MissingLeaves>,
     footprint: MapFootprint,
     seeded: Seeded,
@@ -90,22 +94,22 @@ struct MissingLeaves {
     leaves: Missing,
 }
 
-/// A part of the replay.
+/// One step of the replay.
 #[allow(clippy::large_enum_variant, reason = "nearly every step is a record")]
 enum ReplayStep {
-    /// Takes what stands in the log next.
+    /// Processes the next record of the log.
     Record(RecoveredRecord),
     /// Applies what is known to be committed, up to this index.
     Commit(GroupId, u64),
 }
 
 impl MapFootprint {
-    /// A map is given up.
+    /// Discards a map and frees its blocks.
     fn discard(&mut self, group: GroupId, map: &mut BlockMap) {
         self.discarded.discard(&mut self.segments, &mut self.pager, group, map);
     }
 
-    /// A map has changed.
+    /// Accounts for the garbage and the memory of a map that has changed.
     fn account(&mut self, map: &mut BlockMap) {
         for run in map.take_garbage() {
             self.segments.gone(run);
@@ -115,7 +119,7 @@ impl MapFootprint {
 }
 
 impl Replay {
-    /// Begins with nothing, on a disk of which maps hold so much.
+    /// A replay without any group. `footprint` accounts for the maps' disk space and memory.
     pub(crate) fn new(seeded: Seeded, footprint: MapFootprint) -> Self {
         Self {
             groups: BTreeMap::new(),
@@ -134,8 +138,8 @@ impl Replay {
         }
     }
 
-    /// Goes on from a checkpoint; the log begins with the frame `begins`, and `next_sequence` was to be the next when
-    /// the checkpoint was begun.
+    /// Starts from a checkpoint's groups. The log begins with the frame `begins`, and `next_sequence` is the first
+    /// frame that was composed after the checkpoint began.
     pub(crate) fn behind(
         self,
         begins: u64,
@@ -159,7 +163,7 @@ impl Replay {
         }
     }
 
-    /// A page of the group's map is lost: from here on its records mean nothing.
+    /// Drops a replica that has lost a page of its map. Its later records are ignored.
     pub(crate) fn lose(&mut self, group: GroupId, what: String) {
         let is_upcoming: bool = self.upcoming.contains_key(&group);
         let Some(mut found) = self.upcoming.remove(&group).or_else(|| self.groups.remove(&group)) else {
@@ -172,7 +176,7 @@ impl Replay {
         self.lost.add(found, what, is_upcoming);
     }
 
-    /// Does what can be done with the leaves that are here.
+    /// Runs the pending steps until one needs evicted leaves.
     pub(crate) fn go_on(&mut self) {
         self.missing = None;
         while let Some(step) = self.steps.pop_front() {
@@ -193,14 +197,14 @@ impl Replay {
         }
     }
 
-    /// What to read for the leaves that are missing; `None` if none are.
+    /// The page reads to start for the missing leaves; `None` if no leaf is missing.
     pub(crate) fn wanted(&mut self) -> Option<Vec<PageRead>> {
         let MissingLeaves { group, leaves } = self.missing.as_ref()?;
         let found = self.groups.get(group)?;
         Some(self.footprint.pager.begin(*group, &found.map, leaves.clone()))
     }
 
-    /// A leaf has come from the disk.
+    /// Handles a completed read of a map page.
     pub(crate) fn page_read(&mut self, page: PageRead, result: Result<Bytes, DiskFault>) -> Arrival {
         match self.groups.get_mut(&page.group()) {
             Some(found) => {
@@ -212,7 +216,7 @@ impl Replay {
         }
     }
 
-    /// What a record needs of the maps and is evicted. What is committed by it is applied by a step of its own.
+    /// The evicted leaves that a record needs. Entries that it commits are applied by a separate step.
     fn evicted_for(&self, record: &RecoveredRecord) -> Option<MissingLeaves> {
         let (group, leaves): (&GroupId, Missing) = match record {
             RecoveredRecord::Moved { group, runs, sequence } if *sequence >= self.next_sequence => {
@@ -234,13 +238,13 @@ impl Replay {
         (!leaves.is_empty()).then_some(MissingLeaves { group, leaves })
     }
 
-    /// Whether the group has no replica at this place of the log that the checkpoint shows.
+    /// Whether the group's records at this point of the log belong to a replica that was dropped before the checkpoint.
     fn is_of_the_past(&self, group: GroupId) -> bool {
         !self.groups.contains_key(&group) && (self.upcoming.contains_key(&group) || self.past.contains(&group))
     }
 
-    /// What the checkpoint proves to have been durable and the log, read to its end, does not have. The checkpoint of an earlier release does
-    /// not vouch for its last frames, but nothing is applied before it is durable.
+    /// Describes entries that the checkpoint proves durable, but that the completely read log lacks. An earlier
+    /// release's checkpoint does not vouch for its last frames, but no entry is applied before it is durable.
     pub(crate) fn shortfall(&self) -> Option<String> {
         self.groups.iter().find_map(|(group, found)| {
             let (commit, last): (u64, u64) = (found.log.hard_state().commit, found.log.last());
@@ -248,11 +252,11 @@ impl Replay {
         })
     }
 
-    /// The groups, and what they hold.
+    /// Ends the replay. Returns the groups, and the disk space and memory of their maps.
     pub(crate) fn finish(mut self) -> (BTreeMap<GroupId, Recovered>, MapFootprint) {
-        // Leaves that were asked for ahead may still be on their way when the log has ended: of entries that were never applied.
+        // Read-ahead for entries that were never applied may still be in flight when the log ends.
         self.footprint.pager.forget_reads();
-        // Whoever was never created in the log that there is, is not there.
+        // A replica whose creation record is not in the log does not exist.
         for (group, mut found) in std::mem::take(&mut self.upcoming) {
             self.footprint.discard(group, &mut found.map);
         }
@@ -275,7 +279,7 @@ impl Replay {
         &self.dropped
     }
 
-    /// A replica was made, or gave its own state up for that of `floor`.
+    /// Replays a replica's creation or, with `floor`, its reset to an empty state that must catch up to that entry.
     fn created(&mut self, spec: GroupSpec, replica: ReplicaId, floor: Option<EntryId>, sequence: u64) {
         let group = spec.group;
         self.lost.created(group, replica);
@@ -287,7 +291,8 @@ impl Replay {
             }
             return;
         }
-        // The checkpoint's number was dropped later than this one was created, or this is that number.
+        // The record is stale if the checkpoint has a later replica of the group, or has dropped this one or a later
+        // one.
         let is_past = self.upcoming.contains_key(&group)
             || self.past.contains(&group) && self.dropped.get(&group).is_some_and(|dropped| *dropped >= replica);
         if is_past {
@@ -348,7 +353,8 @@ impl Replay {
         let (term, is_elided): (u64, bool) = (entry.term, EntryHeader::is_elided(&entry.header));
         found.log.append(index, entry);
         if is_salvage {
-            // It is committed by being there. The hard state that says so, and has its term, may have been lost with the next frame.
+            // A salvage entry is committed once it is in the log. The hard state with its commit index and term may
+            // have been lost with the next frame.
             let mut hard_state: HardState = found.log.hard_state().clone();
             if hard_state.term < term {
                 (hard_state.term, hard_state.vote) = (term, 0);
@@ -368,7 +374,7 @@ impl Replay {
         }
     }
 
-    /// The replica began to receive a state; `have` was committed then.
+    /// Replays the beginning of a state transfer. The entries up to `staging.have` were committed by then.
     fn stage_begun(&mut self, group: GroupId, staging: Staging) {
         if self.is_of_the_past(group) {
             return;
@@ -376,7 +382,7 @@ impl Replay {
         if !self.groups.contains_key(&group) {
             return self.complain(Contradiction::RecordOfNoGroup(group, "a state"));
         }
-        // What is staged is compared with the map when portions come, and those come after what is committed is applied.
+        // Portions are compared with the map when they are replayed, which is after the committed entries are applied.
         self.committed(group, staging.have.get());
         let before: Option<Staging> = self.stagings.remove(&group);
         if staging.term != CHECKPOINTED {
@@ -384,24 +390,24 @@ impl Replay {
         }
     }
 
-    /// What was received takes the place of the replica's own: as in `Group::install`.
+    /// Replaces the replica's state by the transferred one, as `Group::install` does.
     fn stage_done(&mut self, group: GroupId, state: &VolumeState) {
         if self.is_of_the_past(group) {
             return;
         }
-        // Whatever stood in the log behind it is gone, and so is what it would prove.
+        // The entries after the transferred state are gone, so their membership changes prove no commit.
         self.changes.remove(&group);
         let staging: Option<Staging> = self.stagings.remove(&group);
         let Some(found) = self.groups.get_mut(&group) else {
             return self.complain(Contradiction::RecordOfNoGroup(group, "the end of a state"));
         };
         if let Some(begins) = found.begins.filter(|_| state.index.get() <= found.checkpointed) {
-            // The checkpoint contains it.
+            // The checkpoint already contains the installed state.
             return found.log.restore(begins);
         }
         match staging.map(|staging| staging.finish(state)) {
             Some(Ok(mut map)) => {
-                // What was kept is in both.
+                // Kept blocks are in both maps, so they are counted again before the old map is discarded.
                 map.data().for_each(|run| self.footprint.segments.born(run));
                 self.footprint.pager.weigh(&mut map);
                 self.footprint
@@ -431,12 +437,12 @@ impl Replay {
         found.floor = None;
     }
 
-    /// Everything up to an index that is in the log is committed: it is applied before anything else is done.
+    /// Schedules the entries up to `index`, which are in the log and committed, to be applied before any other step.
     fn committed(&mut self, group: GroupId, index: u64) {
         self.steps.push_front(ReplayStep::Commit(group, index));
     }
 
-    /// Applies what is committed; gives the leaves that are needed first, if any are.
+    /// Applies the committed entries up to `index`. Returns the evicted leaves that must be loaded first, if any.
     fn commit(&mut self, group: GroupId, index: u64) -> Option<MissingLeaves> {
         let found = self.groups.get_mut(&group)?;
         let mut hard_state = found.log.hard_state().clone();
@@ -487,7 +493,7 @@ impl Replay {
         }
         let segments = runs.iter().map(|run| self.footprint.segments.segment_of(run.to));
         self.lost.moved_to.extend(segments);
-        // A group that was dropped since names nothing any more.
+        // A group that was dropped since refers to no block any more.
         let Some(found) = self.groups.get_mut(&group) else {
             return;
         };
@@ -525,7 +531,8 @@ impl Replay {
     }
 }
 
-/// Applies what is known to be committed, up to an entry that needs leaves which are evicted: gives those, and what the ones behind it need.
+/// Applies committed entries until one needs evicted leaves. Returns those leaves, and the ones that the next entries
+/// need.
 fn apply_to(
     found: &mut Recovered,
     commit: u64,
@@ -595,14 +602,15 @@ fn apply_to(
         found.applied = index;
     }
     found.floor.take_if(|floor| floor.index.get() <= found.applied);
-    // What a checkpoint shows as applied may be replaced by its later self until the log has passed the checkpoint.
+    // An entry that the checkpoint has applied may still be replaced by a later record, until replay passes the
+    // checkpoint.
     if found.spec.size_blocks != 0 && (found.applied > found.checkpointed || found.begins.is_none()) {
         found.log.evict(found.applied, HEADERS_KEPT);
     }
     Ok(Missing::new())
 }
 
-/// What else will be missing for the entries that come next: read at the same time, they cost one wait.
+/// Adds the evicted leaves that the `next` entries will need, so that all are read with one wait.
 fn and_what_follows(found: &Recovered, mut missing: Missing, next: RangeInclusive<u64>) -> Missing {
     for index in next {
         let header = found.log.get(index).map(|entry| EntryHeader::decode(&entry.header));
@@ -633,7 +641,7 @@ impl Replay {
                     frame_offset: placed.frame_offset,
                     payload_block: placed.payload_block,
                 });
-                // A copy, so that a header that is kept does not keep its whole frame's.
+                // A copy, so that an entry header that is kept does not pin the whole frame header.
                 let header = Bytes::copy_from_slice(&header);
                 let entry = LogEntry {
                     term: placed.term.get(),

@@ -17,17 +17,19 @@ use cairn_format::peer::{PeerMessage, Receipt};
 use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
-/// No wait is extended by more. It is enough for a whole window at 1 Mbit/s.
+/// No timeout is extended by more than this, which is enough to send a whole window at 1 Mbit/s.
 pub(crate) const DELAY_MAX: Duration = Duration::from_secs(150);
-/// A faster link carries a whole window within a gateway's request timeout.
+/// A link below this rate is slow. A faster one carries a whole window within a gateway's request timeout.
 const SLOW_BYTES_PER_MS: u128 = 8 << 10;
 /// Arrivals are judged over at least this time, which is a small part of an election timeout.
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
-/// A link counts as congested for so long after its last slow frame.
+/// A link counts as congested for this long after its last slow frame.
 const CONGESTED_FOR: Duration = Duration::from_secs(3);
-/// A link may pause for as long as it delays, up to this. A leader that loses power is then still replaced as soon as one whose disk hangs.
+/// A congested link may be silent for as long as its delay, up to this limit. A leader that loses power is then still
+/// replaced as fast as one whose disk hangs.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// No receipt waits behind so much payload on a slow link, so the peer is of a release that sends none.
+/// On a slow link no receipt queues behind this much payload. A peer that sends more without one runs a release that
+/// has no receipts.
 const AHEAD_BYTES_MAX: usize = 4 << 20;
 
 /// Watches an incoming link for frames that arrive slowly. Every driver keeps one for each link.
@@ -42,7 +44,7 @@ pub struct Arrivals {
 }
 
 impl Arrivals {
-    /// Bytes have arrived. Returns whether the core is due an [`Event::PeerSlow`](crate::event::Event::PeerSlow).
+    /// Records received bytes. Returns whether to send the core an [`Event::PeerSlow`](crate::event::Event::PeerSlow).
     pub fn note(&mut self, now: Timestamp, bytes: usize, is_incomplete: bool) -> bool {
         let mut is_slow: bool = false;
         if let Some(since) = self.since {
@@ -64,15 +66,15 @@ impl Arrivals {
 /// A link that is congested in either direction.
 #[derive(Debug, Default)]
 pub(super) struct Congestion {
-    /// When either end last saw a slow frame, and whether this one has since its last receipt.
+    /// When either end last saw a slow frame, and whether this end has seen one since it last sent a receipt.
     slow_at: Timestamp,
     is_receiving: bool,
     /// When anything last arrived.
     heard: Timestamp,
-    /// The last stamp that the peer has echoed, and the one to echo to it.
+    /// The last timestamp that the peer has echoed, and the peer's timestamp to echo back.
     echoed: Timestamp,
     stamp_ns: u64,
-    /// Payload since the peer's last receipt.
+    /// Payload bytes received since the peer's last receipt.
     ahead_bytes: usize,
 }
 
@@ -83,7 +85,7 @@ impl Congestion {
 }
 
 impl DiskContext {
-    /// A frame from this peer arrives slowly or, without `is_receiving`, one to it does.
+    /// Records that a frame from this peer arrives slowly or, if `is_receiving` is false, that a frame to it does.
     pub(crate) fn note_congestion(&mut self, disk: DiskId, is_receiving: bool) {
         if !self.links.is_up(disk) {
             return;
@@ -96,7 +98,7 @@ impl DiskContext {
         link.is_receiving |= is_receiving;
     }
 
-    /// A whole frame has arrived, with so much payload.
+    /// Records that a complete frame with `bytes` of payload has arrived.
     pub(crate) fn note_frame(&mut self, from: DiskId, bytes: usize) {
         self.note_payload(from, bytes);
         if let Some(link) = self.links.congested.get_mut(&from) {
@@ -161,25 +163,26 @@ impl DiskContext {
         self.congestion(disk).is_some()
     }
 
-    /// For how long congestion may have kept back a peer's answer to a message without payload.
+    /// For how long congestion may have delayed a peer's answer to a message without payload.
     pub(crate) fn link_delay(&self, disk: DiskId) -> Duration {
         self.congestion(disk)
             .map_or(Duration::ZERO, |link| link.delay(self.now))
     }
 
-    /// The same in ticks.
+    /// [`Self::link_delay`] in ticks.
     pub(crate) fn link_delay_ticks(&self, disk: DiskId) -> u64 {
         u64::try_from(self.link_delay(disk).as_nanos() / self.config.timing.tick.as_nanos()).unwrap_or(0)
     }
 
-    /// The delay that a leader allows for, which outlasts a longer silence. A follower's TCP stops sending while its
-    /// acknowledgements wait behind the leader's payload in a deep queue of the network.
+    /// The link delay that a leader allows for a follower. Unlike [`Self::link_delay`] it survives a long silence,
+    /// because a follower's TCP stops sending while its acknowledgements wait behind the leader's payload in a deep
+    /// network queue.
     pub(crate) fn follower_delay(&self, disk: DiskId) -> Duration {
         let link: Option<&Congestion> = self.links.congested.get(&disk);
         link.map_or(Duration::ZERO, |link| link.delay(self.now))
     }
 
-    /// Whether a timeout that waits for a peer has passed, and the link's delay too.
+    /// Whether `timeout`, extended by the delay of the link to `disk`, has passed since `since`.
     pub(crate) fn is_overdue(&self, disk: DiskId, since: Timestamp, timeout: Duration) -> bool {
         let age: Duration = self.now.since(since);
         age >= timeout && age >= timeout + self.link_delay(disk)

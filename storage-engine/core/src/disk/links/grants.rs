@@ -16,9 +16,10 @@ use crate::time::Timestamp;
 
 /// A grant is repeated at this interval.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
-/// For so long a grant holds, and a peer counts as a sender.
+/// For this long a grant is valid, and a peer counts as a sender.
 const LAPSES_AFTER: Duration = Duration::from_secs(2);
-/// Shorter messages are ignored: a peer that fills its window sends longer ones, and light ones should not shrink its share.
+/// Shorter messages do not make a peer a sender. A peer that fills its window sends longer ones, and light peers should
+/// not shrink its share.
 const COUNTED_BYTES_MIN: usize = 32 << 10;
 
 #[derive(Debug, Default)]
@@ -29,7 +30,7 @@ pub(crate) struct Grants {
 }
 
 impl DiskContext {
-    /// A peer has sent so much payload in one frame.
+    /// Records that a peer has sent `bytes` of payload in one frame.
     pub(super) fn note_payload(&mut self, from: DiskId, bytes: usize) {
         if bytes >= COUNTED_BYTES_MIN && self.grants.senders.insert(from, self.now).is_none() {
             self.grants.due = self.now;

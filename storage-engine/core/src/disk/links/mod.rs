@@ -1,5 +1,5 @@
-//! The links to other cores, and the window of each: how much payload may be in flight, and who waits for it
-//! (`docs/internals/flow-control.md`).
+//! The links to other cores, and the send window of each: how much payload may be in flight, and which groups wait for
+//! it (`docs/internals/flow-control.md`).
 
 pub(crate) mod congestion;
 pub(crate) mod grants;
@@ -17,20 +17,21 @@ use crate::time::Timestamp;
 
 /// Appends, gateways' writes and replies to reads each have a window, and together they must fit a link's queue.
 const WINDOWS_PER_LINK: usize = 3;
-/// A volume with no more than this in flight is not what fills a window, and does not wait for its turn.
+/// A volume with at most this many bytes in flight is *light*: it is not what fills a window, so it skips the queue.
 pub(crate) const LIGHT_BYTES_MAX: usize = SEND_BYTES_MAX;
 
 #[derive(Debug, Default)]
 struct Link {
-    /// In the driver's queue.
+    /// Bytes in the driver's send queue.
     queued_bytes: usize,
-    /// What has left it.
+    /// Bytes that have left the send queue.
     sent_bytes: u64,
-    /// Of appends that the peer has not acknowledged.
+    /// Bytes of appends that the peer has not acknowledged.
     appended_bytes: usize,
-    /// What light volumes have sent past waiting leaders since the last turn. Beyond a window they wait too, or no turn might come.
+    /// Bytes that light volumes have sent ahead of waiting leaders since a leader last had its turn. Beyond one window,
+    /// light volumes wait too, or the leaders could starve.
     bypassed_bytes: usize,
-    /// A smaller window than usual, and until when it holds.
+    /// A reduced window that the peer has granted, and when the grant expires.
     grant: Option<(usize, Timestamp)>,
     /// Leaders that wait for the window, and gateways that wait for the queue.
     leaders: VecDeque<GroupId>,
@@ -39,7 +40,7 @@ struct Link {
     serves_streams: bool,
 }
 
-/// Whose turn it is at a link.
+/// A sender that has waited for a link and may now use it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Turn {
     Leader(GroupId),
@@ -49,15 +50,15 @@ pub(crate) enum Turn {
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     up: BTreeMap<DiskId, Link>,
-    /// Those that are slow and full.
+    /// The links that are slow and saturated.
     congested: BTreeMap<DiskId, Congestion>,
     /// When each peer last connected to this core.
     accepted: BTreeMap<DiskId, Timestamp>,
-    /// Those for which somebody waits.
+    /// The links for which a leader or a gateway waits.
     contended: BTreeSet<DiskId>,
-    /// A full queue has drained since turns were last given. The driver reports that after it has polled.
+    /// A full send queue has drained since waiters were last served. The driver reports that after it has polled.
     has_drained_for_waiters: bool,
-    /// The gateway whose turn it is.
+    /// The gateway that may currently queue writes ahead of the waiting ones.
     admitted: Option<GroupId>,
     /// The gateways that share the window to each disk, which may be this one.
     busy_gateways: BTreeMap<DiskId, BTreeSet<GroupId>>,
@@ -77,7 +78,8 @@ impl Links {
         self.accepted.insert(disk, now);
     }
 
-    /// Whether a peer has connected anew since then. Links go one way, so a request may have arrived although its reply is lost.
+    /// Whether a peer has reconnected after `since`. Links are one-way, so a request may have arrived although its
+    /// reply was lost.
     pub(crate) fn has_reconnected(&self, disk: DiskId, since: Timestamp) -> bool {
         self.accepted.get(&disk).is_some_and(|at| *at > since)
     }
@@ -120,7 +122,7 @@ impl Links {
         }
     }
 
-    /// Appends were acknowledged, or never will be.
+    /// Returns `bytes` to the window, for appends that were acknowledged or never will be.
     pub(crate) fn release(&mut self, disk: DiskId, bytes: usize) {
         if let Some(link) = self.up.get_mut(&disk) {
             link.appended_bytes = link.appended_bytes.saturating_sub(bytes);
@@ -152,7 +154,7 @@ impl Links {
         busy.len()
     }
 
-    /// Takes its share of a window from each gateway that is no longer busy with that disk.
+    /// Removes each gateway from the window of a disk with which it is not busy any more.
     pub(crate) fn release_shares(&mut self, busy_with: impl Fn(&GroupId) -> Option<DiskId>) {
         if self.busy_gateways.is_empty() {
             return;
@@ -196,7 +198,7 @@ impl Link {
         true
     }
 
-    /// Requests leave a window's worth of the queue to the others.
+    /// Whether gateways may queue requests. They leave one window of the send queue for other traffic.
     const fn takes_requests(&self, queue_bytes_max: usize) -> bool {
         self.queued_bytes < queue_bytes_max - queue_bytes_max / WINDOWS_PER_LINK
     }
@@ -213,7 +215,7 @@ impl DiskContext {
         true
     }
 
-    /// The window to a disk that has not asked for less.
+    /// The send window to a disk that has not granted a smaller one.
     pub(crate) const fn window_bytes_max(&self) -> usize {
         self.config.limits.link_bytes_max / WINDOWS_PER_LINK
     }
@@ -252,7 +254,7 @@ impl DiskContext {
         false
     }
 
-    /// Ends the previous turn, and names the next sender that has waited and may go on.
+    /// Ends the previous sender's turn, and returns the next waiting sender that may use its link.
     pub(crate) fn next_turn(&mut self) -> Option<(DiskId, Turn)> {
         self.links.has_drained_for_waiters = false;
         let Links {

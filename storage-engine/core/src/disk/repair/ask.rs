@@ -21,39 +21,40 @@ use crate::event::{Damage, DiskFault};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Repairs of one disk under way at once, each of at most 1 MiB.
+/// The limit on concurrent repairs of one disk, each of at most 1 MiB.
 const UNDER_WAY_MAX: usize = 16;
-/// Repairs that wait for one of them to end; who comes when it is full is told to try again.
+/// The limit on queued repairs. Beyond it, a reader is told to retry.
 const WAITING_MAX: usize = 256;
-/// How long a peer may take before the next one is asked: many times what its disk needs.
+/// How long to wait for a peer before the next one is asked: many times what its disk needs.
 const PEER_TIMEOUT: Duration = Duration::from_millis(300);
-/// The pause when every peer has been asked.
+/// The pause after every peer has been asked, before the next round.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// After so long the reader is told to ask again: before its gateway would look for another leader.
+/// After this time the reader is told to retry, which is before its gateway would look for another leader.
 pub(super) const READER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Failed reads of a block alone before it is lost. A copy makes the loss permanent, so one transient error must not be enough.
+/// A block must fail this many reads on its own before it counts as lost. Replicating a lost block makes the loss
+/// permanent, so one transient error must not be enough.
 const PROBES_MIN: u32 = 3;
 
 struct Block {
     at: u64,
     crc: u32,
-    /// The disk's.
+    /// The block's address on the disk.
     block: u64,
     data: Option<Bytes>,
-    /// Read by itself and found bad.
+    /// The block was read on its own and found corrupt.
     is_damaged: bool,
 }
 
 enum AskStep {
-    /// For another repair to end.
+    /// Queued until another repair ends.
     Waiting,
-    /// For so many reads of single blocks.
+    /// Waits for this many reads of single blocks.
     Probing(usize),
-    /// For this peer.
+    /// Waits for this peer's reply, until the deadline.
     Asking(DiskId, Timestamp),
-    /// For the next round.
+    /// Waits until the next round of requests to peers.
     Pausing(Timestamp),
-    /// For the next reads of single blocks.
+    /// Waits until the missing blocks are read from the local disk again.
     Doubting(Timestamp),
 }
 
@@ -62,16 +63,16 @@ struct Job {
     source: RepairSource,
     consumer: Consumer,
     blocks: Vec<Block>,
-    /// The voters, then the donors.
+    /// The disks to ask: the voters, then the donors (fenced replicas of the volume).
     peers: Vec<DiskId>,
     donors: Vec<DiskId>,
-    /// How often the missing blocks were read.
+    /// How many times the missing blocks were reread locally.
     probes: u32,
     /// A peer was too busy to answer in this round.
     was_busy: bool,
-    /// The place in `peers` of the one to ask next.
+    /// The index in `peers` of the next peer to ask.
     next: usize,
-    /// Peers whose copies of all that is still missing are bad too.
+    /// Peers that cannot supply any of the blocks that are still missing.
     refused: BTreeSet<DiskId>,
     deadline: Timestamp,
     step: AskStep,
@@ -86,13 +87,14 @@ impl Job {
         self.consumer == Consumer::Listed || self.missing().all(|block| known.is_lost(block.block))
     }
 
-    /// Whether members that do not answer were waited for already, so that one round is enough. A client waits again for each block.
+    /// Whether unreachable members were already waited for, so that one round of requests is enough. A client's read
+    /// waits again for each block.
     fn has_waited(&self, known: &KnownDamage) -> bool {
         let is_read: bool = matches!(self.consumer, Consumer::Read { .. } | Consumer::External { .. });
         self.is_known_lost(known) || (!is_read && known.was_unanswered(self.group))
     }
 
-    /// Whether the local copies have failed often enough.
+    /// Whether the local copies have failed often enough to rule out a transient error.
     fn is_confirmed(&self, known: &KnownDamage) -> bool {
         self.probes >= PROBES_MIN
             || self.is_known_lost(known)
@@ -150,7 +152,7 @@ impl Asking {
 }
 
 impl DiskContext {
-    /// Finds what is lost for `consumer`, who hears of the end through [`super::Repairs::take_ended`].
+    /// Starts a repair of corrupt blocks. `consumer` gets the outcome through [`super::Repairs::take_ended`].
     pub(crate) fn repair(&mut self, loss: &Loss, mut peers: Vec<DiskId>, consumer: Consumer) {
         // Donors have another log, so they are not asked for entries.
         let is_donor = |disk: &DiskId| loss.source == RepairSource::Volume && !peers.contains(disk);
@@ -194,7 +196,7 @@ impl DiskContext {
         }
     }
 
-    /// Reads each missing block by itself.
+    /// Rereads each missing block on its own.
     fn probe(&mut self, number: u64) {
         let Some(job) = self.repairs.asking.jobs.get_mut(&number) else {
             return;
@@ -216,7 +218,7 @@ impl DiskContext {
         }
     }
 
-    /// A missing block was read by itself.
+    /// Handles the result of rereading one missing block.
     pub(crate) fn probed(&mut self, number: u64, place: usize, result: Result<Bytes, DiskFault>) {
         let Some(job) = self.repairs.asking.jobs.get_mut(&number) else {
             return;
@@ -232,7 +234,7 @@ impl DiskContext {
                     self.note_bad_sector(block);
                 }
                 if is_listed {
-                    // It was counted when it was found, perhaps before a restart.
+                    // The lost block was counted when it was found, perhaps before a restart.
                     self.repairs.known.damaged(group, block, self.now);
                 } else {
                     self.note_damage(group, block, crc, result.as_deref());
@@ -290,7 +292,7 @@ impl DiskContext {
         }
     }
 
-    /// A peer has answered. An answer that comes late is as good as another.
+    /// Handles a peer's reply to a repair request. A late reply is accepted like any other.
     pub(crate) fn repair_reply(&mut self, from: DiskId, reply: RepairReply) {
         let is_trusting = mutated!(self.seeded, RepairUnchecked);
         let Some(job) = self.repairs.asking.jobs.get_mut(&reply.request) else {
@@ -308,7 +310,7 @@ impl DiskContext {
             }
         }
         match reply.missing {
-            // A member may get the block yet, and a donor never will.
+            // A member may still receive the block, but a donor never will.
             Some(RepairRefusal::Absent) if !job.donors.contains(&from) => {}
             Some(RepairRefusal::Absent | RepairRefusal::Damaged) => _ = job.refused.insert(from),
             Some(RepairRefusal::Busy) => job.was_busy = true,
@@ -320,7 +322,7 @@ impl DiskContext {
         }
     }
 
-    /// Time has passed, or a link broke: goes on where an answer will not come.
+    /// Advances the repairs whose timeout has passed, or whose peer's link is down.
     pub(crate) fn check_repairs(&mut self) {
         let now = self.now;
         let numbers: Vec<u64> = self.repairs.asking.jobs.keys().copied().collect();
@@ -329,7 +331,7 @@ impl DiskContext {
                 continue;
             };
             match job.step {
-                // The disk answers in its time, and there is no taking back of a read.
+                // A disk read cannot be cancelled, so the repair waits for it.
                 AskStep::Probing(_) => {}
                 _ if now >= job.deadline => self.end_repair(number, self.has_run_out_of_patience(job)),
                 AskStep::Asking(peer, until) if now >= until || !self.links.is_up(peer) => self.ask_next(number),
@@ -349,7 +351,7 @@ impl DiskContext {
             && (job.has_waited(known) || job.missing().any(is_old))
     }
 
-    /// No peer supplies the missing blocks. They are lost once they have also failed here often enough.
+    /// Handles blocks that no peer supplies. They are lost once they have also failed locally often enough.
     fn conclude(&mut self, number: u64) {
         match self.repairs.asking.jobs.get_mut(&number) {
             Some(job) if job.is_confirmed(&self.repairs.known) => self.end_repair(number, true),
@@ -421,7 +423,7 @@ impl Block {
     }
 }
 
-/// The blocks of a loss; those that the disk gave as they should be are not missing.
+/// Splits a loss into blocks. Those that were read with the right checksum already have their data.
 fn blocks_of(loss: &Loss) -> Vec<Block> {
     let size = BLOCK_SIZE as usize;
     let given = |place: usize, crc: u32| {

@@ -1,27 +1,30 @@
-//! Keeps bad sectors out of free segments: a start reads those, and new data goes there.
+//! Keeps bad sectors out of free segments, because recovery reads those, and new data is written there.
 //!
 //! A dead segment in which a sector has failed is overwritten with zeros before it is free, which makes the drive remap its bad sectors.
 //! They come in clusters, and nothing has read the dead blocks, so all are written, and read back.
 //!
 //! # Quarantine
-//! A segment that does not read back is *quarantined*. Checkpoints list it as used, so no start searches it, and nothing is written there.
+//! A segment that does not read back is *quarantined*. Checkpoints list it as used, so recovery never searches it, and nothing is written there.
 //! It leaves the quarantine as a segment without live blocks, which only a checkpoint frees: the log never enters a segment that the last
 //! checkpoint does not list as free.
 //!
-//! The ledger does not count on quarantined segments being away. So a segment is quarantined only if the next checkpoint and garbage
-//! collection can do without it, and collection then leaves other suspects alone while its reserve is in use. If writes stall, and all
-//! groups have other replicas to repair new data from, the quarantine is lifted for an hour. Otherwise writes fail for lack of space.
+//! The ledger does not allow for quarantined segments. So a segment is quarantined only if the next checkpoint and
+//! garbage collection can do without it, and collection then avoids other suspects while its reserve is in use. If
+//! writes stall, and all groups have other replicas to repair new data from, the quarantine is lifted for an hour.
+//! Otherwise writes fail for lack of space.
 //!
 //! A segment that the disk cannot do without is likewise reused only if all groups have other replicas. Otherwise it stays dead, and is
 //! rewritten until it reads back or can be spared. Unlike a quarantined one, it then needs no checkpoint, for which there may be no space.
 //!
 //! # Restarts
-//! A start does not need the header of a segment that the log is not in. So a segment that is not free, and has no header, has either
-//! lost it to a fault, or was marked as a suspect by [`DiskContext::mark_suspects`] or by the zeros before its quarantine. A start suspects
-//! all of them. Checkpoints that spare a start the headers store which are missing.
+//! Recovery does not need the header of a segment that the log is not in. So a segment that is not free, and has no
+//! header, has either lost it to a fault, or was marked as a suspect by [`DiskContext::mark_suspects`] or by the zeros
+//! before its quarantine. Recovery suspects all of them. A checkpoint that lets recovery skip the headers records which
+//! are missing.
 //!
-//! A free segment needs no header, and a dead one is listed as free. So checkpoints name those of them that have yet to be cleared, and a
-//! start takes them out of the free ones again. It leaves only what the log and the next checkpoint need.
+//! A free segment needs no header, and a dead one is listed as free. So checkpoints name those that have yet to be
+//! cleared, and recovery withdraws them from the free segments again. It leaves only what the log and the next
+//! checkpoint need.
 //!
 //! # Suspects in the reserve
 //! The last free segments are promised, so a suspect among them cannot simply be withdrawn. It is exchanged for the next segment that
@@ -40,10 +43,10 @@ use crate::disk::DiskContext;
 use crate::disk::space::segments::Role;
 use crate::time::Timestamp;
 
-/// Of one write: 1 MiB.
+/// The length of one write of zeros: 1 MiB.
 const PIECE_BLOCKS: usize = 256;
 const PIECE_BYTES: usize = PIECE_BLOCKS * BLOCK_SIZE as usize;
-/// Writes have stalled when free segments have been short for so long, and the log has not filled another.
+/// Writes count as stalled when free segments have been short for this long, and the log has not filled another.
 const STALL_MAX: Duration = Duration::from_secs(10);
 const SUSPENSION: Duration = Duration::from_secs(3600);
 
@@ -51,7 +54,7 @@ const SUSPENSION: Duration = Duration::from_secs(3600);
 pub(super) struct Clearing {
     /// The segments in which a sector has failed since they were last cleared.
     suspects: BTreeSet<u32>,
-    /// What the drive does not keep in quarantined or dead segments: the first block of each write, and its length in bytes.
+    /// Writes to quarantined or dead segments that did not read back: the first block of each, and its length in bytes.
     failed: BTreeMap<u64, usize>,
     /// Since when the log has been short of segments, and how many it had begun then.
     stalled: Option<(Timestamp, u64)>,
@@ -78,7 +81,7 @@ const fn zeros_at(block: u64, data: Bytes) -> Heal {
 }
 
 impl DiskContext {
-    /// This block cannot be read, or has not kept a write.
+    /// Marks the segment of a block as a suspect, because the block is unreadable or a write to it did not read back.
     pub(crate) fn note_bad_sector(&mut self, block: u64) {
         self.repairs.clearing.suspects.insert(self.segments.segment_of(block));
         self.repairs.is_surface_owed = true;
@@ -88,13 +91,13 @@ impl DiskContext {
         self.repairs.clearing.suspects.contains(&segment)
     }
 
-    /// One that is among the free segments, which could not spare it.
+    /// A segment with a bad sector that is still free, because too few free segments were left to withdraw it.
     pub(crate) fn free_suspect(&self) -> Option<u32> {
         let mut suspects = self.repairs.clearing.suspects.iter().copied();
         suspects.find(|segment| self.log.is_free(*segment))
     }
 
-    /// Makes a segment dead, if it is free and more than `floor` are.
+    /// Marks a free segment dead, if more than `floor` segments are free.
     pub(crate) fn retire_free(&mut self, segment: u32, floor: usize) {
         if let Some(free) = self.log.withdraw(segment, floor) {
             self.segments.use_for(free, Role::Free, 0);
@@ -108,15 +111,16 @@ impl DiskContext {
         }
     }
 
-    /// A segment has just become free, and takes the place of a free suspect.
+    /// Called when a segment has become free: withdraws a free segment with a bad sector in exchange.
     pub(crate) fn exchange_free_suspect(&mut self) {
         if let Some(suspect) = self.free_suspect() {
             self.retire_if_spare(suspect);
         }
     }
 
-    /// The segments that a start must not take for sound. One whose first zeros are under way counts only on a disk that is short of
-    /// space: elsewhere it is quarantined if they fail, with a checkpoint of its own.
+    /// The segments that recovery must not assume to be healthy. A segment that is being zeroed for the first time
+    /// counts only if the disk is short of space. Otherwise a failed write quarantines it, with a checkpoint of its
+    /// own.
     pub(crate) fn uncleared_segments(&self) -> BTreeSet<u32> {
         let clearing: &Clearing = &self.repairs.clearing;
         let is_uncleared = |segment: &u32| {
@@ -127,7 +131,8 @@ impl DiskContext {
         dead.chain(clearing.suspects.iter().copied()).collect()
     }
 
-    /// At a start, when no free segment is promised to a write: the last checkpoint has named this one as uncleared.
+    /// Suspects a free segment that the last checkpoint lists as not cleared. Called during recovery, when no free
+    /// segment is promised to a write yet.
     pub(crate) fn recall_free_suspect(&mut self, segment: u32) {
         if self.log.is_free(segment) {
             self.repairs.clearing.suspects.insert(segment);
@@ -135,14 +140,15 @@ impl DiskContext {
         }
     }
 
-    /// Whether garbage collection would spend its last free segments on this one, and probably get nothing back.
+    /// Whether garbage collection would spend its last free segments on emptying this one, which would probably be
+    /// quarantined instead of freed.
     pub(crate) fn is_poor_victim(&self, segment: u32) -> bool {
         self.is_suspect(segment)
             && self.segments.has_quarantined()
             && self.log.free_segments_count() < self.ledger.reserve()
     }
 
-    /// Overwrites the headers of the suspects that are in use and not in the log, so that a start still knows them.
+    /// Zeroes the headers of the suspect segments that are in use and not in the log, so that recovery recognizes them.
     pub(crate) fn mark_suspects(&mut self) {
         for segment in self.repairs.clearing.suspects.clone() {
             if self.segments.role(segment).is_filled() && self.segments.has_header(segment) {
@@ -151,20 +157,21 @@ impl DiskContext {
         }
     }
 
-    /// At a start. The last checkpoint has known `segment_count` segments: the others have no header because the disk has grown.
+    /// Suspects the used segments that have no header, during recovery. Empty ones beyond the last checkpoint's
+    /// `segment_count` are exempt: they have none because the disk was expanded.
     pub(crate) fn recall_suspects(&mut self, segment_count: usize) {
         let is_marked = |segment: &u32| !self.segments.has_header(*segment);
         for segment in Vec::from_iter(self.segments.of_role(Role::is_filled).filter(is_marked)) {
             let is_empty: bool = self.segments.role(segment) == Role::Data && self.segments.live_in(segment) == 0;
             if !is_empty || (segment as usize) < segment_count {
                 self.repairs.clearing.suspects.insert(segment);
-                // That frees it, so that it is tested before the first scrub.
+                // A checkpoint frees the segment, so that it is tested before the first scrub.
                 self.checkpoint_needs.request_if(is_empty);
             }
         }
     }
 
-    /// Whether a dead segment has yet to be cleared, or is being. One that keeps failing is not waited for.
+    /// Whether a dead segment has yet to be zeroed, or is being zeroed. Ignores segments that keep failing.
     pub(crate) fn is_clearing(&self) -> bool {
         let is_written = |segment: u32| {
             let blocks: Range<u64> = self.segments.blocks_of(segment);
@@ -179,7 +186,7 @@ impl DiskContext {
         self.memory.filled(bytes, &mut |buffer| buffer.fill(0))
     }
 
-    /// Plans to write zeros to the header of a segment that the log is not in. It is not reused meanwhile.
+    /// Queues a write of zeros to the header of a segment that the log is not in. The segment is not reused meanwhile.
     pub(crate) fn clear_header(&mut self, segment: u32) {
         let (block, zeros): (u64, Bytes) = (self.segments.blocks_of(segment).start, self.zeros(BLOCK_SIZE as usize));
         self.repairs.healing.offer(zeros_at(block, zeros));
@@ -187,7 +194,8 @@ impl DiskContext {
         self.checkpointed.request();
     }
 
-    /// Whether a dead segment that nothing else uses has no known bad sector. If it has, it is overwritten, and is in use meanwhile.
+    /// Returns whether an idle dead segment has no known bad sector. If it has one, queues zeros for the whole segment,
+    /// which stays unavailable meanwhile.
     pub(crate) fn clear_if_suspect(&mut self, segment: u32) -> bool {
         if !self.is_suspect(segment) {
             return true;
@@ -204,7 +212,7 @@ impl DiskContext {
         false
     }
 
-    /// Zeros were written and read back.
+    /// Handles a write of zeros that was read back. `is_kept` says whether the data matched.
     pub(super) fn cleared(&mut self, heal: Heal, is_kept: bool, is_replicated: impl FnOnce() -> bool) {
         let segment: u32 = self.segments.segment_of(heal.block);
         let role: Role = self.segments.role(segment);
@@ -250,12 +258,12 @@ impl DiskContext {
                 tracing::error!(disk = %self.config.disk, segment, disk_block = heal.block, "a segment is quarantined: the drive does not keep writes there");
                 self.repairs.clearing.failed.insert(heal.block, heal.data.len());
             }
-            // The header of a segment that is in use.
+            // The write was to the header of a segment that is in use.
             Role::Free | Role::Log | Role::Data | Role::Cold | Role::Index => self.note_bad_sector(heal.block),
         }
     }
 
-    /// Writes what has failed in quarantined segments once more, in case the fault has passed.
+    /// Retries the failed writes to quarantined segments, in case the fault was transient.
     pub(super) fn rewrite_quarantined(&mut self) {
         if self.repairs.clearing.failed.is_empty() {
             return;
@@ -266,14 +274,15 @@ impl DiskContext {
         }
     }
 
-    /// Lifts the quarantine if writes have stalled and `is_replicated`. If not, it only checks that the fault has not passed.
+    /// If writes have stalled, lifts the quarantine, provided that `is_replicated`. Without other replicas it only
+    /// retries the failed writes.
     pub(crate) fn tick_quarantine(&mut self, is_replicated: impl FnOnce() -> bool) {
         let (is_short, begun): (bool, u64) = (
             self.segments.has_quarantined() && self.is_pressed(),
             self.log.segments_begun(),
         );
         let clearing: &mut Clearing = &mut self.repairs.clearing;
-        // Records without payload may begin one.
+        // Records without payload may begin one more segment although writes are stalled.
         let ongoing: Option<(Timestamp, u64)> = clearing.stalled.filter(|(_, then)| begun <= then + 1);
         clearing.stalled = is_short.then(|| ongoing.unwrap_or((self.now, begun)));
         let has_stalled = |(since, _): &mut (Timestamp, u64)| self.now.since(*since) >= STALL_MAX;

@@ -1,6 +1,7 @@
-//! What repairs have found out about blocks of volumes, on its way to the list of lost blocks.
+//! Verdicts of repairs on blocks of volumes, queued until they are applied to the list of lost blocks.
 //!
-//! A repair knows a block by its place on the disk, and the list by its birth. Only the map knows both, and its leaf may be evicted.
+//! A repair identifies a block by its disk address, and the list by its birth index. Only the map knows both, and its
+//! leaf may be evicted.
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
@@ -10,35 +11,35 @@ use super::loss::{Loss, TIMEOUT};
 use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
-/// Findings that wait: the blocks of all repairs that can be under way.
+/// The limit on queued findings: the blocks of all repairs that can run at once.
 const WAITING_MAX: usize = 4096;
 
-/// What was found.
+/// What a repair has found out about a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// A peer has asked for the block, and it is corrupt here too. Nobody has been asked for it yet.
+    /// A peer has requested the block, and it is corrupt here too. No peer has been asked for it yet.
     Suspect,
     Lost,
     Intact,
 }
 
-/// About one block.
+/// A repair's verdict on one block of a volume.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Finding {
     pub(crate) group: GroupId,
     pub(crate) lba: u64,
-    /// The disk's.
+    /// The block's address on the disk.
     pub(crate) block: u64,
     pub(crate) verdict: Verdict,
 }
 
-/// The address in the volume of a block that is requested, if that is how it is requested.
+/// The volume address of a requested block; `None` if it is requested as the payload of an entry.
 pub(super) fn address(source: RepairSource, at: u64) -> Option<u64> {
     (source == RepairSource::Volume).then_some(at)
 }
 
 impl DiskContext {
-    /// The payload of an entry has no address here, and is not listed.
+    /// Queues a verdict for the list of lost blocks. Ignores the payload of an entry, which has no `lba`.
     pub(super) fn note_finding(&mut self, group: GroupId, lba: Option<u64>, block: u64, verdict: Verdict) {
         let Some(lba) = lba else { return };
         let finding: Finding = Finding {
@@ -58,7 +59,7 @@ impl DiskContext {
         }
     }
 
-    /// These blocks were read intact. Any that are listed had a read error that has passed.
+    /// Records that these blocks were read intact. Any that are listed as lost had a transient read error.
     pub(crate) fn note_intact(&mut self, read: &Loss) {
         for offset in 0..read.crcs.len() as u64 {
             let lba: Option<u64> = address(read.source, read.at + offset);
@@ -69,7 +70,7 @@ impl DiskContext {
         }
     }
 
-    /// A placeholder was read at this block of the disk.
+    /// Records that this disk block contains the placeholder of a lost block.
     pub(crate) fn note_placeholder(&mut self, group: GroupId, block: u64) {
         self.repairs.known.damaged(group, block, self.now);
         self.repairs.known.lost(block);
@@ -85,13 +86,13 @@ impl DiskContext {
         self.is_lost(block) && !self.repairs.is_about(&(block..block + 1))
     }
 
-    /// Whether a block of the disk has been failing for longer than members are waited for.
+    /// Whether a disk block has been failing for longer than the timeout for unreachable members.
     pub(crate) fn has_long_failed(&self, block: u64) -> bool {
         let since: Option<Timestamp> = self.repairs.known.since(block);
         since.is_some_and(|since| self.now.since(since) > TIMEOUT)
     }
 
-    /// Repairs a listed block with bytes from outside that match its checksum.
+    /// Repairs a block on the list of lost blocks with externally supplied bytes that match its checksum.
     pub(crate) fn supply(&mut self, group: GroupId, lba: u64, block: u64, crc: u32, data: &Bytes) {
         self.repairs.known.damaged(group, block, self.now);
         self.heal(group, Some(lba), block, crc, data);

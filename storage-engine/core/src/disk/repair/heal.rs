@@ -1,4 +1,5 @@
-//! The queue of write-backs: found blocks go back to their places, and are read back. See the safety argument in [`super`].
+//! The queue of write-backs, which write repaired blocks to their original locations and read them back. See the safety
+//! argument in [`super`].
 //!
 //! A write that does not read back is repeated after a pause, because a cable or a controller may be at fault rather than the sector.
 
@@ -16,29 +17,29 @@ use crate::event::{Damage, DiskFault, IoId};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Write-backs of one disk under way at once, beside its frames: few, because clients' frames go first.
+/// The limit on a disk's write-backs in flight. It is low, because the log's writes for clients have priority.
 pub const WRITE_BACKS_MAX: usize = 2;
-/// Write-backs that wait, for their frame to be vouched for or for the ones before: 16 MiB. What is beyond is repaired
-/// when it is read the next time.
+/// The limit on queued write-backs: 16 MiB. They wait for earlier ones, or for their log frame to be vouched for. A
+/// block that does not fit is repaired when it is next read.
 const WAITING_MAX: usize = 4096;
-/// Something is written so often, with this pause, before the drive is said not to keep it.
+/// A write that does not read back is tried this many times, `REWRITE_PAUSE` apart, before the sector counts as bad.
 pub(crate) const REWRITES_MAX: u32 = 4;
 pub(crate) const REWRITE_PAUSE: Duration = Duration::from_secs(3);
 
-/// Whose block is repaired.
+/// The volume to which a repaired block belongs.
 #[derive(Clone, Copy)]
 pub(super) struct Owner {
     pub(super) group: GroupId,
-    /// Its address in the volume, unless it was requested as the payload of an entry.
+    /// The block's address in the volume; `None` if it was requested as the payload of an entry.
     pub(super) lba: Option<u64>,
 }
 
 pub(super) struct Heal {
-    /// `None` for zeros over blocks that hold nothing ([`super::clear`]).
+    /// `None` for zeros that overwrite unused blocks ([`super::clear`]).
     pub(super) owner: Option<Owner>,
     pub(super) block: u64,
     pub(super) data: Bytes,
-    /// How often it has not read back.
+    /// How many times the write has failed to read back.
     pub(super) failures: u32,
 }
 
@@ -46,14 +47,14 @@ pub(super) struct Heal {
 pub(super) struct Healing {
     waiting: VecDeque<Heal>,
     under_way: BTreeMap<IoId, Heal>,
-    /// Written, and being read back, by the number of the write.
+    /// Write-backs that are being read back, by the I/O id of the write.
     checking: BTreeMap<IoId, Heal>,
-    /// With the time of the next attempt, in order.
+    /// Failed write-backs, ordered by the time of their next attempt.
     paused: VecDeque<(Timestamp, Heal)>,
 }
 
 impl Healing {
-    /// Drops those that are not under way, if `is_dropped`. The others end by themselves.
+    /// Drops the queued and paused write-backs that `is_dropped` selects. Those in flight run to completion.
     pub(super) fn cancel(&mut self, is_dropped: impl Fn(&Heal) -> bool) {
         self.waiting.retain(|heal| !is_dropped(heal));
         self.paused.retain(|(_, heal)| !is_dropped(heal));
@@ -87,7 +88,7 @@ impl Healing {
         self.all().any(|heal| blocks.contains(&heal.block))
     }
 
-    /// Queues it, unless its block is there already or the queue is full.
+    /// Queues a write-back, unless its block already has one or the queue is full.
     pub(super) fn offer(&mut self, heal: Heal) {
         if !self.is_full() && !self.is_about(&(heal.block..heal.block + 1)) {
             self.push(heal);
@@ -107,7 +108,7 @@ impl Healing {
         self.waiting.extend(self.paused.drain(..due).map(|(_, heal)| heal));
     }
 
-    /// The next one whose frame is vouched for.
+    /// Takes the next write-back whose log frame is vouched for, if the limit allows another in flight.
     fn take_due(&mut self, is_vouched: impl Fn(u64) -> bool) -> Option<Heal> {
         if self.under_way.len() >= WRITE_BACKS_MAX {
             return None;
@@ -118,7 +119,7 @@ impl Healing {
 }
 
 impl DiskContext {
-    /// Plans to write `data` back to a damaged block of the disk; `crc` is what the map says of it.
+    /// Queues a write of `data` over a corrupt disk block. `crc` is the block's checksum in the map.
     pub(super) fn heal(&mut self, group: GroupId, lba: Option<u64>, block: u64, crc: u32, data: &Bytes) {
         let is_right = data.len() == BLOCK_SIZE as usize && cairn_format::checksum::crc32c(data) == crc;
         assert!(
@@ -137,7 +138,7 @@ impl DiskContext {
         });
     }
 
-    /// Starts the write-backs that may go now.
+    /// Starts the queued write-backs that are allowed now.
     pub(crate) fn write_heals(&mut self) {
         while let Some(heal) = self.repairs.healing.take_due(|block| self.log.is_vouched(block)) {
             let beside = u64::from(mutated!(self.seeded, HealsNextBlock));
@@ -148,7 +149,7 @@ impl DiskContext {
         }
     }
 
-    /// A write has ended well; true if it was a write-back.
+    /// Handles a successful write: if it was a write-back, starts reading it back and returns `true`.
     pub(crate) fn healed(&mut self, write: IoId) -> bool {
         let Some(heal) = self.repairs.healing.under_way.remove(&write) else {
             return false;
@@ -159,7 +160,8 @@ impl DiskContext {
         true
     }
 
-    /// A write-back was read back. A drive that has run out of spare sectors completes the write, and the block stays bad.
+    /// Verifies a write-back that was read back. A drive that has run out of spare sectors completes the write, but the
+    /// block stays bad.
     pub(crate) fn read_back(
         &mut self,
         write: IoId,

@@ -9,19 +9,19 @@ use cairn_api::ids::GroupId;
 use crate::event::{Damage, DamageCounts};
 use crate::time::Timestamp;
 
-/// Blocks remembered for one disk; one that has more is beyond counting.
+/// The limit on corrupt blocks that are tracked for one disk. Further ones may be counted more than once.
 const KNOWN_MAX: usize = 4096;
-/// A block that nobody has asked for in so long is forgotten: it may not be part of its volume any more.
+/// A block that has not failed for this long is forgotten, since it may have left its volume.
 const KNOWN_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// For so long after the members of a group were waited for in vain, copies do not wait for them again.
+/// After a group's members were waited for in vain, background readers do not wait for them again for this long.
 const UNANSWERED_TIME: Duration = Duration::from_secs(60);
 
 struct Block {
     group: GroupId,
     since: Timestamp,
     last: Timestamp,
-    /// Reads of it alone that have failed.
+    /// How many reads of this block on its own have failed.
     failures: u32,
     is_lost: bool,
 }
@@ -36,13 +36,13 @@ pub(super) struct KnownDamage {
 }
 
 impl KnownDamage {
-    /// The disk's block is damaged; true if that is news.
+    /// Records that a disk block is corrupt. Returns `true` if that was not known.
     pub(super) fn damaged(&mut self, group: GroupId, block: u64, now: Timestamp) -> bool {
         if let Some(known) = self.blocks.get_mut(&block) {
             (known.last, known.failures) = (now, known.failures.saturating_add(1));
             return false;
         }
-        // One that is decided makes way: a verdict on the next needs its history.
+        // Evict a block that is already lost, because the verdict on the new block needs its history.
         if self.blocks.len() >= KNOWN_MAX
             && let Some((&decided, _)) = self.blocks.iter().find(|(_, known)| known.is_lost)
         {
@@ -69,7 +69,7 @@ impl KnownDamage {
         self.blocks.get(&block).is_some_and(|known| known.is_lost)
     }
 
-    /// A block was declared lost although a member had not answered.
+    /// Records that a block of the group was declared lost although a member had not answered.
     pub(super) fn note_unanswered(&mut self, group: GroupId, now: Timestamp) {
         self.unanswered.insert(group, now);
     }
@@ -86,22 +86,22 @@ impl KnownDamage {
         self.read_errors.contains_key(&group)
     }
 
-    /// Whether the disk's block may still be damaged: what does not fit in here may always be.
+    /// Whether a disk block may still be corrupt. While the table is full, any block may be.
     pub(super) fn may_be_damaged(&self, block: u64) -> bool {
         self.blocks.contains_key(&block) || self.blocks.len() >= KNOWN_MAX
     }
 
-    /// These blocks are used for something else from now on.
+    /// Forgets these disk blocks, because they are about to be reused.
     pub(super) fn forget_blocks(&mut self, blocks: &Range<u64>) {
         self.blocks.retain(|block, _| !blocks.contains(block));
     }
 
-    /// Since when the disk's block is known to be damaged.
+    /// Since when a disk block is known to be corrupt.
     pub(super) fn since(&self, block: u64) -> Option<Timestamp> {
         self.blocks.get(&block).map(|known| known.since)
     }
 
-    /// Nobody has the block; true if that is news.
+    /// Records that no replica has an intact copy of the block. Returns `true` if that was not known.
     pub(super) fn lost(&mut self, block: u64) -> bool {
         match self.blocks.get_mut(&block) {
             Some(known) => !std::mem::replace(&mut known.is_lost, true),
@@ -109,7 +109,7 @@ impl KnownDamage {
         }
     }
 
-    /// The block is whole again.
+    /// Records that the block is intact again.
     pub(super) fn healed(&mut self, block: u64) {
         self.blocks.remove(&block);
     }

@@ -6,21 +6,21 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_format::peer::RepairSource;
 
-/// A block that was asked for during so long, and not all members have answered, counts as lost: longer than the restart
-/// of a node takes, shorter than most initiators' patience with a device.
+/// A corrupt block counts as lost after this time, even if some members have not answered. It is longer than a node's
+/// restart, and shorter than the device timeout of most initiators.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Blocks that lie together, of which some were not read as they should be.
+/// A run of contiguous disk blocks, of which some were unreadable or failed their checksums.
 #[derive(Debug)]
 pub(crate) struct Loss {
     pub(crate) group: GroupId,
-    /// Where they belong.
+    /// Whether the blocks belong to the volume or to the payload of an entry.
     pub(crate) source: RepairSource,
-    /// The address of the first one there.
+    /// The address of the first block within `source`.
     pub(crate) at: u64,
-    /// The disk's block of the first one.
+    /// The disk address of the first block.
     pub(crate) block: u64,
     pub(crate) crcs: Vec<u32>,
-    /// What the disk gave, if it gave anything.
+    /// The bytes that were read; `None` if the read failed.
     pub(crate) data: Option<Bytes>,
 }

@@ -11,11 +11,11 @@ use cairn_format::lost::{LostReplica, LostWord, WORD_BLOCKS};
 
 use crate::event::LostBlocks;
 
-/// Words of one disk: from 16 MiB of scattered blocks to 1 GiB of consecutive ones. They add less than one chunk to a checkpoint, which
-/// has that much to spare.
+/// The limit on one disk's bitmap words of lost blocks: from 16 MiB of scattered blocks to 1 GiB of consecutive ones.
+/// They add less than one chunk to a checkpoint, which has that much to spare.
 const WORDS_MAX: usize = 4096;
 
-/// A word's first address and its birth.
+/// Identifies a bitmap word of lost blocks: its first volume address, and the birth index of its blocks.
 pub(crate) type WordKey = (u64, u64);
 
 #[derive(Default)]
@@ -27,23 +27,22 @@ struct Losses {
     /// The list's version at the last change.
     version: u64,
     shown: LostBlocks,
-    /// The version and the applied index that `shown` is of.
+    /// The list's version and the applied index from which `shown` was derived.
     shown_at: (u64, u64),
 }
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct LostList {
     groups: BTreeMap<GroupId, Losses>,
     words: usize,
-    /// Raised by each change.
+    /// Incremented by each change of the list.
     version: u64,
     /// The version that the last checkpoint began with, and that of the last durable one.
     saved: u64,
     stored: u64,
-    /// The version that last added a block at each word's address, until a durable checkpoint has it.
+    /// For each word's address, the version that last added a block there. Removed once a durable checkpoint has it.
     unstored: BTreeMap<(GroupId, u64), u64>,
-    /// Losses that did not fit.
+    /// How many losses did not fit in the list.
     overflows: u64,
 }
 
@@ -52,7 +51,7 @@ const fn key_and_bit(lba: u64, birth: u64) -> (WordKey, u64) {
 }
 
 impl LostList {
-    /// As a checkpoint has it.
+    /// Restores the list from a checkpoint's table.
     pub(crate) fn from_table(replicas: &[LostReplica]) -> Self {
         let losses = |replica: &LostReplica| Losses {
             words: BTreeMap::from_iter(replica.words.iter().map(|word| ((word.lba, word.birth), *word))),
@@ -72,7 +71,7 @@ impl LostList {
         }
     }
 
-    /// For a checkpoint that begins.
+    /// The list in the form that a checkpoint stores. Called when a checkpoint begins.
     pub(crate) fn save(&mut self) -> Vec<LostReplica> {
         self.saved = self.version;
         let replicas = self.groups.iter().map(|(group, losses)| LostReplica {
@@ -90,13 +89,13 @@ impl LostList {
         self.saved == self.version
     }
 
-    /// The checkpoint that began last is durable.
+    /// Records that the checkpoint that began last is durable.
     pub(crate) fn note_stored(&mut self) {
         self.stored = self.saved;
         self.unstored.retain(|_, version| *version > self.stored);
     }
 
-    /// Whether a start would find all that is listed at these addresses, and that the list is truncated if it is.
+    /// Whether a durable checkpoint has all losses that are listed at these addresses, and any truncation of the list.
     pub(crate) fn is_stored(&self, group: GroupId, addresses: &Range<u64>) -> bool {
         let ((first, _), _): (WordKey, u64) = key_and_bit(addresses.start, 0);
         let mut unstored = self.unstored.range((group, first)..(group, addresses.end));
@@ -104,7 +103,7 @@ impl LostList {
         unstored.next().is_none() && losses.is_none_or(|losses| losses.truncated_at <= self.stored)
     }
 
-    /// Whether each replica reports its list as it is.
+    /// Whether every replica's reported losses reflect the current version of its list.
     pub(crate) fn is_shown(&self) -> bool {
         self.groups.values().all(|losses| losses.shown_at.0 == losses.version)
     }
@@ -113,7 +112,7 @@ impl LostList {
         self.groups.is_empty()
     }
 
-    /// How many blocks are lost at most.
+    /// An upper bound on the number of lost blocks.
     pub(crate) fn blocks(&self) -> u64 {
         if self.groups.values().any(|losses| losses.is_truncated) {
             return u64::MAX;
@@ -126,18 +125,18 @@ impl LostList {
         self.groups.contains_key(&group)
     }
 
-    /// The groups from this one on that have a list.
+    /// The groups that have a list of lost blocks, from `group` on.
     pub(crate) fn groups_from(&self, group: GroupId) -> impl Iterator<Item = GroupId> {
         self.groups.range(group..).map(|(group, _)| *group)
     }
 
-    /// A group's first word after a key, or from it on.
+    /// A group's first bitmap word from the bound `from` on.
     pub(crate) fn word(&self, group: GroupId, from: Bound<WordKey>) -> Option<LostWord> {
         let (_, word) = self.groups.get(&group)?.words.range((from, Bound::Unbounded)).next()?;
         Some(*word)
     }
 
-    /// The births of the lost blocks at an address.
+    /// The birth indices of the lost versions of the block at `lba`.
     pub(crate) fn births_at(&self, group: GroupId, lba: u64) -> impl Iterator<Item = u64> {
         let ((first, _), bit): (WordKey, u64) = key_and_bit(lba, 0);
         let words = self.groups.get(&group).into_iter();
@@ -145,7 +144,7 @@ impl LostList {
         words.filter_map(move |(_, word)| (word.mask & bit != 0).then_some(word.birth))
     }
 
-    /// A block is lost. The map has it once `entry` is applied.
+    /// Lists a block as lost. The map contains that block once `entry` is applied.
     pub(crate) fn insert(&mut self, group: GroupId, lba: u64, birth: u64, entry: LogIndex) {
         let (key, bit): (WordKey, u64) = key_and_bit(lba, birth);
         let losses: &mut Losses = self.groups.entry(group).or_default();
@@ -168,7 +167,7 @@ impl LostList {
         }
     }
 
-    /// A block is lost that cannot be listed.
+    /// Marks a group's list as incomplete, because a lost block could not be listed.
     pub(crate) fn truncate(&mut self, group: GroupId) {
         self.overflows += 1;
         let losses: &mut Losses = self.groups.entry(group).or_default();
@@ -182,7 +181,7 @@ impl LostList {
         self.overflows
     }
 
-    /// Every lost block of the disk is listed.
+    /// Clears all marks of truncation, because every lost block of the disk is listed.
     pub(crate) fn complete(&mut self) {
         for group in Vec::from_iter(self.groups.keys().copied()) {
             if self
@@ -195,13 +194,13 @@ impl LostList {
         }
     }
 
-    /// A block is intact.
+    /// Removes a block that is intact again.
     pub(crate) fn remove(&mut self, group: GroupId, lba: u64, birth: u64) {
         let (key, bit): (WordKey, u64) = key_and_bit(lba, birth);
         self.remove_bits(group, key, bit);
     }
 
-    /// These blocks of a word are intact, or are gone.
+    /// Removes blocks from a bitmap word, because they are intact or have left the map.
     pub(crate) fn remove_bits(&mut self, group: GroupId, key: WordKey, bits: u64) {
         let Some(losses) = self.groups.get_mut(&group) else {
             return;
@@ -217,7 +216,7 @@ impl LostList {
         self.changed(group);
     }
 
-    /// The replica has left the disk, or has discarded its blocks.
+    /// Drops the list of a replica that has left the disk, or has discarded its blocks.
     pub(crate) fn forget(&mut self, group: GroupId) {
         if let Some(losses) = self.groups.remove(&group) {
             self.words -= losses.words.len();
@@ -232,7 +231,7 @@ impl LostList {
         }
     }
 
-    /// What a replica reports.
+    /// The lost blocks that a replica reports in its status.
     pub(crate) fn shown(&self, group: GroupId) -> LostBlocks {
         self.groups
             .get(&group)
@@ -240,13 +239,13 @@ impl LostList {
             .unwrap_or_default()
     }
 
-    /// The version of a group's list, if what it reports is of another version or of another applied index.
+    /// The version of a group's list, if its reported losses were derived from another version or applied index.
     pub(crate) fn outdated(&self, group: GroupId, applied: u64) -> Option<u64> {
         let losses: &Losses = self.groups.get(&group)?;
         (losses.shown_at != (losses.version, applied)).then_some(losses.version)
     }
 
-    /// Sets what a replica reports, as of a version and an applied index. Returns whether that has changed.
+    /// Sets the losses that a replica reports, as of a version and an applied index. Returns whether they changed.
     pub(crate) fn show(&mut self, group: GroupId, mut shown: LostBlocks, at: (u64, u64)) -> bool {
         let Some(losses) = self.groups.get_mut(&group) else {
             return false;

@@ -65,26 +65,27 @@ use crate::disk::{DiskContext, HeldEntry, StateRow};
 use crate::event::{Damage, DamageCounts, DiskFault, IoId, Report};
 use crate::time::Timestamp;
 
-/// Who waits for lost blocks.
+/// The reader that waits for a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Consumer {
-    /// A piece of a read of a group, which may be a clone of the volume that the blocks are of.
+    /// A piece of a read by the group `reader`, which may be a clone of the volume that has the blocks.
     Read { reader: GroupId, read: u64, piece: usize },
     /// The payload of an old entry, for a follower.
     Outbox(HeldEntry),
-    /// Data for a replica that is given the state at a mark.
+    /// Data for a state transfer to a replica that catches up.
     CatchUp(StateRow),
     /// The payload of a command, for the external state machine.
     External { index: u64 },
-    /// The payload of an uncommitted entry that is being rewritten, by the number of the attempt.
+    /// The payload of an uncommitted entry that is being rewritten. `serial` numbers the attempt.
     Uncommitted { serial: u64, index: u64 },
-    /// A scrub, by the number of its read. One that verifies a replica waits for every donor's answer.
+    /// The scrub read `serial`. A scrub that verifies a replica waits for every donor's answer.
     Scrub { serial: u64, is_verifying: bool },
-    /// The list of lost blocks, which has them already.
+    /// A retry of blocks that are already on the list of lost blocks.
     Listed,
-    /// A volume's listed blocks at this address, for which another version with the same checksum is read: its own, or its source's.
+    /// A read of another version with the same checksum, from the volume or its source, to replace lost blocks at
+    /// `lba`.
     Twin { of: GroupId, lba: u64 },
-    /// Nobody: what needs them reads them again later.
+    /// No reader waits. Whatever needs the blocks reads them again later.
     Later,
 }
 
@@ -93,14 +94,14 @@ pub(crate) enum Consumer {
 pub(crate) enum RepairOutcome {
     /// Every block, in order.
     Found(Vec<Bytes>),
-    /// Not every member could be asked: try again.
+    /// Not every member has answered, so the reader should retry.
     Unanswered,
-    /// Some cannot be had.
+    /// Some blocks have no intact copy.
     Lost {
-        /// The address of the first of them, and their number.
+        /// The address of the first lost block, and the number of lost blocks.
         at: u64,
         count: u64,
-        /// Every block, in order, with placeholders for those.
+        /// Every block, in order, with placeholders for the lost ones.
         blocks: Vec<Bytes>,
     },
 }
@@ -112,7 +113,6 @@ pub(crate) struct Ended {
     pub(crate) outcome: RepairOutcome,
 }
 
-/// All repairs of a disk.
 pub(crate) struct Repairs {
     asking: ask::Asking,
     serving: serve::Serving,
@@ -124,16 +124,16 @@ pub(crate) struct Repairs {
     totals: DamageCounts,
     ended: VecDeque<Ended>,
     findings: VecDeque<findings::Finding>,
-    /// A retry of the listed blocks was asked for, and has not ended.
+    /// A retry of the listed lost blocks was requested, and has not ended.
     is_retry_owed: bool,
-    /// The drive has shown a bad sector since the last whole surface scan.
+    /// The drive has had a bad sector since the last complete surface scan.
     is_surface_owed: bool,
     /// The disks with a fenced replica of each volume.
     donors: BTreeMap<GroupId, Vec<DiskId>>,
 }
 
 impl Ended {
-    /// The group that waits.
+    /// The group that waits for the repair's outcome.
     pub(crate) const fn waiting(&self) -> GroupId {
         match self.consumer {
             Consumer::Read { reader, .. } | Consumer::Twin { of: reader, .. } => reader,
@@ -145,7 +145,7 @@ impl Ended {
 impl Repairs {
     pub(crate) fn new(now: Timestamp) -> Self {
         Self {
-            // An answer to a question of an earlier run of this core must not be taken for one of this run's.
+            // Request ids start from the clock, so that a reply to a request from before a restart matches no new one.
             asking: ask::Asking::new(now.as_nanos()),
             serving: serve::Serving::default(),
             healing: heal::Healing::default(),
@@ -170,7 +170,7 @@ impl Repairs {
         self.donors.get(&group).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether they are others than before.
+    /// Sets the disks with a fenced replica of the volume. Returns whether they changed.
     pub(crate) fn set_donors(&mut self, group: GroupId, mut disks: Vec<DiskId>) -> bool {
         disks.sort_unstable();
         disks.dedup();
@@ -189,38 +189,38 @@ impl Repairs {
         self.known.since(block).is_some()
     }
 
-    /// Blocks that wait to be written back, or are being.
+    /// How many write-backs are queued or in progress.
     pub(crate) fn write_backs(&self) -> usize {
         self.healing.count()
     }
 
-    /// The write-back that was begun first of those under way.
+    /// The I/O id of the oldest write-back in flight.
     pub(crate) fn oldest_write_back(&self) -> Option<IoId> {
         self.healing.oldest()
     }
 
-    /// Whether a repair or a write-back is about one of these blocks of the disk.
+    /// Whether a repair or a write-back refers to one of these disk blocks.
     pub(crate) fn is_about(&self, blocks: &Range<u64>) -> bool {
         self.asking.is_about(blocks) || self.healing.is_about(blocks)
     }
 
-    /// These blocks of the disk are used for something else from now on.
+    /// Forgets these disk blocks, because they are about to be reused.
     pub(crate) fn forget_blocks(&mut self, blocks: &Range<u64>) {
         self.known.forget_blocks(blocks);
         self.unwritable.forget_blocks(blocks);
     }
 
-    /// The places at which the drive does not keep what is written, each counted as one block.
+    /// The number of locations at which writes do not read back. Each counts as one block.
     pub(crate) fn unwritable_blocks(&self) -> u64 {
         (self.unwritable.count() + self.clearing.failed_count()) as u64
     }
 
-    /// What was noticed on the disk so far.
+    /// The corruption counts of the whole disk so far.
     pub(crate) fn totals(&self) -> DamageCounts {
         self.totals
     }
 
-    /// What was noticed of a group so far.
+    /// The corruption counts of one group so far.
     pub(crate) fn counts(&self, group: GroupId) -> DamageCounts {
         self.known.counts(group)
     }
@@ -230,11 +230,11 @@ impl Repairs {
         self.known.has_read_errors(group)
     }
 
-    /// The group is gone from this disk, with all that it asked for.
+    /// Drops all repairs and counts of a group that has left this disk.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.asking.forget(group);
         self.serving.forget(group);
-        // What is under way does no harm: a dropped group's blocks are not used for anything else.
+        // Write-backs in flight are harmless: their blocks are not reused before they end.
         self.healing
             .cancel(|heal| heal.owner.is_some_and(|owner| owner.group == group));
         self.unwritable.forget(group);
@@ -271,7 +271,6 @@ impl Repairs {
 }
 
 impl DiskContext {
-    /// Time passes for repairs.
     pub(crate) fn tick_repairs(&mut self) {
         self.check_repairs();
         self.release_recorded();
@@ -280,14 +279,14 @@ impl DiskContext {
         self.repairs.healing.tick(now);
     }
 
-    /// Tries all [`Repairs::unwritable_blocks`] again, so that the count is current once the write-backs have ended.
+    /// Rewrites all [`Repairs::unwritable_blocks`], so that the count is current once the write-backs have ended.
     pub(crate) fn retry_unwritable(&mut self) {
         self.rewrite_unwritable();
         self.rewrite_quarantined();
     }
 
-    /// A block of the disk was read on its own, and does not match `crc` or cannot be read: logged and counted once. A placeholder is no
-    /// fault of this disk.
+    /// Logs and counts, once, a disk block that was read on its own and is unreadable or does not match `crc`. The
+    /// placeholder of a lost block is not counted, since it is no fault of this disk.
     fn note_damage(&mut self, group: GroupId, disk_block: u64, crc: u32, read: Result<&[u8], &DiskFault>) {
         if read.is_ok_and(|data| is_placeholder(data, crc)) {
             self.note_placeholder(group, disk_block);

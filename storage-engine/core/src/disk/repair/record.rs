@@ -1,4 +1,4 @@
-//! Holds a client's failed read back until its loss is on the media, so that no crash hides a loss that somebody has met.
+//! Delays the error of a client's read until the loss is durable, so that no crash hides a loss that a client has seen.
 //!
 //! Only checkpoints store the list of lost blocks ([`super::lost`]). A verdict reaches that list as a finding, which may wait for an
 //! evicted leaf. So a read is held while a finding about its blocks waits, or while they are listed and no durable checkpoint has them.
@@ -16,17 +16,17 @@ use super::{Ended, RepairOutcome};
 use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
-/// The failed reads that are held. The disk's limit on reads bounds them.
+/// Failed reads that wait until their loss is durable. The disk's limit on reads bounds their number.
 #[derive(Default)]
 pub(super) struct Recording {
-    /// Each with the time at which its reader is told to ask again.
+    /// The held reads, each with the time at which its reader is told to retry.
     pub(super) held: Vec<(Timestamp, Ended)>,
     /// When the first read was held since the last checkpoint became durable.
     since: Option<Timestamp>,
 }
 
 impl DiskContext {
-    /// Returns the end of a client's read if the client may be told of it now. Otherwise it ends again later.
+    /// Returns the outcome of a client's read if the client may be told now. Otherwise holds it, to be delivered later.
     pub(crate) fn hold_until_recorded(&mut self, ended: Ended) -> Option<Ended> {
         if !self.awaits_record(&ended) {
             return Some(ended);
@@ -38,7 +38,7 @@ impl DiskContext {
         None
     }
 
-    /// A checkpoint is durable.
+    /// Called when a checkpoint is durable: releases the held reads whose losses it has stored.
     pub(crate) fn losses_recorded(&mut self) {
         self.lost.note_stored();
         self.repairs.recording.since = None;

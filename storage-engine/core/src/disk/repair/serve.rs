@@ -19,19 +19,19 @@ use crate::event::DiskFault;
 use crate::log::{FrameFault, FrameRead, parse_frame_entries};
 use crate::mutation::mutated;
 
-/// Answers under way at once, each of at most 1 MiB.
+/// The limit on repair replies that are being prepared at once, each of at most 1 MiB.
 const UNDER_WAY_MAX: usize = 16;
 
-/// Where a block that a peer has asked for is.
+/// The local location of a block that a peer has requested.
 #[derive(Clone, Debug)]
 pub(crate) enum LostBlock {
-    /// Nowhere, as far as is known here.
+    /// This replica does not have the block, as far as it knows.
     Absent,
-    /// This witness does not store it. It will not get it later either, so the peer need not wait for that.
+    /// This witness does not store the block and never will, so the peer need not wait for it.
     Mirrored,
-    /// At this block of the disk.
+    /// At this disk address.
     Disk(u64),
-    /// In memory: its frame may still be on its way to the disk.
+    /// In memory, because its log frame may not be written yet.
     Memory(Bytes),
 }
 
@@ -56,7 +56,7 @@ struct RepairAnswer {
     reads: usize,
 }
 
-/// A question about an entry whose header must be read back first.
+/// A repair request for the payload of an entry whose header must be read from the log first.
 struct Search {
     to: DiskId,
     request: RepairRequest,
@@ -82,7 +82,7 @@ impl Serving {
 }
 
 impl DiskContext {
-    /// Answers without a block.
+    /// Replies to a repair request without any block.
     pub(crate) fn refuse_repair(&mut self, to: DiskId, request: &RepairRequest, why: RepairRefusal) {
         let reply = RepairReply {
             group: request.group,
@@ -93,7 +93,7 @@ impl DiskContext {
         self.send(to, PeerMessage::RepairReply(reply));
     }
 
-    /// Answers a peer with the blocks at `places`, one for each that it has asked for.
+    /// Reads and sends the blocks that a peer has requested. `places` has the location of each.
     pub(crate) fn serve_repair(&mut self, to: DiskId, request: &RepairRequest, places: Vec<LostBlock>) {
         if self.repairs.serving.is_full() {
             return self.refuse_repair(to, request, RepairRefusal::Busy);
@@ -137,7 +137,7 @@ impl DiskContext {
         self.read(run.block * BLOCK_BYTES, length, purpose);
     }
 
-    /// Blocks for a peer were read.
+    /// Handles a completed read of blocks for a peer.
     pub(crate) fn served(&mut self, number: u64, places: Range<usize>, result: &Result<Bytes, DiskFault>) {
         let is_trusting = mutated!(self.seeded, RepairUnchecked);
         let Some(answer) = self.repairs.serving.answers.get_mut(&number) else {
@@ -154,7 +154,7 @@ impl DiskContext {
                 .map(|data| data.slice(start..start + BLOCK_SIZE as usize))
             {
                 Ok(piece) if crc32c(&piece) == served.wanted.crc || is_trusting => served.state = State::Found(piece),
-                // One bad sector fails them all: each by itself.
+                // One bad sector fails the whole read, so each block is reread on its own.
                 Err(_) if places.len() > 1 => again.push(ServedRun::new(place, block)),
                 read => {
                     served.state = State::Damaged;
@@ -181,7 +181,7 @@ impl DiskContext {
         self.finish_answer(number);
     }
 
-    /// Sends an answer if nothing of it is missing any more.
+    /// Sends a repair reply once all its reads have completed.
     fn finish_answer(&mut self, number: u64) {
         let answers = &mut self.repairs.serving.answers;
         if answers.get(&number).is_none_or(|answer| answer.reads > 0) {
@@ -217,7 +217,7 @@ impl DiskContext {
         self.send(answer.to, PeerMessage::RepairReply(reply));
     }
 
-    /// Looks an old entry up in the frame at `offset`, then answers.
+    /// Looks up an old entry in the log frame at `offset`, and then serves the request from its payload.
     pub(crate) fn search_for_peer(&mut self, to: DiskId, request: RepairRequest, entry: EntryId, offset: u64) {
         if self.repairs.serving.is_full() {
             return self.refuse_repair(to, &request, RepairRefusal::Busy);
@@ -235,7 +235,7 @@ impl DiskContext {
         self.read(frame.offset, frame.bytes(&self.log), purpose);
     }
 
-    /// The frame of an old entry was read.
+    /// Handles the completed read of an old entry's log frame.
     pub(crate) fn searched(&mut self, number: u64, frame: FrameRead, result: Result<Bytes, DiskFault>) {
         let Some(search) = self.repairs.serving.searches.remove(&number) else {
             return;
@@ -270,8 +270,8 @@ impl DiskContext {
     }
 }
 
-/// Where blocks of an entry's payload are: in memory if `payload` is, else from `payload_block` of the disk on. Those
-/// that the entry does not have, or has with another checksum, are absent.
+/// Locates the wanted blocks of an entry's payload: in `payload` unless that is empty, or else on the disk from
+/// `payload_block` on. A block that the entry lacks, or has with another checksum, is absent.
 pub(crate) fn entry_places(
     wanted: &[WantedBlock],
     header: &[u8],
@@ -295,28 +295,28 @@ pub(crate) fn entry_places(
     wanted.iter().map(place_of).collect()
 }
 
-/// Blocks of an answer that lie together on the disk.
+/// Blocks of a repair reply that are contiguous on the disk.
 struct ServedRun {
-    /// Their places in the answer.
+    /// The positions of the blocks in the reply.
     places: Range<usize>,
-    /// The disk's block of the first.
+    /// The disk address of the first block.
     block: u64,
 }
 
 impl ServedRun {
-    /// A single one.
+    /// A run of one block.
     const fn new(place: usize, block: u64) -> Self {
         let places = place..place + 1;
         Self { places, block }
     }
 
-    /// Whether the block at this place goes on where the run ends, in the answer and on the disk.
+    /// Whether a block continues this run, both in the reply and on the disk.
     fn is_followed_by(&self, place: usize, block: u64) -> bool {
         self.places.end == place && self.block + self.places.len() as u64 == block
     }
 }
 
-/// The reads that an answer needs.
+/// Coalesces the blocks that must be read for a reply into contiguous runs.
 fn runs_of(blocks: &[Served]) -> Vec<ServedRun> {
     let mut runs: Vec<ServedRun> = Vec::new();
     for (place, served) in (0..).zip(blocks) {

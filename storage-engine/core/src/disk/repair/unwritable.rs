@@ -1,5 +1,5 @@
-//! Keeps the right bytes of blocks whose sectors do not take a repair. Garbage collection moves those bytes, and could otherwise never
-//! free their segments.
+//! Keeps the correct bytes of blocks whose sectors cannot be rewritten. Garbage collection moves those bytes, and could
+//! otherwise never free their segments.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,12 +10,12 @@ use cairn_api::ids::GroupId;
 use super::heal::{Heal, Owner};
 use crate::disk::{DiskContext, blocks_match};
 
-/// Blocks whose bytes are kept: 16 MiB. The others are fetched again when they are needed.
+/// The limit on blocks that are kept in memory: 16 MiB. Others are fetched again when they are needed.
 const BLOCKS_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(super) struct Unwritable {
-    /// Copies, since the bytes may be part of a large buffer.
+    /// The bytes by disk address. They are copied, since the original may be part of a large buffer.
     blocks: BTreeMap<u64, (Owner, Box<[u8]>)>,
 }
 
@@ -53,7 +53,7 @@ const fn is_repair_of(heal: &Heal, block: u64) -> bool {
 }
 
 impl DiskContext {
-    /// Writes each of them once more, in case the fault has passed.
+    /// Writes each unwritable block again, in case the fault was transient.
     pub(super) fn rewrite_unwritable(&mut self) {
         for (&block, (owner, kept)) in &self.repairs.unwritable.blocks {
             self.repairs.healing.offer(Heal {
@@ -72,7 +72,7 @@ impl DiskContext {
         self.repairs.unwritable.has(block) || self.repairs.healing.paused().any(|heal| is_repair_of(heal, block))
     }
 
-    /// The bytes of a single block whose sector has not taken them so far, for garbage collection to move.
+    /// Takes the correct bytes of a single block that could not be rewritten, for garbage collection to move.
     pub(crate) fn take_unwritable(&mut self, block: u64, crcs: &[u32]) -> Option<Bytes> {
         if crcs.len() != 1 {
             return None;

@@ -17,16 +17,16 @@ use crate::disk::DiskContext;
 use crate::event::IoId;
 use crate::mutation::mutated;
 
-/// See the module.
 pub(crate) struct Anchors {
     chosen: Anchor,
-    /// Places that are to be written, in order.
+    /// The offsets of the anchor locations that are still to be written, in order.
     due: VecDeque<u64>,
     io: Option<IoId>,
 }
 
 impl Anchors {
-    /// The anchor that rules was found, in the place of its generation or only in the other.
+    /// Plans the writes of the anchor that recovery chose. `is_in_place` says whether it was found in the location of
+    /// its own generation.
     pub(crate) fn found(chosen: Anchor, is_in_place: bool) -> Self {
         let own = chosen.offset();
         let others = ANCHOR_OFFSETS.into_iter().filter(|offset| *offset != own);
@@ -38,7 +38,7 @@ impl Anchors {
         }
     }
 
-    /// Writes what is next; true if all is written.
+    /// Starts the next anchor write. Returns `true` once all are durable.
     pub(crate) fn secure(&mut self, context: &mut DiskContext) -> bool {
         if mutated!(context.seeded, AnchorLandsLate) {
             return true;
@@ -51,7 +51,7 @@ impl Anchors {
         self.io.is_none()
     }
 
-    /// A write has ended well. Says whether it was one of these.
+    /// Handles a successful write. Returns whether it was an anchor's.
     pub(crate) fn written(&mut self, io: IoId) -> bool {
         self.io.take_if(|under| *under == io).is_some()
     }

@@ -1,4 +1,5 @@
-//! Where the table and the directory of the last durable checkpoint are, so that they can be scrubbed, and whether another one is owed.
+//! The locations of the last durable checkpoint's table and directory, for scrubbing, and whether another checkpoint is
+//! required.
 
 use cairn_format::anchor::LogBeginning;
 use cairn_format::directory::{Directory, DirectoryChunk};
@@ -7,7 +8,7 @@ use cairn_format::table::Table;
 use super::head::ChunkPlace;
 use crate::log::recovery::LogStart;
 
-/// Where a checkpoint has a start look for the log.
+/// Where a checkpoint tells recovery to look for the log.
 pub(crate) struct LogOrigin {
     begins: LogBeginning,
     /// [`Table::free`] and [`Table::freed`].
@@ -26,7 +27,7 @@ impl LogOrigin {
         }
     }
 
-    /// On a disk with so many segments.
+    /// The starting point for recovery on a disk with `segment_count` segments.
     pub(crate) fn start(&self, segment_count: u32) -> LogStart {
         let segments = |(first, count): &(u32, u32)| *first..first.saturating_add(*count).min(segment_count);
         LogStart {
@@ -39,16 +40,16 @@ impl LogOrigin {
     }
 }
 
-/// What a start would read of the last durable checkpoint.
+/// The chunks of the last durable checkpoint that recovery would read.
 #[derive(Default)]
 pub(crate) struct CheckpointChunks {
-    /// Each with the generation of the checkpoint that wrote it, in ascending order.
+    /// Each chunk with the generation of the checkpoint that wrote it, in ascending order.
     chunks: Vec<(u64, ChunkPlace)>,
     /// `None` before the first checkpoint.
     origin: Option<LogOrigin>,
-    /// One is damaged, and no checkpoint has begun since.
+    /// A chunk or an anchor is corrupt, and no checkpoint has begun since that was found.
     is_damaged: bool,
-    /// The generation of the last durable checkpoint, of the last one that began, and of the one that somebody waits for.
+    /// The generations of the last durable checkpoint, of the last one that began, and of the requested one.
     durable: u64,
     begun: u64,
     awaited: u64,
@@ -59,12 +60,13 @@ impl CheckpointChunks {
         self.durable
     }
 
-    /// A checkpoint must store the state as it is now.
+    /// Requests a checkpoint that begins after this call, so that it stores the current state.
     pub(crate) const fn request(&mut self) {
         self.awaited = self.begun + 1;
     }
 
-    /// A part of the last checkpoint, or an anchor, is corrupt. The next one refers to none of its chunks, and writes both anchors.
+    /// Requests a checkpoint because a chunk of the last one, or an anchor, is corrupt. The new one reuses no chunk,
+    /// and writes both anchors.
     pub(crate) const fn replace(&mut self) {
         self.is_damaged = true;
         self.request();
@@ -87,7 +89,7 @@ impl CheckpointChunks {
         self.begun > self.durable
     }
 
-    /// A checkpoint is durable, or was loaded.
+    /// Records a checkpoint that has become durable, or that recovery has loaded.
     pub(crate) fn set(
         &mut self,
         generation: u64,

@@ -3,13 +3,15 @@
 //! A freed segment is free at once, and only noted here. One at a time is then taken back, and is dead again until the device has
 //! answered. So nothing is written under a discard, checkpoints still list the segment as free, and a slow discard withholds one segment.
 //!
-//! - The first block stays. Without that header, a start would begin the segment's epochs again at 1.
-//! - A start may fall back from a corrupt anchor to the checkpoint before, whose log and pages are in the segments that were freed last. So
-//!   checkpoints write both anchors before they free anything.
-//! - The segments that the log takes next are left alone. They are about to be written, and a start searches them in their order.
-//!   If the log comes near a slow discard all the same, a checkpoint tells starts that it may pass over that segment.
+//! - The first block stays. Without that header, recovery would restart the segment's epochs at 1.
+//! - Recovery may fall back from a corrupt anchor to the previous checkpoint, whose log and pages are in the segments
+//!   that were freed last. So checkpoints write both anchors before they free anything.
+//! - The segments that the log takes next are skipped. They are about to be written, and recovery searches them in
+//!   order. If the log reaches a slow discard all the same, a checkpoint tells recovery that the log may skip that
+//!   segment.
 //!
-//! The notes are not stored. A start takes all free segments that were ever used for due, once it has written both anchors.
+//! The pending discards are not stored. After a restart, all free segments that were ever used are discarded, once both
+//! anchors are written.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -24,25 +26,26 @@ use crate::log::SegmentEpoch;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// The pause after a discard while the disk has clients, as a multiple of what it took. Some devices serve nothing else during one.
+/// The pause after a discard while the disk has clients, as a multiple of the discard's duration. Some devices serve no
+/// other I/O during a discard.
 const PAUSE: u32 = 9;
-/// A discard that takes longer has hung, which says nothing about the next.
+/// A discard that takes longer than this has hung, so its duration does not predict that of the next.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
-/// So many of the segments that the log takes next are left alone, and so many more than writers need stay free.
+/// This many of the segments that the log takes next are not discarded. As many stay free beyond what writers need.
 const NEXT_SEGMENTS: usize = 2;
 
 #[derive(Default)]
 pub(crate) struct DeviceDiscards {
     has_started: bool,
     due: BTreeSet<u32>,
-    /// The segment that was taken back, until it is free again.
+    /// The segment that was withdrawn for a discard, until it is free again.
     taken: Option<u32>,
     in_flight: Option<(IoId, Timestamp)>,
-    /// Whether a checkpoint, and a warning, have told of the one in flight.
+    /// Whether a checkpoint was requested, and a warning logged, for the discard in flight.
     is_recorded: bool,
     is_reported: bool,
-    /// When the next may start on a disk without clients, and on one with them. Which it is shows only after the last has ended, because
-    /// that may have blocked them all.
+    /// When the next discard may start on a disk without clients, and on one with clients. Which applies is known only
+    /// after the last discard has ended, because it may have blocked all clients.
     next_if_idle: Timestamp,
     next_if_busy: Timestamp,
 }
@@ -83,7 +86,7 @@ impl DiskContext {
             self.discards.due.extend(self.log.used_free_segments());
         }
         self.watch_discard();
-        // One that does not read back is quarantined instead of freed.
+        // A withdrawn segment may be quarantined instead of freed, so its role is checked.
         let is_taken: bool = self.discards.taken.is_some_and(|taken| self.segments.is_dead(taken));
         if self.discard_deadline().is_none_or(|next| self.now < next) || is_taken || self.discards.in_flight.is_some() {
             return;
@@ -103,7 +106,7 @@ impl DiskContext {
             let Some(SegmentEpoch { epoch, .. }) = self.log.withdraw(segment, floor) else {
                 continue;
             };
-            // It is freed again with the epoch that it has now.
+            // Freeing increments the epoch, so this returns the segment with its current one.
             let last: SegmentEpoch = SegmentEpoch {
                 segment,
                 epoch: epoch - 1,
@@ -132,7 +135,7 @@ impl DiskContext {
         }
     }
 
-    /// A write has ended. Returns whether it was the discard.
+    /// Handles a completed write. Returns whether it was the discard.
     pub(crate) fn end_discard(&mut self, io: IoId) -> bool {
         let Some((_, since)) = self.discards.in_flight.take_if(|(own, _)| *own == io) else {
             return false;

@@ -3,10 +3,11 @@
 //! A map is discarded when its replica is dropped, or starts again empty. The blocks of its leaves in memory become garbage
 //! at once. Evicted leaves must be read first, in disk order. Until then their blocks count as live, so segments may be freed late, but
 //! never early. The pages stay readable meanwhile, because no checkpoint frees their segments (`maintenance::checkpoint`). Such a
-//! checkpoint stores no block counts, so a start from it recounts live blocks, and has no discarded maps.
+//! checkpoint stores no block counts, so recovery from it recounts live blocks, and has no discarded maps.
 //!
-//! Even the leaves in memory can be too many for one turn. So the large map of a dropped replica is queued, and taken apart in steps
-//! once no checkpoint needs it. Meanwhile no index segment is freed that is older than that.
+//! Even the leaves in memory can be too many for one turn. So the large map of a dropped replica is queued, and
+//! dismantled in steps once no checkpoint needs it. Meanwhile the index segments that existed when it was queued are
+//! not freed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,34 +25,34 @@ use crate::event::DiskFault;
 use crate::map::{BlockMap, Dismantled, Weight};
 use crate::time::Timestamp;
 
-/// Reads of pages under way at once.
+/// The limit on page reads in flight.
 const READS_MAX: usize = 4;
-/// A read that fails, or gives something else, is tried so many times. After that the blocks stay counted until the next start.
+/// A page that is unreadable or corrupt is tried this many times. After that its blocks count as live until a restart.
 const READ_TRIES: u32 = 8;
-/// Freeing the blocks of a leaf in memory takes as long as visiting so many that are evicted.
+/// Freeing the blocks of a leaf in memory takes as long as visiting this many evicted leaves.
 const RESIDENT_COST: usize = 32;
 const STEP_PAUSE: Duration = Duration::from_micros(500);
 
-/// Pages of which it is still to be learned what they name.
+/// Discarded maps whose pages must still be read, to learn which blocks to free.
 #[derive(Default)]
 pub(crate) struct DiscardedMaps {
-    /// Maps that are being taken apart, and the groups of those that the checkpoint in progress still has.
+    /// Maps that are being dismantled, and the groups whose maps the checkpoint in progress still needs.
     queued: VecDeque<(GroupId, BlockMap)>,
     awaited: Vec<GroupId>,
     next: Timestamp,
-    /// The index segments that there were when a map was queued.
+    /// The index segments that existed when a map was queued, and so may contain its pages.
     pinned: BTreeSet<u32>,
     stretches: VecDeque<(Stretch, u32)>,
     reading: BTreeMap<u64, (Stretch, u32)>,
     serial: u64,
-    /// How many of them each segment has.
+    /// How many unread pages each segment contains.
     pages: BTreeMap<u32, usize>,
-    /// A page could not be read, so its blocks stay counted.
+    /// A page could not be read, so its blocks still count as live.
     has_leaked: bool,
 }
 
 impl DiscardedMaps {
-    /// Gives up a map: its blocks are garbage, and its leaves take no memory.
+    /// Discards a map: its blocks become garbage, and its leaves stop counting against the memory limit.
     pub(crate) fn discard(&mut self, segments: &mut Segments, pager: &mut Pager, group: GroupId, map: &mut BlockMap) {
         let garbage = map.take_garbage().into_iter();
         garbage.chain(map.data()).for_each(|run| segments.gone(run));
@@ -67,7 +68,7 @@ impl DiscardedMaps {
         self.stretches.extend(stretches.into_iter().map(|stretch| (stretch, 0)));
     }
 
-    /// Whether all that is counted as alive is.
+    /// Whether the live counts are exact, because they include no block of a discarded map.
     pub(crate) fn is_settled(&self) -> bool {
         self.is_empty() && !self.has_leaked
     }
@@ -87,7 +88,7 @@ impl DiscardedMaps {
         self.queued.push_back((group, map));
     }
 
-    /// The checkpoint that kept these maps has ended.
+    /// Queues the discarded maps that a checkpoint has kept, after that checkpoint has ended.
     pub(crate) fn take_over(&mut self, segments: &Segments, mut retired: RetiredMaps) {
         for group in std::mem::take(&mut self.awaited) {
             if let Some(map) = retired.take(group) {
@@ -100,20 +101,20 @@ impl DiscardedMaps {
         (!self.queued.is_empty()).then_some(self.next)
     }
 
-    /// A page will not be read any more.
+    /// Counts off one page of a segment that need not be read any more.
     fn done(&mut self, segment: u32) {
         let left: Option<usize> = self.pages.remove(&segment).filter(|pages| *pages > 1);
         self.pages.extend(left.map(|pages| (segment, pages - 1)));
     }
 
-    /// Whether blocks stay counted although nothing is left to do.
+    /// Whether blocks of unreadable pages still count as live, although no work is left.
     pub(crate) fn has_only_leaks(&self) -> bool {
         self.has_leaked && self.is_empty()
     }
 }
 
 impl DiskContext {
-    /// A map is given up.
+    /// Discards a map and frees its blocks.
     pub(crate) fn discard_map(&mut self, group: GroupId, mut map: BlockMap) {
         self.discarded
             .discard(&mut self.segments, &mut self.pager, group, &mut map);
@@ -135,7 +136,7 @@ impl DiskContext {
         }
     }
 
-    /// Takes the next leaves out of the first queued map.
+    /// Frees a bounded number of leaves of the first queued map.
     fn dismantle(&mut self) {
         let Some((group, map)) = self.discarded.queued.front_mut() else {
             return;
@@ -169,7 +170,7 @@ impl DiskContext {
         self.checkpoint_needs.request_if(self.discarded.is_empty());
     }
 
-    /// Reads what is next.
+    /// Continues dismantling discarded maps, and starts reads of their pages.
     pub(crate) fn read_discarded(&mut self) {
         if self.discarded.is_empty() {
             return;
@@ -187,7 +188,7 @@ impl DiskContext {
         }
     }
 
-    /// Pages of a map that was given up have come from the disk.
+    /// Handles a completed read of pages of a discarded map, and frees the blocks that they refer to.
     pub(crate) fn discarded_read(&mut self, serial: u64, result: Result<Bytes, DiskFault>) {
         let Some((mut stretch, tried)) = self.discarded.reading.remove(&serial) else {
             return;
@@ -214,7 +215,8 @@ impl DiskContext {
             let disk = self.config.disk;
             tracing::warn!(%disk, pages = lost, "pages of a discarded block map cannot be read: their blocks are freed by the next restart");
         }
-        // One with counts spares the next start the recount. If pages are lost, one without makes it recount.
+        // A checkpoint with block counts spares the next recovery a recount. If pages were lost, it has none, and
+        // forces one.
         self.checkpoint_needs.request_if(self.discarded.is_empty());
     }
 }

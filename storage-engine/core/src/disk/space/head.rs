@@ -1,4 +1,4 @@
-//! An append head beside the log: where the next chunk of a cold or index segment goes.
+//! An append point outside the log: where the next chunk of a cold or index segment is written.
 
 use bytes::Bytes;
 use cairn_format::segment::HeadKind;
@@ -6,10 +6,10 @@ use cairn_format::segment::HeadKind;
 use super::segments::{Role, Segments};
 use crate::log::{LogWriter, SegmentEpoch};
 
-/// A chunk on the disk.
+/// The location of a chunk on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct ChunkPlace {
-    /// The disk's block that it starts at.
+    /// The chunk's first disk block.
     pub(crate) block: u64,
     pub(crate) blocks: u32,
 }
@@ -17,15 +17,15 @@ pub(crate) struct ChunkPlace {
 /// Where the next chunk goes.
 #[derive(Debug)]
 pub(crate) struct AppendPlace {
-    /// The disk's block that it starts at.
+    /// The chunk's first disk block.
     pub(crate) block: u64,
-    /// The epoch of its segment.
+    /// The epoch of the chunk's segment.
     pub(crate) epoch: u64,
-    /// The header of the segment, where the chunk is its first: it goes in front of it, in the same write.
+    /// The segment's header, if this is its first chunk. It precedes the chunk in the same write.
     pub(crate) header: Option<Bytes>,
 }
 
-/// Where the head stands.
+/// The open segment of a head, and the write position in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Open {
     segment: u32,
@@ -33,7 +33,7 @@ struct Open {
     next_block: u64,
 }
 
-/// An append head.
+/// Appends chunks to cold or index segments, and takes a free segment when one is full.
 #[derive(Debug)]
 pub(crate) struct Head {
     kind: HeadKind,
@@ -45,7 +45,7 @@ impl Head {
         Self { kind, open: None }
     }
 
-    /// Goes on behind what recovery knows to be used.
+    /// Resumes appending at `next_block`, the first block that recovery knows to be unused.
     pub(crate) fn go_on_in(&mut self, segment: u32, epoch: u64, next_block: u64) {
         self.open = Some(Open {
             segment,
@@ -54,31 +54,31 @@ impl Head {
         });
     }
 
-    /// Leaves the rest of its segment unused.
+    /// Closes the open segment, and leaves the rest of it unused.
     pub(crate) const fn close(&mut self) {
         self.open = None;
     }
 
-    /// The segment that it writes to.
+    /// The open segment.
     pub(crate) fn segment(&self) -> Option<u32> {
         self.open.map(|open| open.segment)
     }
 
-    /// Blocks that are left in the segment that it writes to.
+    /// The free blocks in the open segment.
     pub(crate) fn left(&self, segments: &Segments) -> u64 {
         self.open.map_or(0, |open| {
             segments.blocks_of(open.segment).end.saturating_sub(open.next_block)
         })
     }
 
-    /// What was placed last ends here: it was shorter than it might have been.
+    /// Returns the unused end of the last allocation, because its chunk ends at `next_block`.
     pub(crate) fn give_back(&mut self, next_block: u64) {
         if let Some(open) = &mut self.open {
             open.next_block = next_block;
         }
     }
 
-    /// A place for so many blocks; `None` if that needs a segment, and no more than `floor` are free.
+    /// Allocates `blocks` blocks. `None` if that needs a new segment, and no more than `floor` are free.
     pub(crate) fn place(
         &mut self,
         blocks: u32,

@@ -31,26 +31,27 @@ use crate::config::CoreConfig;
 use crate::disk::{DiskContext, Room};
 use crate::time::Timestamp;
 
-/// What the maps may take for each block of capacity at no charge: enough for data that was written block by block.
+/// The bytes of block maps that each block of capacity includes at no charge: enough for data written block by block.
 const ALLOWANCE_BYTES: u64 = 21;
-/// Each further byte of the maps is charged so many times: four for index segments that are a quarter full, and one for its next copy.
+/// Each byte of the maps beyond the allowance is charged this many times: four for index segments that are a quarter
+/// full, and one for its next copy.
 pub(crate) const INDEX_CHARGE: u64 = 5;
-/// A replica that its quorum needs may exceed the capacity by this part, as a divisor: half of what that leaves for garbage.
+/// A replica that its quorum needs may exceed the capacity by this fraction (1/n): half of the space left for garbage.
 const OVERDRAFT_PART: u64 = 32;
-/// The burst pool takes at most this part, as a divisor, of the segments that neither live data nor the reserve needs.
+/// The burst pool takes at most this fraction (1/n) of the segments that neither live data nor the reserve needs.
 const POOL_PART: usize = 3;
-/// The headroom of a volume that writes alone: this part of the capacity, as a divisor, and at most so many blocks (1 GiB).
+/// The headroom of a disk's only writing volume: this fraction (1/n) of the capacity, and at most 1 GiB.
 const HEADROOM_PART: u64 = 32;
 const HEADROOM_BLOCKS_MAX: u64 = 1 << 18;
-/// The headroom of each of many that write (4 MiB).
+/// The headroom of each volume when many write (4 MiB).
 const SHARED_HEADROOM_BLOCKS: u64 = 4 * ENTRY_BLOCKS_MAX as u64;
 
-/// How what a state transfer is charged differs from what its map has.
+/// The difference between the capacity that a state transfer is charged and the blocks that its map has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Booking {
-    /// Charged, and not received yet.
+    /// Blocks that are charged, but not received yet.
     pub(crate) reserved_blocks: u64,
-    /// Live, and not charged.
+    /// Blocks that are live, but not charged.
     pub(crate) surplus_blocks: u64,
 }
 
@@ -63,21 +64,21 @@ pub(crate) struct Ledger {
     allowance_bytes: u64,
     reserve: usize,
     needed: usize,
-    /// It follows the live data, within its range.
+    /// The low-water mark of free segments. It follows the amount of live data, within `low_range`.
     low: usize,
     low_range: (usize, usize),
-    /// By so many segments the reserve may grow at the pool's expense.
+    /// By how many segments the reserve may grow at the expense of the burst pool.
     spare: usize,
     /// Free segments that the checkpoint in progress, or else the next one, may take.
     checkpoint: usize,
-    /// The same for one that begins a segment.
+    /// The free segments that a checkpoint would take if it could not use the open index segment.
     checkpoint_max: usize,
     /// By how many segments the reserve has grown for checkpoints.
     extra: usize,
-    /// Of each state transfer, and their sum.
+    /// The booking of each state transfer, and the sum of all.
     transfers: BTreeMap<GroupId, Booking>,
     booked: Booking,
-    /// When a deleted snapshot was last merged a step further.
+    /// When the last step of merging a deleted snapshot ran.
     merged: Option<Timestamp>,
     writers: Writers,
     waiters: Waiters,
@@ -113,7 +114,7 @@ impl Ledger {
         LOG_SEGMENTS_MIN + self.checkpoint
     }
 
-    /// The free segments that payload must leave.
+    /// The free segments that writes with payload must leave.
     pub(crate) const fn reserve(&self) -> usize {
         self.reserve + self.extra
     }
@@ -189,7 +190,7 @@ impl Ledger {
 }
 
 impl DiskContext {
-    /// The disk has another geometry. All reservations stay.
+    /// Recomputes the limits after the disk was expanded. All reservations stay.
     pub(crate) fn renew_limits(&mut self) {
         let (new, ledger): (Ledger, &mut Ledger) = (Ledger::new(&self.config), &mut self.ledger);
         (ledger.capacity_blocks, ledger.margin_blocks) = (new.capacity_blocks, new.margin_blocks);
@@ -215,7 +216,8 @@ impl DiskContext {
             .saturating_sub(usize::try_from(filled).unwrap_or(usize::MAX).saturating_add(HEADS))
     }
 
-    /// Sets `segments` aside for the checkpoint in progress, or else the next one. One that begins a segment would take `segments_max`.
+    /// Reserves `segments` for the checkpoint in progress, or else the next one. It would take `segments_max` if it
+    /// could not use the open index segment.
     pub(crate) fn fund_checkpoint(&mut self, segments: usize, segments_max: usize) {
         let ledger: &mut Ledger = &mut self.ledger;
         (ledger.checkpoint, ledger.checkpoint_max) = (segments, segments_max);
@@ -227,7 +229,8 @@ impl DiskContext {
         );
     }
 
-    /// Whether the log, any checkpoint and garbage collection have their free segments, so that a dead one need not become free.
+    /// Whether enough segments are free for the log, any checkpoint and garbage collection, so that the disk can do
+    /// without one.
     pub(crate) fn can_spare_segment(&self) -> bool {
         self.log.free_segments_count() > LOG_SEGMENTS_MIN + self.ledger.checkpoint_max
     }
@@ -239,7 +242,7 @@ impl DiskContext {
         self.segments.without_life_count() + self.segments.dead_count() - open
     }
 
-    /// Those, and the free ones.
+    /// The number of segments that are free, or will be without garbage collection.
     pub(crate) fn available_segments(&self) -> usize {
         self.log.free_segments_count() + self.dying_segments()
     }
@@ -254,23 +257,24 @@ impl DiskContext {
         self.ledger.waiters.first_blocks() > self.log.free_blocks().saturating_sub(self.ledger.margin_blocks)
     }
 
-    /// The blocks that something refers to. The segments count displaced ones too (`map::patch`).
+    /// The blocks that a map or an entry refers to. Unlike the segments' counts, this excludes displaced blocks
+    /// (`map::patch`).
     pub(crate) const fn live_blocks(&self) -> u64 {
         self.segments.live_blocks() - self.pager.index().displaced_blocks as u64
     }
 
-    /// What counts against the disk's capacity.
+    /// The blocks that count against the disk's capacity.
     const fn held_blocks(&self) -> u64 {
         self.live_blocks() + self.charged_blocks() + self.ledger.booked.reserved_blocks
             - self.ledger.booked.surplus_blocks
     }
 
-    /// The maps' part of that.
+    /// The blocks of capacity that the maps are charged.
     pub(super) const fn charged_blocks(&self) -> u64 {
         self.ledger.charge(self.pager.index().bytes())
     }
 
-    /// By how many blocks that rises if the maps grow by so many bytes.
+    /// How many more blocks the maps would be charged if they grew by `bytes`.
     pub(crate) const fn charge_for(&self, bytes: u64) -> u64 {
         self.ledger.charge(self.pager.index().bytes() + bytes) - self.charged_blocks()
     }
@@ -285,7 +289,8 @@ impl DiskContext {
         (self.ledger.limit_blocks(may_overdraw) + reserved).saturating_sub(self.held_blocks())
     }
 
-    /// Whether what the disk stores, with the surplus of transfers, exceeds its capacity, or its overdraft too.
+    /// Whether the stored blocks, including the surplus of transfers, exceed the capacity, plus the overdraft if
+    /// `may_overdraw`.
     pub(crate) fn is_beyond_capacity(&self, may_overdraw: bool) -> bool {
         self.live_blocks() + self.charged_blocks() > self.ledger.limit_blocks(may_overdraw)
     }
@@ -299,7 +304,8 @@ impl DiskContext {
                 .is_some_and(|at| self.now.since(at) <= self.config.timing.tick)
     }
 
-    /// What the disk can still take. The meta group may take half of the reserve: deleting a volume to make space needs it.
+    /// The disk's free space. The meta group may use half of the reserve, because deleting a volume to free space needs
+    /// it.
     pub(crate) fn room(&self, is_meta: bool) -> Room {
         Room {
             free_blocks: if is_meta {
@@ -314,15 +320,16 @@ impl DiskContext {
         }
     }
 
-    /// Whether recovery points have to give way: the share of a volume that writes alone would be less than its headroom, or the present
-    /// shares are so small that writes will soon wait.
+    /// Whether the disk is so full that recovery points must be dropped: a single writer's share would be less than its
+    /// headroom, or the current shares are so small that writes will soon wait.
     pub(crate) fn is_about_to_fill(&self) -> bool {
         let (headroom, shares): (u64, u64) = (self.ledger.headroom_blocks(), self.ledger.writers.shares());
         let needed: u64 = (2 * headroom).max(shares * headroom.min(SHARED_HEADROOM_BLOCKS));
         self.room(false).room_blocks < needed + self.ledger.margin_blocks
     }
 
-    /// What the leader of a volume may count on: its demand if it is its turn, or else a share of what no waiter needs.
+    /// The space that a volume's leader may use: its waiting demand if that is granted, plus a share of what no waiter
+    /// needs.
     pub(crate) fn credit(&self, group: GroupId) -> Room {
         let Ledger {
             writers,

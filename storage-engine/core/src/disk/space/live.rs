@@ -1,12 +1,13 @@
-//! A validity bitmap, with one bit for each block of the disk: it spares garbage collection the page of each block that it looks at.
+//! A validity bitmap with one bit for each disk block. It spares garbage collection a page read for each block that it
+//! examines.
 //!
 //! It is kept only while the maps exceed their memory, and is not stored. It starts empty. From then on a block's bit is set when its
 //! segment begins to count it, and cleared when that ends. Older blocks are learned from the leaves that collection has to read: it
 //! *surveys* all leaves of that number, and sets the bits of their blocks. So collection reads a leaf once for this, and not once for each
 //! of its 512 blocks.
 //!
-//! - *A set bit means that the block is counted.* So a map has it, or it is displaced (`map::patch`), or it is of a discarded map.
-//! - *In a surveyed number, a clear bit means garbage.* Slots move between leaves, but keep their addresses.
+//! - *A set bit means that the block counts as live.* It is in a map, displaced (`map::patch`), or in a discarded map.
+//! - *For a surveyed leaf number, a clear bit means garbage.* Slots move between leaves, but keep their addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +20,9 @@ const WORD_BITS: u64 = u64::BITS as u64;
 #[derive(Debug)]
 pub(crate) struct LiveBlocks {
     words: Vec<u64>,
-    /// For each group, one bit for each number of a leaf.
+    /// For each group, a bitmap of the leaf numbers whose blocks are all recorded in `words`.
     surveyed: BTreeMap<GroupId, BTreeMap<u64, u64>>,
-    /// Groups that have had another map. A set bit may be of that one.
+    /// Groups that have discarded a map. A set bit may belong to that old map.
     discarded: BTreeSet<GroupId>,
 }
 
@@ -34,7 +35,7 @@ const fn mask_of(bit: u64) -> u64 {
 }
 
 impl LiveBlocks {
-    /// The memory for a disk of so many blocks.
+    /// The size of the bitmap for a disk of `blocks` blocks.
     pub(crate) const fn bytes_for(blocks: u64) -> usize {
         (word_of(blocks) + 1) * size_of::<u64>()
     }
@@ -61,13 +62,13 @@ impl LiveBlocks {
             .for_each(|block| self.words[word_of(block)] &= !mask_of(block));
     }
 
-    /// The group's map is discarded.
+    /// Records that the group's map was discarded.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.surveyed.remove(&group);
         self.discarded.insert(group);
     }
 
-    /// No block of a discarded map is counted any more.
+    /// Records that no block of a discarded map counts as live any more.
     pub(crate) fn settle(&mut self) {
         self.discarded.clear();
     }
@@ -80,7 +81,7 @@ impl LiveBlocks {
         word.is_some_and(|word| word & mask_of(number) != 0)
     }
 
-    /// Surveys the leaves of an address, unless that was done or one of them is evicted.
+    /// Sets the bits of all blocks in the leaves that cover `lba`, unless that was done or one of them is evicted.
     pub(crate) fn survey(&mut self, group: GroupId, map: &BlockMap, lba: u64) {
         let number: u64 = lba / LEAF_SLOTS;
         if !self.is_surveyed(group, number) && map.visit_data(number, |block| self.set(DiskRun::new(block, 1))) {
@@ -93,7 +94,8 @@ impl LiveBlocks {
         }
     }
 
-    /// Whether a block that was written for this address counts as live because of the group's present map, if that is known.
+    /// Whether the group's current map keeps `block`, which was written for `lba`, live; `None` if the bitmap cannot
+    /// tell.
     pub(crate) fn is_counted(&self, group: GroupId, lba: u64, block: u64) -> Option<bool> {
         if self.words.get(word_of(block))? & mask_of(block) != 0 {
             (!self.discarded.contains(&group)).then_some(true)

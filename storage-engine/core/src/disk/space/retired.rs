@@ -6,7 +6,7 @@ use cairn_api::ids::GroupId;
 
 use crate::map::BlockMap;
 
-/// By default no checkpoint is in progress, and nothing is kept.
+/// Discarded maps that the checkpoint in progress still needs. The default keeps none.
 #[derive(Default)]
 pub(crate) struct RetiredMaps {
     is_keeping: bool,
@@ -14,7 +14,7 @@ pub(crate) struct RetiredMaps {
 }
 
 impl RetiredMaps {
-    /// A checkpoint begins.
+    /// Starts keeping discarded maps, because a checkpoint begins.
     pub(crate) const fn begin(&mut self) {
         self.is_keeping = true;
     }
@@ -31,7 +31,7 @@ impl RetiredMaps {
         self.maps.remove(&group)
     }
 
-    /// Whether the group's present replica, if it has one, has another map than the checkpoint.
+    /// Whether the group has discarded the map that the checkpoint is writing.
     pub(crate) fn has(&self, group: GroupId) -> bool {
         self.maps.contains_key(&group)
     }

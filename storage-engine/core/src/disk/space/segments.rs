@@ -20,35 +20,37 @@ use crate::event::IoId;
 use crate::log::SegmentEpoch;
 use crate::map::DiskRun;
 
-/// The score of a former segment of the log is multiplied by this. Its headers and a database's WAL have died early, so waiting gains
-/// little, and its other blocks have yet to reach their zones.
+/// A former log segment's score as a victim is multiplied by this. Its frame headers and any database WAL became
+/// garbage early, so waiting gains little, and its other blocks are not sorted into address zones yet.
 const LOG_VICTIM_WEIGHT: u64 = 4;
-/// Deaths are counted in periods, in each of which this part of the disk's blocks dies, as a divisor.
+/// Blocks that become garbage are counted in periods. A period ends when this fraction (1/n) of the disk has become
+/// garbage.
 const PERIOD_PART: u64 = 256;
-/// A segment is draining if it has lost this part of its live blocks within two periods: about three times what uniform writes take.
+/// A segment is draining if it has lost this fraction (1/n) of its live blocks within two periods: about three times
+/// the rate under uniform writes.
 const DRAINED_PART: u32 = 32;
 
 /// What a segment is used for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Role {
-    /// Nothing: the log's writer may take it.
+    /// Unused. The log writer may take it.
     Free,
-    /// The log is in it.
+    /// Part of the log.
     Log,
-    /// The log was in it; live blocks may be left.
+    /// A former log segment, which may still have live blocks.
     Data,
-    /// Blocks that collection has moved.
+    /// Contains blocks that garbage collection has moved.
     Cold,
-    /// Pages and tables of checkpoints.
+    /// Contains pages and tables of checkpoints.
     Index,
-    /// Nothing any more, once all that was begun up to this operation has ended.
+    /// Unused, and free once all I/O up to this id has completed.
     Dead(IoId),
-    /// Nothing, because the drive does not keep writes there (`disk::repair::clear`).
+    /// Unused, because writes to it do not read back (`disk::repair::clear`).
     Quarantined,
 }
 
 impl Role {
-    /// Whether it is in use, and not by the log.
+    /// Whether the segment is in use, and is not part of the log.
     pub(crate) const fn is_filled(self) -> bool {
         matches!(self, Self::Data | Self::Cold | Self::Index)
     }
@@ -59,9 +61,9 @@ struct Segment {
     role: Role,
     epoch: u64,
     live_blocks: u32,
-    /// The log's sequence when it was filled: how old it is. 0 if it has no header.
+    /// The log's frame sequence when the segment was filled, which gives its age. 0 if it has no header.
     filled: u64,
-    /// The last period in which blocks died here, and how many did in that and in the one before.
+    /// The last period in which blocks became garbage here, and how many did in that period and the one before.
     period: u64,
     deaths: [u32; 2],
 }
@@ -89,29 +91,29 @@ impl Segment {
     }
 }
 
-/// All segments of a disk.
+/// The usage table of all segments of a disk.
 #[derive(Debug)]
 pub(crate) struct Segments {
     geometry: Geometry,
     segments: Vec<Segment>,
     live_blocks: u64,
-    /// The present period, and the blocks that have died in it.
+    /// The current period, and how many blocks have become garbage in it.
     period: u64,
     deaths: u64,
-    /// Which are filled and hold nothing alive, and which are dead: asked for in every turn, on disks of any size.
+    /// The filled segments without live blocks, and the dead ones. They are indexed because every turn asks for them.
     without_life: BTreeSet<u32>,
     dead: BTreeSet<u32>,
     quarantined: BTreeSet<u32>,
-    /// Those in which garbage collection has last met the unreadable last copy of a block.
+    /// Segments in which garbage collection last met an unreadable block that has no other copy.
     pinned: BTreeSet<u32>,
-    /// How many have the roles `Data`, `Cold` and `Index`.
+    /// How many segments have the roles `Data`, `Cold` and `Index`.
     filled: [u32; 3],
-    /// Which blocks are counted, as far as that is known.
+    /// The bitmap of live blocks, while one is kept.
     live: Option<LiveBlocks>,
 }
 
 impl Segments {
-    /// Segments of which nothing is used.
+    /// A table in which all segments are free.
     pub(crate) fn new(geometry: Geometry) -> Self {
         Self {
             geometry,
@@ -128,7 +130,8 @@ impl Segments {
         }
     }
 
-    /// The disk has more segments. They count as used until a checkpoint frees them, since a start looks for the log only in free ones.
+    /// Adds the segments of an expanded disk. They count as used until a checkpoint frees them, since recovery looks
+    /// for the log only in segments that a checkpoint lists as free.
     pub(crate) fn grow(&mut self, geometry: Geometry) {
         let added: Range<u32> = self.count()..geometry.segment_count;
         self.geometry = geometry;
@@ -159,7 +162,7 @@ impl Segments {
         self.segments.iter().map(|known| known.live_blocks).collect()
     }
 
-    /// What a start would learn from the headers of the segments that are neither free nor in the log.
+    /// What recovery would learn from the headers of the segments that are neither free nor in the log.
     pub(crate) fn uses(&self) -> Vec<Option<SegmentUse>> {
         let of = |known: &Segment| {
             let head: HeadKind = match known.role {
@@ -182,7 +185,7 @@ impl Segments {
         self.live_blocks
     }
 
-    /// A segment is used for this from now on, under its epoch.
+    /// Assigns a role and an epoch to a segment. `sequence` is the log's current frame sequence.
     pub(crate) fn use_for(&mut self, used: SegmentEpoch, role: Role, sequence: u64) {
         self.set_role(used.segment, role);
         self.change(used.segment, |known| {
@@ -199,12 +202,12 @@ impl Segments {
         self.change(segment, |known| known.role = role);
     }
 
-    /// How many have the roles `Data`, `Cold` and `Index`.
+    /// How many segments have the roles `Data`, `Cold` and `Index`.
     pub(super) const fn filled_counts(&self) -> [u32; 3] {
         self.filled
     }
 
-    /// Changes a segment, and the counts with it.
+    /// Applies `change` to a segment, and updates the set of segments without live blocks.
     fn change(&mut self, segment: u32, change: impl FnOnce(&mut Segment)) {
         let known = &mut self.segments[segment as usize];
         let before: bool = known.is_without_life();
@@ -216,14 +219,14 @@ impl Segments {
         }
     }
 
-    /// The log is no longer in these segments.
+    /// Turns segments that were truncated from the log into data segments.
     pub(crate) fn cut_off(&mut self, segments: &[SegmentEpoch], sequence: u64) {
         for used in segments {
             self.use_for(*used, Role::Data, sequence);
         }
     }
 
-    /// Segments of a role, in order.
+    /// The segments whose role satisfies `wanted`, in ascending order.
     pub(crate) fn of_role(&self, wanted: impl Fn(Role) -> bool) -> impl Iterator<Item = u32> {
         (0..)
             .zip(&self.segments)
@@ -250,24 +253,24 @@ impl Segments {
         best
     }
 
-    /// Whether its blocks die much faster than those of the average segment.
+    /// Whether the segment's blocks become garbage much faster than those of the average segment.
     pub(crate) fn is_draining(&self, segment: u32) -> bool {
         let known: &Segment = &self.segments[segment as usize];
         let [now, before]: [u32; 2] = known.deaths_in(self.period);
         now.saturating_add(before) > known.live_blocks / DRAINED_PART
     }
 
-    /// Those that hold blocks that may be alive and are not written any more, but hold none that is.
+    /// The data and cold segments that have no live block.
     pub(crate) fn without_life(&self) -> Vec<u32> {
         self.without_life.iter().copied().collect()
     }
 
-    /// How many those are.
+    /// The number of data and cold segments that have no live block.
     pub(crate) fn without_life_count(&self) -> usize {
         self.without_life.len()
     }
 
-    /// Nothing durable names the segment any more.
+    /// Marks a segment dead, because nothing durable refers to it. `last_begun` is the id of the latest I/O.
     pub(crate) fn died(&mut self, segment: u32, last_begun: IoId) {
         self.set_role(segment, Role::Dead(last_begun));
         self.dead.insert(segment);
@@ -279,7 +282,7 @@ impl Segments {
         self.dead().filter(|segment| is_quiet(self.role(*segment))).collect()
     }
 
-    /// Frees a dead segment that nobody uses any more. Returns the epoch under which it may be begun anew.
+    /// Frees a dead segment that has no I/O in flight. Returns the epoch of its next use.
     pub(crate) fn free(&mut self, segment: u32) -> SegmentEpoch {
         self.set_role(segment, Role::Free);
         self.dead.remove(&segment);
@@ -287,7 +290,7 @@ impl Segments {
         SegmentEpoch { segment, epoch }
     }
 
-    /// A dead segment is not going to be freed.
+    /// Withholds a dead segment from reuse, because it has bad sectors.
     pub(crate) fn quarantine(&mut self, segment: u32) {
         self.set_role(segment, Role::Quarantined);
         self.forget_header(segment);
@@ -295,13 +298,13 @@ impl Segments {
         self.quarantined.insert(segment);
     }
 
-    /// The next checkpoint frees a quarantined segment after all.
+    /// Lets the next checkpoint free a quarantined segment.
     pub(crate) fn end_quarantine(&mut self, segment: u32) {
         self.set_role(segment, Role::Data);
         self.quarantined.remove(&segment);
     }
 
-    /// Whether an unreadable last copy of a block keeps the segment from being collected.
+    /// Records whether an unreadable block without another copy keeps the segment from being collected.
     pub(crate) fn set_pinned(&mut self, segment: u32, is_pinned: bool) {
         if is_pinned {
             self.pinned.insert(segment);
@@ -310,7 +313,7 @@ impl Segments {
         }
     }
 
-    /// The blocks of garbage in such segments.
+    /// The garbage blocks in segments that unreadable blocks keep from being collected.
     pub(super) fn pinned_blocks(&self) -> u64 {
         let live = self.pinned.iter().map(|segment| u64::from(self.live_in(*segment)));
         live.filter(|live| *live > 0)
@@ -318,7 +321,7 @@ impl Segments {
             .sum()
     }
 
-    /// Its header is overwritten.
+    /// Records that the segment's header is overwritten with zeros.
     pub(crate) fn forget_header(&mut self, segment: u32) {
         self.change(segment, |known| known.filled = 0);
     }
@@ -339,7 +342,7 @@ impl Segments {
         self.dead.contains(&segment)
     }
 
-    /// How many are dead and not free yet.
+    /// How many segments are dead and not free yet.
     pub(crate) fn dead_count(&self) -> usize {
         self.dead.len()
     }
@@ -348,12 +351,12 @@ impl Segments {
         self.dead.iter().copied()
     }
 
-    /// The disk's blocks of a segment.
+    /// The range of disk blocks that a segment covers.
     pub(crate) fn blocks_of(&self, segment: u32) -> Range<u64> {
         self.geometry.segment_offset(segment) / BLOCK_BYTES..self.geometry.segment_end(segment) / BLOCK_BYTES
     }
 
-    /// Blocks that lie together are alive from now on.
+    /// Counts a run of blocks as live.
     pub(crate) fn born(&mut self, run: DiskRun) {
         let DiskRun { block, count } = run;
         let segment = self.segment_of(block);
@@ -364,7 +367,7 @@ impl Segments {
         self.live.iter_mut().for_each(|live| live.set(run));
     }
 
-    /// Blocks that lie together are garbage from now on.
+    /// Counts a run of live blocks as garbage.
     pub(crate) fn gone(&mut self, run: DiskRun) {
         let segment: u32 = self.uncount(run);
         let known: &mut Segment = &mut self.segments[segment as usize];
@@ -376,16 +379,16 @@ impl Segments {
         }
     }
 
-    /// Garbage collection has moved blocks, which is no death.
+    /// Accounts for blocks that garbage collection has moved. That does not count towards a segment's rate of garbage.
     pub(crate) fn moved(&mut self, from: DiskRun, to: u64) {
         self.uncount(from);
         self.born(DiskRun::new(to, from.count));
     }
 
-    /// Returns their segment.
+    /// Subtracts a run from the live counts, and returns its segment.
     ///
     /// # Panics
-    /// If more die than were alive: a block would be used again while something names it.
+    /// If the segment has fewer live blocks than the run: a block could be reused while a map refers to it.
     fn uncount(&mut self, run: DiskRun) -> u32 {
         let DiskRun { block, count } = run;
         let segment = self.segment_of(block);
@@ -419,7 +422,7 @@ impl Segments {
         self.live.as_mut()
     }
 
-    /// Settles the bitmap of live blocks, and creates it first if there is none.
+    /// Creates the bitmap of live blocks if there is none, and records that no discarded map is counted.
     pub(crate) fn settle_bitmap(&mut self, disk_blocks: u64) {
         self.live.get_or_insert_with(|| LiveBlocks::new(disk_blocks)).settle();
     }

@@ -1,7 +1,7 @@
-//! What waits for the capacity of a disk on which the bin has data.
+//! Tracks demands for capacity on disks that have data in the recycle bin.
 //!
-//! The core does not know what is in the bin. Its engine says which disks have some of it, and collects what has found no capacity on
-//! those since it last asked. So the bin gives way to a real demand, and never to an estimate.
+//! The core does not know what is in the bin. Its engine says which disks have such data, and polls for the demands
+//! that found no capacity on them. So the bin is purged for a real demand, and never for an estimate.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,6 @@ use crate::disk::DiskContext;
 use crate::event::{Shortages, Waiter};
 use crate::time::Timestamp;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct BinWaiters {
     /// The disks with data in the bin: the time of the last deletion, and when it was learned.
@@ -24,7 +23,8 @@ impl BinWaiters {
         self.disks.is_empty()
     }
 
-    /// Notes that a group needs so many blocks of capacity on a disk. Returns when the bin last grew there, if it has data there.
+    /// Records that a group needs `blocks` of capacity on a disk. Returns when the recycle bin last grew on that disk;
+    /// `None` if it has no data there.
     pub(crate) fn note(&mut self, disk: DiskId, group: GroupId, waiter: Waiter, blocks: u64) -> Option<Timestamp> {
         let (_, grown): (u64, Timestamp) = *self.disks.get(&disk)?;
         let most: &mut u64 = self.blocks.entry((disk, group, waiter)).or_default();

@@ -7,10 +7,10 @@ use crate::disk::DiskContext;
 use crate::event::{Report, SpaceStatus};
 use crate::time::Timestamp;
 
-/// How often it is told at most.
+/// The minimum interval between two reports.
 const TOLD_EVERY: Duration = Duration::from_secs(1);
 
-/// Tells what the space is used for, now and then.
+/// Reports the disk's space usage periodically, if it has changed.
 #[derive(Debug, Default)]
 pub(crate) struct Teller {
     next: Timestamp,

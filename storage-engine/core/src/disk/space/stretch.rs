@@ -13,12 +13,12 @@ use cairn_format::table::PagePlace;
 
 use crate::map::{BlockMap, DiskRun};
 
-/// Pages that lie so close together are read with one read.
+/// Pages with a gap of at most this length between them are fetched with one read.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 /// The longest read of pages.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
-/// An evicted leaf, apart from its map.
+/// The stored form of an evicted leaf, detached from its map.
 #[derive(Clone, Debug)]
 pub(crate) struct PagedLeaf {
     pub(crate) key: LeafKey,
@@ -27,7 +27,7 @@ pub(crate) struct PagedLeaf {
 }
 
 impl PagedLeaf {
-    /// All of a group's map.
+    /// All evicted leaves of a group's map.
     pub(crate) fn all_of(group: GroupId, map: &BlockMap) -> impl Iterator<Item = Self> {
         map.evicted_leaves().map(move |(leaf, stored)| Self {
             key: leaf.page_key(group),
@@ -36,7 +36,7 @@ impl PagedLeaf {
         })
     }
 
-    /// All blocks that count as live because of it, the displaced ones too. `page` is its page.
+    /// All blocks that count as live because of this leaf, including displaced ones. `page` is the leaf's page.
     pub(crate) fn counted<'a>(&'a self, page: &'a LeafPage) -> impl Iterator<Item = DiskRun> {
         let named = self.patch.runs(page).into_iter().filter_map(|run| match run.slots {
             PageSlots::Data { block, crcs } => Some(DiskRun::new(block, crcs.len() as u64)),
@@ -46,7 +46,7 @@ impl PagedLeaf {
     }
 }
 
-/// Leaves whose pages are read at once.
+/// One coalesced read, and the leaves whose pages it covers.
 #[derive(Debug)]
 pub(crate) struct Stretch {
     pub(crate) offset: u64,
@@ -54,11 +54,11 @@ pub(crate) struct Stretch {
     pub(crate) leaves: Vec<PagedLeaf>,
 }
 
-/// Why a page is not what it should be.
+/// Why a page that was read is invalid.
 pub(crate) enum Flaw {
-    /// It cannot be decoded.
+    /// The page cannot be decoded.
     Format(FormatError),
-    /// It is another one.
+    /// The page is valid, but not the expected one.
     Foreign(&'static str),
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn bytes_of(page: &PagePlace) -> Range<u64> {
     start..end.next_multiple_of(BLOCK_BYTES)
 }
 
-/// The reads for these pages.
+/// Coalesces the pages of these leaves into reads, in disk order.
 #[allow(clippy::cast_possible_truncation, reason = "bounded by READ_BYTES_MAX")]
 pub(crate) fn plan(mut leaves: Vec<PagedLeaf>) -> VecDeque<Stretch> {
     leaves.sort_unstable_by_key(|leaf| (leaf.page.block, leaf.page.at));
@@ -95,7 +95,7 @@ pub(crate) fn plan(mut leaves: Vec<PagedLeaf>) -> VecDeque<Stretch> {
 }
 
 impl Stretch {
-    /// The page of one of the leaves, out of what was read.
+    /// Decodes and verifies one leaf's page from the bytes of this read.
     #[allow(clippy::cast_possible_truncation, reason = "places within a read of 1 MiB")]
     pub(crate) fn page(&self, leaf: &PagedLeaf, bytes: &Bytes) -> Result<LeafPage, Flaw> {
         let offset = leaf.page.block * BLOCK_BYTES + u64::from(leaf.page.at);

@@ -14,11 +14,11 @@ use crate::time::Timestamp;
 /// A demand lapses unless it is repeated within this time: twice the longest pause between a gateway's retries.
 pub(crate) const DEMAND_LAPSES: Duration = Duration::from_secs(1);
 
-/// What a leader waits for. The default is nothing.
+/// The free space that a leader waits for. The default is no demand.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Demand {
     pub(crate) blocks: u32,
-    /// Higher ones are served first.
+    /// Demands with a higher rank are served first.
     pub(crate) rank: u64,
 }
 

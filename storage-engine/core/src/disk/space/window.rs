@@ -1,7 +1,8 @@
-//! The lengths at which a checkpoint truncates the log. Half of such a length stays.
+//! The lengths at which a checkpoint truncates the log. Truncation keeps half of such a length.
 //!
-//! A start reads the whole log, except for the payload of long frames, so it should be short. But a follower that finds what it lacks
-//! in the log is spared a state transfer. So the log has a *usual* length, and may be longer while a follower lacks its older part.
+//! Recovery reads the whole log, except for the payload of long frames, so the log should be short. But a follower that
+//! finds its missing entries in the log is spared a state transfer. So the log has a *usual* length, and may be longer
+//! while a follower lacks its older part.
 
 use cairn_format::frame::FRAME_HEADER_BYTES_MAX;
 use cairn_format::superblock::Geometry;
@@ -9,13 +10,13 @@ use cairn_format::superblock::Geometry;
 use crate::disk::DiskContext;
 use crate::log::recovery::LONG_FRAME_BYTES;
 
-/// What a start should have to read of the log.
+/// The target for how much of the log recovery has to read.
 const START_BYTES: u64 = 768 << 20;
 const SEGMENTS_MIN: u32 = 4;
 const SEGMENTS_MAX: u32 = 256;
 
 impl DiskContext {
-    /// Unless it is set, a thirty-second of the disk.
+    /// The log's maximum length in segments: the configured one, or else 1/32 of the disk.
     pub(crate) fn window_segments_max(&self) -> usize {
         let set: Option<u32> = self.config.limits.space.window_segments_max;
         set.unwrap_or((self.config.geometry.segment_count / 32).clamp(SEGMENTS_MIN, SEGMENTS_MAX))
@@ -31,7 +32,7 @@ impl DiskContext {
     }
 }
 
-/// The segments of such frames that a start can afford to read.
+/// How many segments of frames of `frame_bytes` recovery can read within its target.
 fn affordable(geometry: &Geometry, frame_bytes: u64) -> u32 {
     let log_bytes: u64 = match frame_bytes {
         LONG_FRAME_BYTES.. => frame_bytes * (START_BYTES / FRAME_HEADER_BYTES_MAX as u64),

@@ -8,15 +8,15 @@ use cairn_format::entry::ENTRY_BLOCKS_MAX;
 
 use crate::time::Timestamp;
 
-/// A group that wrote so lately counts as one that writes.
+/// A group counts as a writer for this long after its last write.
 const WRITES_WITHIN: Duration = Duration::from_secs(1);
 
-/// Counts lose this part with each tick, as a divisor, so they cover about 0.4 s.
+/// The byte counts decay by this fraction (1/n) with each tick, so they cover about 0.4 s.
 const DECAY_PART: u64 = 8;
 
 /// Writes of at least this length are taken for parts of a sequential stream.
 const LONG_BYTES: u64 = 64 << 10;
-/// With less than this in the counts, about 2.5 MiB/s, they are a trickle.
+/// Long writes count as a stream only above this decayed byte count, which is about 2.5 MiB/s.
 const STREAM_BYTES_MIN: u64 = 1 << 20;
 
 /// What a group has written lately.
@@ -24,24 +24,24 @@ const STREAM_BYTES_MIN: u64 = 1 << 20;
 struct Activity {
     at: Timestamp,
     bytes: u64,
-    /// A bit for each recent tick in which it wrote.
+    /// A bit for each recent tick in which the group wrote.
     ticks: u16,
 }
 
-/// Groups that write to a disk: each has a share of its room.
+/// The groups that write to a disk. Each gets a share of its free space.
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
     latest: BTreeMap<GroupId, Activity>,
-    /// Of all together, at the last tick.
+    /// The decayed byte count of all groups, at the last tick.
     bytes: u64,
-    /// Of all together, in long writes and in short ones.
+    /// The decayed byte counts of all groups, for long writes and for short ones.
     long_bytes: u64,
     short_bytes: u64,
     long_at: Timestamp,
 }
 
 impl Writers {
-    /// Payload of a group goes to the disk.
+    /// Records that a group writes `bytes` of payload to the disk.
     pub(crate) fn wrote(&mut self, group: GroupId, bytes: u64, now: Timestamp) {
         let own: &mut Activity = self.latest.entry(group).or_default();
         (own.at, own.bytes, own.ticks) = (now, own.bytes + bytes, own.ticks | 1);
@@ -52,7 +52,6 @@ impl Writers {
         }
     }
 
-    /// Time passes.
     pub(crate) fn tick(&mut self, now: Timestamp) {
         self.short_bytes -= self.short_bytes.div_ceil(DECAY_PART);
         self.long_bytes -= self.long_bytes / DECAY_PART;
@@ -67,7 +66,7 @@ impl Writers {
         });
     }
 
-    /// What all write together, with ticks of this length.
+    /// The write throughput of all groups together. `tick` is the length of a tick.
     pub(crate) fn bytes_per_s(&self, tick: Duration) -> u64 {
         u64::try_from(u128::from(self.bytes / DECAY_PART) * 1_000_000 / tick.as_micros().max(1)).unwrap_or(u64::MAX)
     }
@@ -93,13 +92,15 @@ impl Writers {
             .any(|(_, own)| own.ticks.count_ones() >= TICKS_MIN && own.bytes < BYTES_MAX)
     }
 
-    /// Shares to be made: one for each that writes, and one for whoever begins to before the others hear of it.
+    /// Into how many shares free space is divided: one for each writer, and one for a group that starts writing before
+    /// the others learn of it.
     pub(crate) fn shares(&self) -> u64 {
         self.latest.len().max(1) as u64 + 1
     }
 
-    /// A group's share of these free blocks. One that writes alone has at least the longest entry, if that is free: collection rests when it
-    /// is ([`crate::capacity::needed_segments`]), so on a small disk the write would wait in vain for twice as much.
+    /// One group's share of `blocks` free blocks. A sole writer gets at least the longest entry, if that much is free.
+    /// Garbage collection stops at that point ([`crate::capacity::needed_segments`]), so on a small disk the write
+    /// would wait in vain for twice as much.
     pub(crate) fn share_of_free(&self, blocks: u64) -> u64 {
         let alone: u64 = if self.latest.len() > 1 {
             0

@@ -1,8 +1,9 @@
-//! The last phase: searches the disk for proof that the first missing frame was acknowledged.
+//! The last phase of log recovery: searches the disk for proof that the first missing frame was acknowledged.
 //!
-//! The search ends at a segment to which the log never came. A free segment keeps the frames of its last use, so on a disk that was
-//! filled once every free segment has some. Those from before the log's beginning, under an intact header, say no more than cold data
-//! there would, and do not prolong the search. Otherwise a start would read all free space, and fail for any bad sector in it.
+//! The search ends at a segment that the log never reached. A free segment keeps the frames of its last use, so on a
+//! disk that was filled once every free segment has some. Frames from before the log's beginning, under an intact
+//! segment header, prove nothing and do not prolong the search. Otherwise recovery would read all free space, and fail
+//! on any bad sector in it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,18 +19,18 @@ use crate::event::ReadRange;
 use crate::log::LogTail;
 use crate::mutation::mutated;
 
-/// A torn frame is believed to be of an opening at most so many after the last one that is known for sure: so many
-/// openings may have come to nothing one after the other. Beyond it the number itself is damaged.
+/// A torn frame's incarnation is believed if it is at most this far above the highest known one, since that many
+/// openings of the log may have failed in a row. A higher number is itself corrupt.
 const INCARNATIONS_TORN_MAX: u64 = 1 << 20;
 
-/// A stretch of one segment to be searched, in bytes from the start of the disk.
+/// A range of one segment to search, in bytes from the start of the disk.
 struct Stretch {
     segment: u32,
     from: u64,
     to: u64,
-    /// Before this place a long read has failed: go block by block around what cannot be read.
+    /// Up to this offset a long read has failed, so blocks are read singly to get around the unreadable ones.
     careful_to: u64,
-    /// The length of the next read, if a frame header there is known to be so long.
+    /// The length of the frame header at `from`, if that is known; otherwise 0.
     header_bytes: u64,
 }
 
@@ -44,7 +45,7 @@ impl Stretch {
         }
     }
 
-    /// The next read.
+    /// The next range to read; `None` at the end of the stretch.
     fn next_piece(&self) -> Option<ReadRange> {
         let wanted = match (self.from < self.careful_to, self.header_bytes) {
             (true, 0) => BLOCK_BYTES,
@@ -57,7 +58,8 @@ impl Stretch {
         Some(ReadRange { offset, length })
     }
 
-    /// The next read has failed. Gives the place that cannot be read, if the read was of no more than was needed there.
+    /// Handles a failed read. Returns the unreadable offset if the read was minimal; a long read is retried block by
+    /// block.
     fn failed(&mut self) -> Option<u64> {
         let place = self.from;
         self.header_bytes = 0;
@@ -76,19 +78,19 @@ pub(super) struct Evidence {
     /// The segment that the first missing frame was, or would have been, in.
     segment: u32,
     stretch: Option<Stretch>,
-    /// Segments to be searched after this stretch, while frames are found.
+    /// The segments to search after the current stretch, for as long as frames are found.
     candidates: VecDeque<u32>,
-    /// Whether the stretch decides if the next candidate is searched, and has found a frame.
+    /// Whether the search may end if the current stretch has no frame, and whether it has had one.
     is_last_if_empty: bool,
     has_found: bool,
-    /// The log was being written beyond its end when it stopped.
+    /// A later frame was found beyond the log's end, so writes were in flight at the crash.
     was_writing: bool,
     epochs_seen: BTreeMap<u32, u64>,
 }
 
-/// What a piece of a stretch says.
+/// The result of searching the bytes of one read.
 enum SearchResult {
-    /// Go on at this offset, with a frame header of so many bytes (0: not known).
+    /// Continue at `offset`, where a frame header of `header_bytes` starts (0 if unknown).
     GoOn {
         offset: u64,
         header_bytes: u64,
@@ -152,9 +154,10 @@ impl Evidence {
                 return ScanStep::Read { range, then };
             }
             if self.is_last_if_empty && !self.has_found {
-                // The log never came here. If the segment was used for something else, the writer may have passed it over before the last
-                // checkpoint freed it, and gone on in one whose header is lost. If it was freed by that checkpoint, the writer may also have
-                // gone on in the first that was free before, whose header's write was lost.
+                // The log never reached this segment. If it was used for something else, the writer may have skipped it
+                // before the last checkpoint freed it, and continued in a segment whose header is lost. If that
+                // checkpoint freed it, the writer may also have continued in the first segment that was free before,
+                // whose header write was lost.
                 let has_header = |segment: &u32| context.headers.all().contains_key(segment);
                 let was_used: bool = self
                     .stretch
@@ -223,7 +226,7 @@ impl Evidence {
         outcome
     }
 
-    /// Searches a piece that starts at `stretch.from`, block by block.
+    /// Searches `bytes`, which were read at `stretch.from`, for frames, block by block.
     fn search(&mut self, context: &Context<'_>, stretch: &Stretch, bytes: &Bytes) -> SearchResult {
         let block_size = BLOCK_SIZE as usize;
         for place in (0..bytes.len()).step_by(block_size) {
@@ -248,7 +251,7 @@ impl Evidence {
                     if let Some(evidence) = self.saw(stretch.segment, offset, &frame)
                         && !mutated!(context.seeded, DamageTakenForTorn)
                     {
-                        // Without its header a segment's frames are all that is left to speak for it.
+                        // If the segment's header is lost, only its frames show that the log was there.
                         let has_header = context.headers.has(stretch.segment, frame.info.segment_epoch);
                         let row = if has_header {
                             Row::LostByFrame
@@ -269,7 +272,8 @@ impl Evidence {
         }
     }
 
-    /// A valid frame of this disk stands beyond the end of the log.
+    /// Records a valid frame of this disk beyond the log's end. Returns a description if it proves the missing frame
+    /// durable.
     fn saw(&mut self, segment: u32, offset: u64, frame: &Frame) -> Option<String> {
         let (sequence, info) = (self.trail.at.sequence, &frame.info);
         let is_past = info.incarnation < self.trail.at.incarnation;
@@ -288,8 +292,8 @@ impl Evidence {
         })
     }
 
-    /// The beginning of a torn frame stands beyond the end of the log. It must not be of the opening that comes next:
-    /// writes that are torn in their turn could complete it.
+    /// Records the incarnation of a torn frame beyond the log's end. The next opening must use a higher one, or its own
+    /// torn writes could complete that frame.
     fn saw_torn(&mut self, context: &Context<'_>, first_block: &[u8]) {
         let known = self.trail.incarnation_max;
         if let Some((disk, incarnation)) = frame::claims_of(first_block)
@@ -304,7 +308,7 @@ impl Evidence {
     fn lost(&mut self, row: Row, evidence: &str) -> LogOutcome {
         let sequence = self.trail.at.sequence;
         if let Some(Unreadable { offset, words }) = self.trail.unreadable.take() {
-            // It may all be there.
+            // No data need be lost: the unreadable blocks may contain the missing frame.
             self.trail.rows.insert(Row::UnreadableVouched);
             return LogOutcome::Unreadable {
                 offset,
@@ -327,7 +331,7 @@ impl Evidence {
         }
     }
 
-    /// Notes the rows by which the log ends here.
+    /// Records the rows of the decision table that explain the end of the log.
     fn note_decision(&mut self) {
         let rows = &mut self.trail.rows;
         match self.end {

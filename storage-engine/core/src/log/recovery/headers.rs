@@ -1,4 +1,4 @@
-//! The first phase: every segment's header, and which segment continues the log at which point.
+//! The first phase of log recovery: reads the segment headers, which say at which frame each segment continues the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,35 +13,35 @@ use crate::log::FreeSegments;
 
 /// Bytes to read of each segment.
 pub(super) const READ_BYTES: u32 = BLOCK_SIZE;
-/// Headers read at once: enough for any disk's queue, little enough for its memory.
+/// The limit on header reads in flight: enough to fill any disk's queue, with little memory.
 const IN_FLIGHT_MAX: usize = 32;
 
 /// A segment whose header cannot be read.
 pub(super) struct UnreadableHeader {
     pub(super) segment: u32,
-    /// The words of the disk's error.
+    /// The text of the disk's error.
     pub(super) words: String,
 }
 
 /// A point between two frames of the log.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct LogPoint {
-    /// The sequence of the one behind it.
+    /// The sequence of the frame after this point.
     sequence: u64,
-    /// The chain value of the one before it.
+    /// The chain checksum of the frame before this point.
     chain_before: u64,
 }
 
 pub(super) struct Headers {
     count: u32,
-    /// Those that were free at the last checkpoint; `None` where there was none, and all were.
+    /// The segments that were free at the last checkpoint; `None` if there is no checkpoint, so that all were.
     free: Option<BTreeSet<u32>>,
-    /// The segments whose headers are read, and how many of them were asked for and have come.
+    /// The segments whose headers are needed, how many of those reads have started, and how many have completed.
     wanted: Vec<u32>,
     asked: usize,
     answered: usize,
     valid: BTreeMap<u32, SegmentHeader>,
-    /// The first that cannot be read.
+    /// The first header that could not be read.
     unreadable: Option<UnreadableHeader>,
     /// Segments by the point at which they continue the log.
     continuing: BTreeMap<LogPoint, Vec<u32>>,
@@ -66,7 +66,7 @@ impl Headers {
         }
     }
 
-    /// The next segment whose header to read now.
+    /// The next segment whose header to read; `None` if none is left, or too many reads are in flight.
     pub(super) fn next_wanted(&mut self) -> Option<u32> {
         if self.asked == self.wanted.len() || self.asked - self.answered == IN_FLIGHT_MAX {
             return None;
@@ -79,7 +79,7 @@ impl Headers {
         self.answered == self.wanted.len()
     }
 
-    /// Takes what was read of a segment's header. What is no header of this disk's segment is no error: it may be of
+    /// Records the result of reading a segment's header. An invalid or foreign header is no error: it may date from
     /// before the disk was formatted.
     pub(super) fn take(
         &mut self,
@@ -117,8 +117,8 @@ impl Headers {
         }
     }
 
-    /// The segment that continues the log at this point. Of several the one of the latest opening: an earlier one had
-    /// not reached the disk when the next went on without it.
+    /// The segment that continues the log at this point. If several do, the latest incarnation wins: an earlier one's
+    /// header had not reached the disk when the next opening continued without it.
     pub(super) fn continuing(&self, sequence: u64, chain_before: u64, path: &[u32]) -> Option<SegmentHeader> {
         self.continuing
             .get(&LogPoint { sequence, chain_before })?
@@ -129,7 +129,7 @@ impl Headers {
             .copied()
     }
 
-    /// A header outside `path` that vouches for the frame `sequence`.
+    /// The header of a segment outside `path` that proves that the frame `sequence` was durable.
     pub(super) fn vouching(&self, sequence: u64, path: &[u32]) -> Option<SegmentHeader> {
         self.valid
             .values()
@@ -138,17 +138,17 @@ impl Headers {
             .copied()
     }
 
-    /// Whether the header of a segment is there, and of this epoch.
+    /// Whether a segment has a valid header with this epoch.
     pub(super) fn has(&self, segment: u32, epoch: u64) -> bool {
         self.valid.get(&segment).is_some_and(|header| header.epoch == epoch)
     }
 
-    /// The latest opening of the log that any header speaks of.
+    /// The highest incarnation of the log in any segment header.
     pub(super) fn incarnation_max(&self) -> u64 {
         self.valid.values().map(|header| header.incarnation).max().unwrap_or(0)
     }
 
-    /// The headers of this disk's segments, where they are whole.
+    /// The valid headers of this disk's segments.
     pub(super) const fn all(&self) -> &BTreeMap<u32, SegmentHeader> {
         &self.valid
     }
@@ -163,8 +163,8 @@ impl Headers {
         self.outside(path).in_order().collect()
     }
 
-    /// The segments outside `path` that may be written. `epochs_seen` are of frames found in segments whose header is
-    /// lost.
+    /// The segments outside `path` that may be written. `epochs_seen` has the epochs of frames found in segments whose
+    /// headers are lost.
     pub(super) fn free(&self, path: &[u32], epochs_seen: &BTreeMap<u32, u64>) -> FreeSegments {
         let mut free = self.outside(path);
         free.raise_epochs(epochs_seen);

@@ -19,7 +19,7 @@
 //!
 //! | at frame `n` | found elsewhere | decision |
 //! |---|---|---|
-//! | a valid frame, right disk, place, epoch, sequence and chain | - | it stands; go on |
+//! | a valid frame, right disk, place, epoch, sequence and chain | - | accept it and continue |
 //! | anything, valid frame or not | a segment header that continues at `n` with the right chain, of the same or a later opening of the log | the segment ended here; go on there |
 //! | nothing of ours | nothing | clean end |
 //! | bad checksum, cut short, or payload that nobody vouches for and that does not match | nothing, or valid frames beyond `n` that vouch only for frames before `n` | torn tail: cut at `n` |
@@ -86,13 +86,13 @@ use crate::event::{DiskFault, GroupSpec, IoId, ReadRange};
 pub use crate::event::{Row, Rows};
 use crate::mutation::Seeded;
 
-/// The longest read of recovery in bytes.
+/// The maximum length of a read during recovery, in bytes.
 pub const READ_BYTES_MAX: u32 = 1 << 20;
 
-/// A read that recovery wants.
+/// A disk read that recovery requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogRead {
-    /// Its name.
+    /// The id of the read.
     pub io: IoId,
     /// Bytes from the start of the disk.
     pub offset: u64,
@@ -100,74 +100,74 @@ pub struct LogRead {
     pub length: u32,
 }
 
-/// A record that stands in the log.
+/// A record that recovery has found in the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RecoveredRecord {
-    /// A Raft entry. Its payload is where it was written.
+    /// A Raft entry. Its payload is not read, and stays where it was written.
     Entry {
-        /// Which, and where.
+        /// The entry's identity and disk location.
         placed: Placed,
-        /// Its encoded header: a slice of its frame's header (4 KiB or little more), which it keeps in memory.
+        /// The encoded entry header. It is a slice that keeps the frame's whole header (about 4 KiB) in memory.
         header: Bytes,
     },
-    /// What a replica must not forget.
+    /// A replica's Raft hard state.
     HardState {
-        /// Its group.
+        /// The Raft group.
         group: GroupId,
         /// The current term.
         term: Term,
-        /// Whom it voted for; 0 for nobody.
+        /// The replica that got the vote in that term; 0 for none.
         vote: ReplicaId,
-        /// The highest index it knew to be committed.
+        /// The highest index that was known to be committed.
         commit: LogIndex,
     },
-    /// The disk holds a replica of this group from here on.
+    /// A replica of a group was created on this disk.
     GroupCreated {
         /// What the group was created with.
         spec: GroupSpec,
-        /// The replica's number.
+        /// The replica's id.
         replica: ReplicaId,
-        /// The index that its log starts behind.
+        /// The index after which the replica's Raft log starts.
         index: LogIndex,
-        /// The term of that index.
+        /// The term of the entry at `index`.
         term: Term,
         /// The sequence of the frame.
         sequence: u64,
     },
-    /// The disk holds no replica of this group from here on.
+    /// The replica of this group was removed from the disk.
     GroupDropped(GroupId),
-    /// A replica began to receive a state.
+    /// A replica began to receive a state transfer.
     StageBegin {
-        /// Its group.
+        /// The Raft group.
         group: GroupId,
-        /// The index of the mark whose state it is.
+        /// The Raft index at which the leader captured the transferred state.
         mark: LogIndex,
-        /// The mark's term.
+        /// The term of the entry at `mark`.
         term: Term,
-        /// Entries up to here were committed, and applied to the map that the replica had.
+        /// Entries up to this index were committed, and applied to the replica's own map.
         have: LogIndex,
     },
-    /// A portion of that state.
+    /// A portion of a state transfer.
     StageBlocks {
-        /// The group.
+        /// The Raft group.
         group: GroupId,
-        /// The portion.
+        /// The block map rows of the portion.
         portion: Portion,
-        /// The disk's block that its data starts at; 0 if it has none.
+        /// The first disk block of the portion's data; 0 if it has none.
         payload_block: u64,
     },
-    /// The state was complete.
+    /// A state transfer was completed.
     StageDone {
-        /// The group.
+        /// The Raft group.
         group: GroupId,
-        /// All of it but the blocks.
+        /// The transferred state, except for its blocks.
         state: VolumeState,
     },
-    /// Collection had copied blocks to another place.
+    /// Garbage collection copied blocks to a new location.
     Moved {
-        /// Their group.
+        /// The Raft group.
         group: GroupId,
-        /// From where to where.
+        /// The old and new locations of the blocks.
         runs: Vec<MovedRun>,
         /// The sequence of the frame.
         sequence: u64,
@@ -177,56 +177,56 @@ pub enum RecoveredRecord {
 /// Where recovery begins to read the log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LogStart {
-    /// The beginning that the last checkpoint names; `None` for the genesis of the log.
+    /// The log's beginning according to the last checkpoint; `None` to read the log from its very first frame.
     pub begins: Option<LogBeginning>,
-    /// The segments that were free at that checkpoint; `None` for all.
+    /// The segments that the last checkpoint lists as free; `None` if all are.
     pub free: Option<BTreeSet<u32>>,
-    /// Those among them that were not free yet while it was written.
+    /// The segments in `free` that became free only after that checkpoint was written.
     pub freed: BTreeSet<u32>,
-    /// That checkpoint vouches for all frames up to this sequence; 0 for none.
+    /// The last checkpoint proves that all frames up to this sequence were durable; 0 for none.
     pub durable_upto: u64,
-    /// Segments that the log cannot be in, so that their headers are not read, by number. It may be shorter than the disk.
+    /// By segment number, whether the log cannot be in it, so that its header is not read. May omit the last segments.
     pub skipped: Vec<bool>,
 }
 
-/// Takes the records in the order in which they were pushed.
+/// Receives the recovered records in the order in which they were pushed.
 pub trait RecoverySink {
-    /// The next record.
+    /// Takes the next record.
     fn record(&mut self, record: RecoveredRecord);
 }
 
-/// What recovery read.
+/// Statistics of a recovery of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LogSummary {
-    /// Frames that stand.
+    /// The number of valid frames.
     pub frames: u64,
-    /// Entries in them.
+    /// The number of Raft entries in the valid frames.
     pub entries: u64,
-    /// Segments they are in.
+    /// The number of segments that the log is in.
     pub segments: u32,
-    /// Bytes read to find out.
+    /// The bytes that recovery has read.
     pub bytes_read: u64,
 }
 
 /// How recovery ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogOutcome {
-    /// Everything stands that was ever durable, and nothing was under way.
+    /// All durable frames are intact, and no write was interrupted.
     Clean {
-        /// Where to go on.
+        /// Where the log continues.
         tail: LogTail,
-        /// What was read.
+        /// Statistics of the recovery.
         summary: LogSummary,
     },
-    /// As [`LogOutcome::Clean`], but writes were under way that did not complete; they are cut off.
+    /// All durable frames are intact. Writes that a crash interrupted are cut off.
     TornTail {
-        /// Where to go on.
+        /// Where the log continues.
         tail: LogTail,
-        /// What was read.
+        /// Statistics of the recovery.
         summary: LogSummary,
         /// The first frame that was cut off.
         sequence: u64,
-        /// What was wrong with it, as a sentence.
+        /// What was wrong with that frame, for a message.
         reason: String,
     },
     /// The disk has lost data that it had acknowledged: nothing on it may be relied on any more.
@@ -235,45 +235,45 @@ pub enum LogOutcome {
         segment: u32,
         /// The first lost frame.
         sequence: u64,
-        /// What proves that it was acknowledged, as a sentence.
+        /// The proof that the frame was acknowledged, for a message.
         evidence: String,
     },
-    /// What decides cannot be read: it may be there, so nothing is decided.
+    /// A block that may contain or vouch for a missing frame is unreadable, so the log's end cannot be determined.
     Unreadable {
-        /// The first place that could not be read, in bytes.
+        /// The byte offset of the first unreadable location.
         offset: u64,
-        /// The words of the disk's error.
+        /// The text of the disk's error.
         words: String,
         /// The first frame that was not found.
         sequence: u64,
-        /// What proves that it was acknowledged, as a sentence; `None` if nothing that could be read does.
+        /// The proof that the frame was acknowledged, for a message; `None` if no readable block proves it.
         evidence: Option<String>,
     },
-    /// The log holds something that this build does not know.
+    /// The log contains a format version or record kind that this build does not know.
     Unsupported {
-        /// Where on the disk, in bytes.
+        /// The byte offset of the unknown structure.
         offset: u64,
-        /// What.
+        /// The decoding error.
         error: FormatError,
     },
     /// The device ends before its last segment.
     DiskTooShort {
-        /// Where the read was, in bytes.
+        /// The byte offset of the short read.
         offset: u64,
-        /// Bytes asked for.
+        /// The bytes that were requested.
         asked: u64,
-        /// Bytes that came.
+        /// The bytes that were returned.
         done: u64,
     },
 }
 
 /// What a step of recovery asks for.
 enum ScanStep {
-    /// The result of this read, for this phase.
+    /// Reads `range`, and passes the result to the phase `then`.
     Read { range: ReadRange, then: ScanPhase },
-    /// Nothing: this phase begins.
+    /// Begins this phase without a read.
     Next(ScanPhase),
-    /// Nothing: recovery is over, by these rows of the table.
+    /// Recovery has ended, as decided by these rows of the decision table.
     End(Box<LogOutcome>, Rows),
 }
 
@@ -295,7 +295,7 @@ enum ScanPhase {
     Evidence(Box<Evidence>),
 }
 
-/// Recovery of one disk's log; see the module. Feed it the results of the reads it asks for.
+/// Recovers one disk's log. The caller performs the reads that it requests, and passes their results back.
 pub struct Recovery {
     disk: DiskId,
     geometry: Geometry,
@@ -308,7 +308,7 @@ pub struct Recovery {
     seeded: Seeded,
 }
 
-/// What every phase knows of the disk.
+/// Read-only inputs that all phases of recovery share.
 struct Context<'a> {
     disk: DiskId,
     geometry: &'a Geometry,
@@ -339,20 +339,20 @@ impl Recovery {
         }
     }
 
-    /// The same with a seeded fault, if there is one.
+    /// Injects a fault for mutation testing, if one is set.
     pub(crate) fn seeded(mut self, seeded: Seeded) -> Self {
         self.seeded = seeded;
         self
     }
 
-    /// The first reads.
+    /// Appends the first reads to `out`.
     pub fn start(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogRead>) {
         while let Some(segment) = self.headers.next_wanted() {
             self.read_header(segment, io_ids, out);
         }
     }
 
-    /// A read has ended. Gives the outcome when there is nothing more to read.
+    /// Handles a completed read. Returns the outcome once nothing is left to read.
     ///
     /// A result for a read that was not asked for is ignored.
     pub fn completed(
@@ -421,7 +421,7 @@ impl Recovery {
         rows
     }
 
-    /// The headers of this disk's segments, where they are whole.
+    /// The valid headers of this disk's segments.
     pub const fn headers(&self) -> &BTreeMap<u32, SegmentHeader> {
         self.headers.all()
     }
@@ -445,7 +445,7 @@ impl Recovery {
         }
     }
 
-    /// Takes steps until one needs a read or ends it all.
+    /// Runs the phases until one needs a read, or recovery ends.
     fn go_on(
         &mut self,
         mut input: Option<Input>,

@@ -8,25 +8,25 @@ use bytes::Bytes;
 use super::LogRead;
 use crate::event::{DiskFault, IoId, ReadRange};
 
-/// A read that fails is tried so many times before it counts as failed.
+/// A read is tried this many times before it counts as failed.
 const READ_TRIES: u32 = 3;
 
 struct Attempt<P> {
     read: LogRead,
     purpose: P,
-    /// How often it was tried before.
+    /// How many earlier attempts have failed.
     tried: u32,
 }
 
-/// A read that is over, for good or not.
+/// A read that has succeeded, or has failed its last attempt.
 pub(crate) struct EndedRead<P> {
     pub(crate) read: LogRead,
-    /// What it was begun with.
+    /// The purpose with which the read was started.
     pub(crate) purpose: P,
     pub(crate) result: Result<Bytes, DiskFault>,
 }
 
-/// The reads under way, each with what it is for.
+/// The reads in flight, each with its purpose.
 pub(crate) struct RetriedReads<P> {
     attempts: BTreeMap<IoId, Attempt<P>>,
 }
@@ -38,12 +38,11 @@ impl<P> RetriedReads<P> {
         }
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.attempts.len()
     }
 
-    /// Forgets them all: what they bring is nobody's.
+    /// Forgets all reads in flight, so that their results are ignored.
     pub(crate) fn clear(&mut self) {
         self.attempts.clear();
     }
@@ -58,7 +57,7 @@ impl<P> RetriedReads<P> {
         self.attempt(range, purpose, 0, io_ids, out);
     }
 
-    /// A read has ended; `None` if it is tried again, or is none of these.
+    /// Handles a completed read. Returns `None` if it is retried, or is unknown.
     pub(crate) fn ended(
         &mut self,
         io: IoId,
@@ -67,7 +66,7 @@ impl<P> RetriedReads<P> {
         out: &mut Vec<LogRead>,
     ) -> Option<EndedRead<P>> {
         let Attempt { read, purpose, tried } = self.attempts.remove(&io)?;
-        // A device that ends too early does so the next time, too.
+        // A short read is not retried, because the device would end too early again.
         if matches!(result, Err(DiskFault::Os(_))) && tried + 1 < READ_TRIES {
             let LogRead { offset, length, .. } = read;
             self.attempt(ReadRange { offset, length }, purpose, tried + 1, io_ids, out);

@@ -1,4 +1,4 @@
-//! The third phase: the payload of the last frames, which nothing vouches for.
+//! The third phase of log recovery: verifies the payload of the last frames, which no later frame proves durable.
 
 use std::collections::VecDeque;
 
@@ -16,9 +16,9 @@ use crate::mutation::{Seeded, mutated};
 pub(super) struct TailCheck {
     trail: Trail,
     end: End,
-    /// The unvouched frame that is being checked.
+    /// The index, among the unvouched frames, of the one that is being verified.
     place: usize,
-    /// What is left to be checked of it.
+    /// The payload blocks of that frame that are not verified yet.
     blocks: VecDeque<ExpectedBlock>,
 }
 
@@ -61,7 +61,7 @@ impl TailCheck {
         ))))
     }
 
-    /// The next blocks, as far as they stand side by side.
+    /// The next read: as many unverified blocks as are contiguous on the disk.
     fn next_piece(&self) -> ReadRange {
         let first = self.blocks.front().map_or(0, |expected| expected.block);
         let side_by_side = self

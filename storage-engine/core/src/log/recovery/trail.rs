@@ -20,33 +20,33 @@ use crate::log::{OpenSegment, Placed};
 /// Where the next frame is expected.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Position {
-    /// The segment and the place in it; `None` before the first segment.
+    /// The segment and the offset in it; `None` before the first segment.
     pub(super) open: Option<OpenSegment>,
     pub(super) sequence: u64,
     pub(super) chain: u64,
-    /// The opening of the log that the frame before belongs to.
+    /// The incarnation of the previous frame.
     pub(super) incarnation: u64,
-    /// How many segments of the path lead here.
+    /// How many segments the log has passed through up to this position.
     pub(super) path_length: usize,
 }
 
-/// A frame that nothing vouches for yet.
+/// A frame that no later frame proves durable yet.
 pub(super) struct Unvouched {
-    /// Where it is.
+    /// The frame's position in the log.
     pub(super) at: Position,
     records: Vec<RecoveredRecord>,
 }
 
-/// A block of payload as it should be on the disk.
+/// A payload block, with the checksum that it must have.
 #[derive(Clone, Copy)]
 pub(super) struct ExpectedBlock {
-    /// The disk's block.
+    /// The block's address on the disk.
     pub(super) block: u64,
     pub(super) crc: u32,
 }
 
 impl Unvouched {
-    /// Every block of its payload, in order.
+    /// Every block of the frame's payload, in order.
     pub(super) fn payload(&self) -> VecDeque<ExpectedBlock> {
         let expected = |(block, crc)| ExpectedBlock { block, crc };
         let mut blocks = VecDeque::new();
@@ -67,12 +67,12 @@ impl Unvouched {
     }
 }
 
-/// A place that the disk cannot read.
+/// A location that the disk cannot read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Unreadable {
     /// In bytes from the start of the disk.
     pub(super) offset: u64,
-    /// The words of the disk's error.
+    /// The text of the disk's error.
     pub(super) words: String,
 }
 
@@ -80,15 +80,15 @@ pub(super) struct Trail {
     pub(super) at: Position,
     /// The segments that hold the log, in order.
     pub(super) path: Vec<u32>,
-    /// The same, as the log's writer and an anchor name them.
+    /// The segments of `path`, in the form that the log writer and an anchor use.
     pub(super) window: Vec<LogBeginning>,
-    /// In the order of their sequences; all after `durable`.
+    /// The frames after `durable`, in sequence order.
     pub(super) unvouched: VecDeque<Unvouched>,
-    /// Every frame up to here is vouched for.
+    /// Every frame up to this sequence is proven durable.
     durable: u64,
-    /// The latest opening of the log seen in any frame, those beyond the end included.
+    /// The highest incarnation seen in any frame, including frames beyond the log's end.
     pub(super) incarnation_max: u64,
-    /// What could not be read, first of all, though the decision needs it.
+    /// The first unreadable location that the decision depends on.
     pub(super) unreadable: Option<Unreadable>,
     pub(super) summary: LogSummary,
     /// The rows of the decision table that were met.
@@ -96,8 +96,8 @@ pub(super) struct Trail {
 }
 
 impl Trail {
-    /// In front of the first frame. What stands before the beginning that an anchor names was durable before the anchor
-    /// was written.
+    /// A scan positioned before the first frame. Frames before the beginning that an anchor names were durable before
+    /// the anchor was written.
     pub(super) fn new(disk: DiskId, start: &LogStart, geometry: &Geometry) -> Self {
         let window: Vec<LogBeginning> = start.begins.into_iter().collect();
         let path: Vec<u32> = window.iter().map(|begins| begins.segment).collect();
@@ -128,7 +128,7 @@ impl Trail {
         }
     }
 
-    /// The log goes on in this segment, whose first frame is at `cursor`.
+    /// Moves the scan into the next segment of the log, whose first frame is at `cursor`.
     pub(super) fn enter(&mut self, header: &SegmentHeader, cursor: u64) {
         assert_eq!(
             (header.first_sequence, header.chain_before),
@@ -153,7 +153,7 @@ impl Trail {
         self.saw(header.incarnation);
     }
 
-    /// The frame at the current position stands, as far as its header goes.
+    /// Accepts the frame at the current position, whose header is valid. Delivers the frames that it proves durable.
     pub(super) fn accept(&mut self, frame: Frame, sink: &mut impl RecoverySink) {
         let at = self.at;
         let length = (u64::from(frame.header_blocks) + u64::from(frame.info.payload_blocks)) * BLOCK_BYTES;
@@ -175,7 +175,7 @@ impl Trail {
         }
     }
 
-    /// Cuts the log in front of the unvouched frame `place`.
+    /// Truncates the log before the unvouched frame at index `place`.
     pub(super) fn cut(&mut self, place: usize) {
         let Some(frame) = self.unvouched.get(place) else { return };
         self.at = frame.at;
@@ -184,7 +184,7 @@ impl Trail {
         self.unvouched.truncate(place);
     }
 
-    /// What is left stands: hands it over.
+    /// Delivers the remaining frames, which have passed verification, to the sink.
     pub(super) fn deliver_all(&mut self, sink: &mut impl RecoverySink) {
         while let Some(frame) = self.unvouched.pop_front() {
             self.rows.insert(Row::WholeUnvouched);
@@ -193,14 +193,14 @@ impl Trail {
         self.summary.segments = u32::try_from(self.path.len()).unwrap_or(u32::MAX);
     }
 
-    /// The log ends so: if the disk cannot read what is there, the decision needs it all the same.
+    /// Records how the log ends. If that location is unreadable, the decision depends on it.
     pub(super) fn ends(&mut self, end: &End) {
         if let End::Unreadable(unreadable) = end {
             self.cannot_read(unreadable);
         }
     }
 
-    /// The decision needs what is here, and the disk cannot read it.
+    /// Records an unreadable location that the decision depends on, unless one is known already.
     pub(super) fn cannot_read(&mut self, unreadable: &Unreadable) {
         self.unreadable.get_or_insert_with(|| unreadable.clone());
     }

@@ -1,4 +1,4 @@
-//! The second phase: frame after frame, until one is missing or bad.
+//! The second phase of log recovery: follows the frames in order, until one is missing or invalid.
 
 use bytes::Bytes;
 use cairn_api::ids::DiskId;
@@ -14,33 +14,33 @@ use super::{Context, Input, LogOutcome, LogStart, READ_BYTES_MAX, RecoverySink, 
 use crate::event::ReadRange;
 use crate::log::OpenSegment;
 
-/// Frames at least so long are not worth reading through: only their headers are.
+/// After a frame of at least this length, only the next header is read, so that the payload is skipped.
 pub(crate) const LONG_FRAME_BYTES: u64 = 256 << 10;
 
-/// What is wrong at the place where the log ends.
+/// What is found at the position where the log ends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum End {
-    /// Nothing of the log: it simply ends here.
+    /// No frame is there.
     Nothing,
-    /// A whole frame that is not the next one, by this row of the table.
+    /// A valid frame that is not the next one, with the row of the decision table that applies.
     NotNext(Row),
-    /// Something of the log, but not whole: which row of the table that is, and a sentence about it.
+    /// An incomplete frame, with the row of the decision table that applies and a description.
     Torn(Row, String),
-    /// The disk cannot read it.
+    /// The position is unreadable.
     Unreadable(Unreadable),
 }
 
 impl End {
-    /// A frame's header that is not whole.
+    /// The log ends at a torn frame header.
     fn torn(reason: impl Into<String>) -> Self {
         Self::Torn(Row::TornHeader, reason.into())
     }
 }
 
-/// What was found at a place.
+/// What was found at the position of the next frame.
 enum FrameLookup {
     Frame(Frame),
-    /// So many bytes from the place on must be read first.
+    /// This many bytes must be read at the position first.
     NotRead(usize),
     End(End),
     Unsupported(FormatError),
@@ -48,7 +48,7 @@ enum FrameLookup {
 
 enum NextPart {
     Frame(Frame),
-    /// The same, against a segment that was given up.
+    /// A frame of a later incarnation than the segment that would continue the log here, which was abandoned.
     LaterFrame(Frame),
     Segment(SegmentHeader),
     Read(ReadRange),
@@ -64,9 +64,9 @@ pub(super) struct Walk {
     buffer: Bytes,
     buffer_offset: u64,
     last_frame_bytes: u64,
-    /// A long read has failed: read only what is needed, to find out what cannot be read.
+    /// A long read has failed, so reads are kept minimal to find the unreadable block.
     is_careful: bool,
-    /// A read of only what was needed has failed.
+    /// The location at which a minimal read has failed.
     failed: Option<Unreadable>,
 }
 
@@ -137,8 +137,8 @@ impl Walk {
         self.trail.accept(frame, sink);
     }
 
-    /// What comes next in the log. A segment that continues here comes before a frame that stands here: the frame is
-    /// then a leftover, unless it belongs to a later opening of the log.
+    /// Finds the next part of the log. A segment that continues the log here takes precedence over a frame at this
+    /// position, which is then stale, unless the frame has a later incarnation.
     fn look(&self, context: &Context<'_>) -> NextPart {
         let at = &self.trail.at;
         let segment = context
@@ -150,7 +150,7 @@ impl Walk {
         };
         match (self.frame_at(context, &open), segment) {
             (FrameLookup::NotRead(needed), _) => self.read(context, &open, needed),
-            // What cannot be read may be a frame of a later opening than that segment.
+            // The unreadable block may be a frame of a later incarnation than that segment.
             (FrameLookup::End(end @ End::Unreadable(_)), _) => NextPart::End(end),
             (FrameLookup::Unsupported(error), _) => NextPart::Unsupported {
                 offset: open.cursor,
@@ -211,7 +211,7 @@ impl Walk {
         }
     }
 
-    /// A valid frame: is it the next one of this log?
+    /// Decides whether a valid frame is the next one of this log.
     fn judge(&self, context: &Context<'_>, open: &OpenSegment, frame: Frame, left: u64) -> FrameLookup {
         let (at, info) = (&self.trail.at, &frame.info);
         if info.disk != context.disk || info.block != open.cursor / BLOCK_BYTES {

@@ -250,7 +250,7 @@ fn an_exhausted_disk_takes_nothing_and_loses_nothing() {
         rig.push_hard_state();
         rig.settle();
     }
-    // Sooner or later there is no more room, but never too little for the log to be opened.
+    // Sooner or later the disk is full, but never too full for the log to be opened.
     for restarts in 0..200 {
         rig.push_hard_state();
         rig.settle();

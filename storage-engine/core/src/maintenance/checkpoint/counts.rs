@@ -1,7 +1,8 @@
-//! The block counts that a checkpoint stores, so that a start need not read its pages.
+//! The block counts that a checkpoint stores, so that recovery need not read its pages.
 //!
-//! They must be exactly the sums over the leaves of T, with their displaced blocks. Too low a count would free a segment with live blocks, and too high a one would
-//! never be corrected. So a checkpoint has none while a discarded map's blocks are still counted, and the next start then recounts.
+//! They must be exactly the sums over the leaves at the checkpoint's moment T, displaced blocks included. Too low a
+//! count would free a segment with live blocks, and too high a count would never be corrected. So a checkpoint has none
+//! while a discarded map's blocks are still counted, and the next recovery then recounts.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use cairn_format::counts::{Counts, SlotCount};
 use crate::disk::DiskContext;
 use crate::group::Group;
 
-/// A volume's slot counts can grow with the square of its snapshots. More than this would make the turn of T too long.
+/// A volume's slot counts can grow with the square of its snapshots. Copying more than this would make the turn in
+/// which a checkpoint begins too long.
 const SLOT_COUNTS_MAX: usize = 1 << 16;
 
 pub(super) fn at_present(context: &DiskContext, groups: &BTreeMap<GroupId, Group>, with_uses: bool) -> Option<Counts> {

@@ -18,13 +18,13 @@ const CHUNK_BLOCKS: u64 = CHUNK_BYTES as u64 / BLOCK_BYTES;
 pub(super) const BODY_BYTES_MAX: usize = CHUNK_BYTES - CHUNK_HEAD_BYTES;
 const BODY_BYTES_MIN: u64 = (BODY_BYTES_MAX - PAGE_BYTES_MAX) as u64;
 
-/// What checkpoints have yet to write.
+/// The space that is reserved for what checkpoints have yet to write.
 pub(super) struct CheckpointReservation {
-    /// What is left of the checkpoint in progress, at most.
+    /// An upper bound on the bytes that the checkpoint in progress has yet to write.
     owed_bytes: u64,
-    /// The last table without its leaves and counts.
+    /// The size of the last checkpoint's table, without its leaves and counts.
     groups_bytes: u64,
-    /// The chunks that the ledger was last told of, unless the head has moved since.
+    /// The number of chunks that the ledger has reserved space for; `None` if the head has moved since.
     funded: Option<u64>,
 }
 
@@ -44,14 +44,15 @@ impl CheckpointReservation {
         }
     }
 
-    /// A checkpoint begins.
+    /// Reserves the worst-case size of a checkpoint that begins.
     pub(super) const fn begin(&mut self, context: &DiskContext) {
         self.owed_bytes = context.pager.index().unwritten_bytes() + self.groups_bytes;
     }
 
-    /// Whether it has the space for so many bytes that it could do without. If so, that is set aside too.
+    /// Reserves `bytes` more for optional content of the checkpoint, if they fit. Returns whether they do.
     pub(super) fn afford(&mut self, context: &DiskContext, head: &Head, bytes: u64) -> bool {
-        // Payload that was admitted already may take all but the reserve, and a segment of that.
+        // Payload that is already admitted may use all free segments outside the reserve, and one segment of the
+        // reserve.
         let free: usize = context
             .log
             .free_segments_count()
@@ -68,13 +69,13 @@ impl CheckpointReservation {
         fits
     }
 
-    /// A chunk with so long a body has its place.
+    /// Deducts a chunk with a body of `bytes`, for which space was allocated.
     pub(super) const fn spend(&mut self, bytes: usize) {
         self.owed_bytes = self.owed_bytes.saturating_sub(bytes as u64);
         self.funded = None;
     }
 
-    /// All pages are written, and only this table is left.
+    /// Reduces the reservation to the size of the table, after all pages are written.
     pub(super) const fn table_begun(&mut self, groups_bytes: usize, other_bytes: usize) {
         self.owed_bytes = (groups_bytes + other_bytes) as u64;
         self.groups_bytes = groups_bytes as u64;
@@ -85,7 +86,7 @@ const fn chunks_for(bytes: u64) -> u64 {
     bytes.div_ceil(BODY_BYTES_MIN) + 1
 }
 
-/// The segments that so many chunks take, after `left_blocks` of the one that is open.
+/// How many new segments `chunks` chunks need, after filling the `left_blocks` of the open one.
 fn segments_for(context: &DiskContext, chunks: u64, left_blocks: u64) -> usize {
     let in_each: u64 = (context.config.geometry.segment_blocks() - 1) / CHUNK_BLOCKS;
     let segments: u64 = chunks

@@ -24,40 +24,40 @@ use cairn_format::page::LeafKey;
 use crate::disk::DiskContext;
 use crate::map::IndexSize;
 
-/// An index segment of whose bytes less than one in so many is used is emptied.
+/// An index segment is emptied if less than this fraction (1/n) of it is in use.
 const SPARSE_PART: u64 = 4;
-/// Leaves of a slice for each leaf that has changed, and for each that a step may visit.
+/// A slice lists this many leaves for each changed leaf, but no more than `SLICE_STEPS_MAX` steps can visit.
 const SLICE_PER_CHANGE: usize = 3;
 const SLICE_STEPS_MAX: usize = 16;
-/// A round takes at most so many checkpoints, however little changes.
+/// A sweep over all leaves takes at most this many checkpoints, however little changes.
 const ROUND_CHECKPOINTS_MAX: usize = 256;
-/// A disk with more segments always has a table of version 3, which spares a start reading their headers: 256 MiB.
+/// A disk with more segments than this always gets a table of version 3, which spares recovery 256 MiB of header reads.
 const HEADERS_MAX: u32 = 1 << 16;
 
 /// Which leaves a checkpoint lists, and where.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Listing {
-    /// All, in a table of version 1 or 2.
+    /// All leaves, in a table of version 1 or 2.
     InTable,
-    /// All, in a new log.
+    /// All leaves, in a new directory log.
     Whole,
-    /// The restated ones, and a slice of so many from this key on.
+    /// The changed leaves, and a slice of this many leaves from this key on.
     Slice(LeafKey, usize),
 }
 
 #[derive(Default)]
 struct IndexSegment {
     listed_in: u64,
-    /// An upper bound on the pages in it that this round has passed or written.
+    /// An upper bound on the bytes of the segment's pages that the current sweep has visited or written.
     seen_bytes: u64,
-    /// What the last round saw, if that was little.
+    /// The bytes of pages that the last sweep found in the segment, if it was sparse.
     sparse_bytes: Option<u64>,
 }
 
-/// See the module. The default is that of a disk without checkpoints.
+/// The state of the directory log and of its index segments. The default is that of a disk without checkpoints.
 #[derive(Default)]
 pub(crate) struct Sweep {
-    /// Of the checkpoint in progress, or else the last one, if it has any.
+    /// The directory of the checkpoint in progress, or else of the last one, if that has a directory.
     pub(crate) directory: Option<Directory>,
     segments: BTreeMap<u32, IndexSegment>,
 }
@@ -69,17 +69,18 @@ impl Sweep {
         known.listed_in = known.listed_in.max(generation);
     }
 
-    /// A segment has pages of so many bytes.
+    /// Adds `bytes` to the pages that the current sweep has seen in a segment.
     pub(crate) fn note_pages(&mut self, segment: u32, bytes: u64) {
         self.segments.entry(segment).or_default().seen_bytes += bytes;
     }
 
-    /// Whether the log refers to a segment, or else the checkpoint's table.
+    /// Whether the directory log refers to a segment or, without a directory, the checkpoint's table does.
     pub(crate) fn uses(&self, segment: u32) -> bool {
         self.segments.contains_key(&segment)
     }
 
-    /// Decides at T. `may_list_removals` is asked whether there is space for so many more entries than leaves.
+    /// Chooses the listing for a checkpoint that begins. `may_list_removals` says whether there is space for that many
+    /// entries beyond one for each leaf.
     pub(super) fn plan(&self, context: &DiskContext, may_list_removals: impl FnOnce(usize) -> bool) -> Listing {
         let (index, changed): (IndexSize, usize) = (context.pager.index(), context.pager.changed_leaves());
         if !context.pager.is_large() && index.patch_slots == 0 && context.segments.count() <= HEADERS_MAX {
@@ -101,7 +102,7 @@ impl Sweep {
         }
     }
 
-    /// A checkpoint of these maps begins.
+    /// Begins a checkpoint. `since` has, for each map, the generation of the first checkpoint that contained it.
     pub(super) fn begin(&mut self, listing: Listing, since: BTreeMap<GroupId, u64>) {
         if let (Listing::Slice(..), Some(directory)) = (listing, &mut self.directory) {
             directory.since = since;
@@ -118,7 +119,7 @@ impl Sweep {
         });
     }
 
-    /// The slice ends before this key, or with `None` ends the round. `head` is the segment that is being filled.
+    /// Advances the sweep to the key `until`, or ends its round with `None`. `head` is the open index segment.
     pub(super) fn advance(&mut self, until: Option<LeafKey>, head: Option<u32>, segment_bytes: u64) {
         if let Some(Directory { next, chunks, .. }) = &mut self.directory {
             next.round += u64::from(until.is_none());
@@ -143,7 +144,7 @@ impl Sweep {
         sparse
     }
 
-    /// Appends a chunk to the log, after [`Self::advance`]. `last` is its last key.
+    /// Appends a chunk to the directory log, after [`Self::advance`]. `last` is the chunk's last key.
     pub(super) fn append(
         &mut self,
         listing: Listing,
@@ -151,7 +152,7 @@ impl Sweep {
         chunk: impl FnOnce(SweepPosition) -> DirectoryChunk,
     ) {
         if let Some(Directory { next, chunks, .. }) = &mut self.directory {
-            // A whole listing is in order, so it can go chunk by chunk. Restated leaves may be anywhere.
+            // A full listing is in key order, so its chunks can be dropped one by one. Changed leaves may have any key.
             chunks.push(chunk(match listing {
                 Listing::Slice(..) => SweepPosition {
                     round: next.round + 1,
@@ -168,7 +169,7 @@ impl Sweep {
         }
     }
 
-    /// The checkpoint `generation` has listed all that it will. Forgets the segments that nothing refers to any more.
+    /// Ends the listing of the checkpoint `generation`, and forgets the segments that nothing refers to any more.
     pub(super) fn end(&mut self, generation: u64) {
         let first: Option<&DirectoryChunk> = self.directory.as_ref().and_then(|directory| directory.chunks.first());
         let oldest: u64 = first.map_or(generation, |chunk| chunk.generation);

@@ -12,7 +12,7 @@ use crate::disk::space::retired::RetiredMaps;
 use crate::group::Group;
 use crate::map::{BlockMap, LeafId};
 
-/// The maps that the disk had at T.
+/// The maps that the disk had when the checkpoint began, including those discarded since.
 pub(super) struct FrozenMaps<'a> {
     pub(super) groups: &'a mut BTreeMap<GroupId, Group>,
     pub(super) retired: &'a mut RetiredMaps,
@@ -24,7 +24,7 @@ impl<'a> FrozenMaps<'a> {
     }
 
     /// # Panics
-    /// If the group was not on the disk at T.
+    /// If the group was not on the disk when the checkpoint began.
     #[expect(clippy::expect_used, reason = "a table without its leaves would lose the volume")]
     pub(super) fn get(&mut self, group: GroupId) -> &mut BlockMap {
         let present: Option<&mut BlockMap> = self.groups.get_mut(&group).map(Group::map_mut);
@@ -35,7 +35,7 @@ impl<'a> FrozenMaps<'a> {
     }
 }
 
-/// The leaf that is next.
+/// The position of the next leaf to visit.
 #[derive(Clone, Copy)]
 pub(super) struct Cursor {
     /// A position among the table's groups.
@@ -49,7 +49,7 @@ impl Cursor {
         leaf: LeafId::FIRST,
     };
 
-    /// At this key, or the first after it.
+    /// A cursor at the leaf `key`, or at the first one after it.
     pub(super) fn at(groups: &[TableGroup], key: LeafKey) -> Self {
         match groups.binary_search_by_key(&key.group, |own| own.group) {
             Ok(group) => Self {
@@ -60,12 +60,13 @@ impl Cursor {
         }
     }
 
-    /// `None` at the end.
+    /// The key of the next leaf; `None` after the last group.
     pub(super) fn key(&self, groups: &[TableGroup]) -> Option<LeafKey> {
         Some(self.leaf.page_key(groups.get(self.group)?.group))
     }
 
-    /// Visits the leaves of T that are on the disk, up to `until`. Each takes one of `budget`. Returns whether that was enough.
+    /// Visits the checkpoint's leaves that have a stored form, up to `until`. Each uses one unit of `budget`. Returns
+    /// whether the walk is complete.
     pub(super) fn visit(
         &mut self,
         (groups, mut maps): (&[TableGroup], FrozenMaps<'_>),

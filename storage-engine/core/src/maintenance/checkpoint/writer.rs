@@ -6,8 +6,8 @@
 //! 4. *Restated* and *Slice* list leaves in the directory. Index segments that nothing refers to are then known to be unused.
 //! 5. *Table* encodes and writes the table, one chunk at a time.
 //! 6. *Anchor* makes it the disk's checkpoint.
-//! 7. *Mirror* writes the anchor to the other location too, if a start would not read all segments' headers. Such a start could not
-//!    notice that the disk had lost the anchor's write, and had reused segments since.
+//! 7. *Mirror* writes the anchor to the other location too, if recovery would not read all segment headers. It could
+//!    then not notice that the disk had lost the anchor's write, and had reused segments since.
 //!
 //! A step is followed by its write, or else by a pause.
 
@@ -37,12 +37,12 @@ use crate::group::Group;
 use crate::map::{BlockMap, LeafId};
 use crate::time::Timestamp;
 
-/// After a step that writes nothing: about as long as it takes.
+/// The pause after a step that writes nothing: about as long as such a step takes.
 const STEP_PAUSE: Duration = Duration::from_micros(250);
 
 type Groups = BTreeMap<GroupId, Group>;
 
-/// Where checkpoints are written.
+/// The index segments, to which checkpoints are written, with their space reservation.
 pub(super) struct Index {
     pub(super) head: Head,
     pub(super) reservation: CheckpointReservation,
@@ -76,40 +76,41 @@ enum Stage {
     Mirror,
 }
 
-/// What is decided at T.
+/// The decisions that are made when a checkpoint begins.
 pub(super) struct Plan {
     pub(super) generation: u64,
     pub(super) begins: LogBeginning,
     pub(super) listing: Listing,
-    /// Whether the last stage is needed: this checkpoint or the one before has a directory, or this one has a state transfer or
-    /// replaces a corrupt one, or what it frees is discarded.
+    /// Whether the anchor is written to both locations. It is if this checkpoint or the previous one has a directory,
+    /// if this one contains a state transfer or replaces a corrupt one, or if the segments that it frees are discarded.
     pub(super) mirrors: bool,
 }
 
 /// A checkpoint in progress.
 pub(super) struct Writer {
     pub(super) plan: Plan,
-    /// Without its leaves, which stay in the maps.
+    /// The table without its leaves, which stay in the maps until they are encoded.
     pub(super) table: Table,
-    /// Segments without live blocks at T, and from the table on also those that only older checkpoints use.
+    /// The segments to free: those without live blocks when the checkpoint began and, from the table stage on, index
+    /// segments that only older checkpoints use.
     pub(super) unused: BTreeSet<u32>,
     /// Pages and bytes written so far.
     pub(super) pages: u64,
     pub(super) bytes: u64,
-    /// No step is taken before then.
+    /// The earliest time for the next step.
     pub(super) next: Timestamp,
-    /// For each segment, whether it was free at T.
+    /// For each segment, whether it was free or dead when the checkpoint began.
     is_free: Vec<bool>,
-    /// Those among them that the log could not take yet.
+    /// The segments in `is_free` that were still dead, so that the log could not take them yet.
     dead: BTreeSet<u32>,
-    /// The leaves that the survey may still add to the slice, and then the key before which that ends.
+    /// How many leaves the survey may still add to the slice, and the key before which the finished slice ends.
     slice_left: usize,
     until: Option<LeafKey>,
     sparse: BTreeSet<u32>,
     entries: Encoder,
-    /// The leaves of T, or with a directory the segments, that are not in the table yet.
+    /// How many leaves, or with a directory how many segments, are not encoded in the table yet.
     unlisted: usize,
-    /// What is encoded of the table and not written.
+    /// The part of the table that is encoded, but not written yet.
     unwritten: BytesMut,
     /// The chunks of the table so far.
     pub(super) chunks: Vec<ChunkPlace>,
@@ -121,7 +122,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// At T, when all maps are frozen.
+    /// Starts writing a checkpoint, after all maps were frozen.
     pub(super) fn new(context: &DiskContext, plan: Plan, table: Table, unused: BTreeSet<u32>) -> Self {
         let mut is_free: Vec<bool> = vec![false; context.segments.count() as usize];
         // A dead segment only waits for its last readers.
@@ -166,7 +167,7 @@ impl Writer {
         };
     }
 
-    /// Goes on until it has to wait.
+    /// Runs the checkpoint's stages until one has to wait.
     pub(super) fn step(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) {
         while self.io.is_none() && context.now >= self.next {
             let (is_done, next): (bool, Stage) = match self.stage {
@@ -189,7 +190,7 @@ impl Writer {
         self.io == Some(io)
     }
 
-    /// Its write is durable. Returns whether that was the last.
+    /// Handles the checkpoint's completed write. Returns whether the checkpoint is durable.
     pub(super) fn written(&mut self, context: &mut DiskContext, groups: &mut Groups) -> bool {
         self.io = None;
         let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);

@@ -17,22 +17,22 @@ use crate::disk::DiskContext;
 use crate::log::LogWrite;
 use crate::time::Timestamp;
 
-/// The factor at the pool's end, and at the beginning of its last part.
+/// The write limit as a multiple of the collection rate: when the burst pool is empty, and when throttling begins.
 const FACTOR_MIN: f64 = 0.25;
 const FACTOR_MAX: f64 = 1.25;
-/// Bytes a second, even if collection gains nothing.
+/// The minimum write limit in bytes per second, which applies even if garbage collection frees nothing.
 const RATE_MIN: f64 = (2 << 20) as f64;
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(500);
 /// Shorter delays add up instead of arming a timer for each frame.
 const DELAY_MIN_NS: u64 = 1_000_000;
-/// Each victim makes the earlier ones count for so much of what they did.
+/// With each collected segment, the weight of earlier ones in the measured rate is multiplied by this.
 const DECAY: f64 = 0.75;
 
 #[derive(Default)]
 pub(super) struct Backpressure {
-    /// Until when the frames so far are paid for.
+    /// The time at which the frames written so far will have used up their rate allowance.
     paid_until: Timestamp,
-    /// The bytes that recent victims have gained, and the seconds of work on them and on the present one.
+    /// The bytes that recent victims have freed, and the seconds spent on them and on the current victim.
     gained: f64,
     seconds: f64,
     working_since: Option<Timestamp>,
@@ -44,7 +44,7 @@ impl Backpressure {
         Timestamp::from_nanos(self.paid_until.as_nanos().saturating_sub(DELAY_MIN_NS))
     }
 
-    /// Says whether collection works on a segment from now on. A pause is no work.
+    /// Records whether garbage collection is working on a segment from `now` on. Its pauses do not count as work.
     pub(super) fn note_work(&mut self, now: Timestamp, is_working: bool) {
         if let Some(since) = self.working_since {
             self.seconds += now.since(since).as_secs_f64();
@@ -52,12 +52,13 @@ impl Backpressure {
         self.working_since = is_working.then_some(now);
     }
 
-    /// A victim has ended, and gained so many bytes.
+    /// Records that collecting a segment has freed `bytes`.
     pub(super) fn note_gain(&mut self, bytes: f64) {
         (self.gained, self.seconds) = ((self.gained + bytes) * DECAY, self.seconds * DECAY);
     }
 
-    /// The limit in bytes a second, with this share left of the pool's last part, and so many bytes gained of the present victim.
+    /// The write limit in bytes per second. `share` is the fraction left of the burst pool's last part, and `gained`
+    /// the bytes that the current victim has freed so far.
     pub(super) fn limit(&self, share: f64, gained: f64) -> f64 {
         let rate: f64 = (self.gained + gained) / self.seconds.max(f64::MIN_POSITIVE);
         (rate * (FACTOR_MIN + (FACTOR_MAX - FACTOR_MIN) * share)).max(RATE_MIN)
@@ -86,7 +87,8 @@ impl Backpressure {
         }
     }
 
-    /// Light writers are charged without being held, so the debt needs a limit of its own.
+    /// Charges written bytes against the rate. The debt is capped, because light writers are charged without being
+    /// delayed.
     fn charge(&mut self, now: Timestamp, bytes: u64, rate: f64) {
         let cost: Duration = Duration::from_secs_f64(bytes as f64 / rate);
         self.paid_until = self.paid_until.max(now).after(cost).min(now.after(QUEUE_TIME_MAX));

@@ -1,4 +1,4 @@
-//! A victim's live blocks that were read, and wait for their zones' heads.
+//! A victim's live blocks that were read, batched by address zone until they are written to a cold segment.
 
 use bytes::Bytes;
 use cairn_api::units::BLOCK_BYTES;
@@ -6,17 +6,17 @@ use cairn_api::units::BLOCK_BYTES;
 use crate::disk::DiskContext;
 use crate::group::Moving;
 
-/// With so many blocks in memory, the largest batch is written whatever its size: 8 MiB with the usual buffers.
+/// With this many blocks in memory, the largest batch is written whatever its size: 8 MiB with the usual buffers.
 pub(super) fn gathered_blocks_max(context: &DiskContext) -> u64 {
     (context.config.limits.receive_bytes_max as u64 / 4 / BLOCK_BYTES).clamp(512, 2048)
 }
 
-/// The blocks of one zone.
+/// The blocks that wait to be written for one address zone.
 #[derive(Default)]
 pub(super) struct Batch {
     items: Vec<(Moving, Bytes)>,
     pub(super) blocks: u64,
-    /// The most that go in one piece: an entry of the meta group cannot be split.
+    /// The length of the longest item. The payload of an entry of the meta group cannot be split.
     pub(super) piece_blocks_max: u64,
 }
 
@@ -32,7 +32,7 @@ impl Batch {
         items.into_iter().for_each(|item| self.push(item));
     }
 
-    /// Takes the first blocks in the order of their addresses: as many as fit, and at least one piece.
+    /// Takes the items with the lowest volume addresses: up to `blocks_max` blocks, but at least one item.
     pub(super) fn take(&mut self, blocks_max: u64) -> Vec<(Moving, Bytes)> {
         let mut items: Vec<(Moving, Bytes)> = std::mem::take(&mut self.items);
         items.sort_by_key(|(moving, _)| (moving.group, moving.lba));
@@ -46,13 +46,13 @@ impl Batch {
         items
     }
 
-    /// Takes back what found no place.
+    /// Returns items to the batch, because there was no space to write them.
     pub(super) fn put_back(&mut self, items: Vec<(Moving, Bytes)>) {
         items.into_iter().for_each(|item| self.push(item));
     }
 }
 
-/// By zone.
+/// The batches, indexed by address zone.
 #[derive(Default)]
 pub(super) struct Batches {
     pub(super) zones: Vec<Batch>,

@@ -1,4 +1,4 @@
-//! A chunk of moved blocks: its write to a cold head, and then the change of the maps.
+//! A chunk of blocks that garbage collection moves: it is written to a cold segment, and then the maps are updated.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -20,14 +20,14 @@ use crate::map::DiskRun;
 use crate::time::Timestamp;
 
 pub(super) struct Chunk {
-    /// Its write and when that began, until it is durable.
+    /// The chunk's write and its start time, until it is durable.
     write: Option<(IoId, Timestamp)>,
-    /// Those that the maps do not have at their new places yet, each with that place.
+    /// The blocks whose maps are not updated yet, each with its new disk address.
     blocks: VecDeque<(Moving, u64)>,
 }
 
 impl Chunk {
-    /// Gives the blocks back if the head has no place for them.
+    /// Starts writing `items` as a chunk. Returns them as the error if the head cannot allocate space.
     pub(super) fn write(
         context: &mut DiskContext,
         head: &mut Head,
@@ -81,7 +81,7 @@ impl Chunk {
         self.blocks.retain(|(moving, _)| !reused.contains(&moving.from));
     }
 
-    /// Once it is durable, changes the maps as far as their leaves are here. Returns the blocks that were moved.
+    /// Once the chunk is durable, updates the maps whose leaves are in memory. Returns how many blocks were moved.
     pub(super) fn place(&mut self, context: &mut DiskContext, groups: &mut Groups) -> u64 {
         let is_next_awaited = |(first, _): &(Moving, u64)| Need::Move.is_awaited(context, groups, &first.named());
         if self.write.is_some() || self.blocks.front().is_some_and(is_next_awaited) {
@@ -91,7 +91,7 @@ impl Chunk {
         let mut moved: u64 = 0;
         self.blocks.retain(|(moving, new)| {
             let is_moved = match groups.get_mut(&moving.group) {
-                // It was repaired while its placeholder was written, or may be soon.
+                // The lost block was repaired while its placeholder was being written, or may be soon.
                 Some(_) if moving.is_lost && !context.stays_lost(moving.from) => Ok(false),
                 Some(group) => group.relocate(&moving.named(), *new, context.segments.bitmap()),
                 None => Ok(false),
@@ -135,13 +135,13 @@ fn note_moved(runs: &mut Vec<MovedRun>, moving: &Moving, new: u64) {
     }
 }
 
-/// Whether blocks go on where a run ends, in the volume and at both places.
+/// Whether `next` is one block that continues `run`, in the volume and at both the old and the new location.
 fn is_followed(run: &MovedRun, next: &MovedRun) -> bool {
     let blocks = u64::from(run.blocks);
     next.blocks == 1 && (run.lba + blocks, run.from + blocks, run.to + blocks) == (next.lba, next.from, next.to)
 }
 
-/// Names blocks in their order, as runs.
+/// Encodes the volume addresses of blocks as runs, for the chunk's header.
 fn names_of<'a>(blocks: impl Iterator<Item = &'a Moving>) -> Vec<MovedBlocks> {
     let mut names: Vec<MovedBlocks> = Vec::new();
     for moving in blocks {

@@ -17,20 +17,20 @@ use cairn_api::units::BLOCK_BYTES;
 
 use crate::disk::DiskContext;
 
-/// The longest read of collection: clients' requests wait for no more than that.
+/// The usual limit on the length of a collection read, so that clients wait for no more than that.
 const READ_BLOCKS: u64 = (256 << 10) / BLOCK_BYTES;
-/// The longest read while no client waits for it, or writers wait for collection anyway.
+/// The limit on the length of a collection read while the disk has no clients, or writers wait for collection anyway.
 const READ_BLOCKS_MAX: u64 = (1 << 20) / BLOCK_BYTES;
-/// The longest pause after an operation, as a multiple of what that took.
+/// The longest pause after an operation, as a multiple of its duration.
 const PAUSE_MAX: f64 = 8.0;
-/// Space is freed in whole segments, so the last part of a small pool has up to so many.
+/// Space is freed in whole segments, so in a small burst pool writers are throttled in up to this many last segments.
 const LAST_SEGMENTS: f64 = 5.0;
 
-/// All in segments.
+/// The size of the burst pool and its free part, in segments.
 #[derive(Clone, Copy)]
 pub(super) struct Headroom {
     pool: f64,
-    /// What is free of it, or soon will be. More than all where collection need not begin.
+    /// The segments of the pool that are free, or soon will be. Exceeds `pool` while no collection is needed.
     left: f64,
     is_idle: bool,
     is_streaming: bool,
@@ -54,17 +54,17 @@ impl Headroom {
         (self.pool / 8.0).max(LAST_SEGMENTS.min(self.pool / 2.0))
     }
 
-    /// Whether long writes are left to spend the pool.
+    /// Whether sequential writes may use up the burst pool without triggering garbage collection yet.
     pub(super) fn is_spent_freely(self) -> bool {
         self.is_streaming && self.left > 2.0 * self.last_part()
     }
 
-    /// The share that is left of the pool's last part, once that has begun.
+    /// The fraction that is left of the pool's last part, in which writers are throttled; `None` before that part.
     pub(super) fn share_of_last_part(self) -> Option<f64> {
         Some((self.left / self.last_part()).max(0.0)).filter(|share| *share < 1.0)
     }
 
-    /// The longest read.
+    /// The current limit on the length of a collection read.
     pub(super) fn read_blocks_max(self) -> u64 {
         if self.is_idle || self.left <= 2.0 * self.last_part() && self.is_hurried() {
             READ_BLOCKS_MAX
@@ -73,7 +73,7 @@ impl Headroom {
         }
     }
 
-    /// How long to pause after an operation, as a multiple of what that took.
+    /// How long to pause after an operation, as a multiple of its duration.
     pub(super) fn pause(self) -> f64 {
         let span: f64 = if self.is_streaming {
             self.last_part()

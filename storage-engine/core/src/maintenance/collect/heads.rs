@@ -1,4 +1,5 @@
-//! The cold heads: an open segment for each zone, and the chunk that is on its way there.
+//! The cold heads of garbage collection: an open segment for each address zone, and the chunk that is being written to
+//! it.
 //!
 //! # No checkpoint frees a segment under a head
 //! A chunk's blocks count as live only once the maps refer to them, so its segment may look empty until then. A head is *busy* from the
@@ -6,10 +7,11 @@
 //! checkpoints are told of all those. It also leaves no gap between a segment's chunks after a crash.
 //!
 //! # Many heads need no more space than one
-//! While another head has room, a head takes a segment only from the burst pool. Heads fill at about the same rate, and many need one at
-//! once: from the reserve, that would stall writers until as many victims are emptied. A zone that gets no segment *spills* into another
-//! head, so collection needs the reserve only when all heads are full, as it would with one. Garbage in an open segment cannot be collected.
-//! So if writers are short of space and no victim is left, all heads but one are closed.
+//! While another head has free space, a head takes a segment only from the burst pool. Heads fill at about the same
+//! rate, so many need a segment at once. Taking those from the reserve would stall writers until as many victims are
+//! emptied. A zone that gets no segment *spills* into another head, so collection needs the reserve only when all heads
+//! are full, as it would with one. Garbage in an open segment cannot be collected. So if writers are short of space and
+//! no victim is left, all heads but one are closed.
 
 use std::ops::Range;
 
@@ -28,28 +30,29 @@ use crate::group::Moving;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Blocks that the names of a full chunk take.
+/// The blocks that the header of a full chunk needs to list its blocks' addresses.
 const NAMES_BLOCKS_MAX: u64 = 2;
-/// What is left of a segment is not filled up for less than so many blocks.
+/// The rest of an open segment stays unused if it is shorter than this.
 const CHUNK_BLOCKS_MIN: u64 = 8;
 const CHUNK_BLOCKS_MAX: u64 = MOVED_BLOCKS_MAX as u64;
-/// Heads leave writers their margin beyond the reserve, but no more than this. A margin of many short segments would cause constant
-/// spilling, and those are soon freed again.
+/// Heads leave writers their margin of free segments beyond the reserve, but no more than this. A margin of many short
+/// segments would cause constant spilling, and short segments are soon freed again.
 const WRITERS_SEGMENTS_MAX: usize = 2;
 
 /// Where a zone's next chunk goes.
 #[derive(Clone, Copy)]
 pub(super) struct Target {
     head: usize,
-    /// A segment is filled up, or what was emptied of one would leave so much unused in another that nothing is gained.
+    /// The chunk's maximum length. It is cut to fill the open segment, or the unused rest could cancel what collection
+    /// gains.
     pub(super) blocks_max: u64,
-    /// It needs a segment because no head has room.
+    /// The chunk needs a new segment because no head has free space.
     is_last_resort: bool,
 }
 
 pub(super) struct ColdHeads {
     heads: [Head; ZONES_MAX],
-    /// In the order in which they were written, each with its head.
+    /// The chunks in progress, oldest first, each with the index of its head.
     chunks: Vec<(usize, Chunk)>,
 }
 
@@ -78,7 +81,8 @@ impl ColdHeads {
         self.heads.iter().map(|head| head.left(segments)).sum()
     }
 
-    /// `None` while the head is busy. The chunk must have room for a piece of `piece_blocks`.
+    /// Chooses the head for a zone's next chunk, which must fit an item of `piece_blocks`. `None` while that head is
+    /// busy.
     pub(super) fn target(&self, context: &DiskContext, zone: usize, piece_blocks: u64) -> Option<Target> {
         let room = |head: usize| {
             let left: u64 = self.heads[head]
@@ -101,7 +105,7 @@ impl ColdHeads {
         })
     }
 
-    /// Starts a chunk's write, or gives its blocks back if it needs a segment that collection may not take.
+    /// Starts a chunk's write. Returns its blocks as the error if it needs a segment that collection may not take.
     pub(super) fn write(
         &mut self,
         context: &mut DiskContext,
@@ -112,7 +116,7 @@ impl ColdHeads {
         self.chunks
             .push((target.head, Chunk::write(context, &mut self.heads[target.head], items)?));
         if target.is_last_resort {
-            // The others are full, and can become victims only once they are closed.
+            // The other heads are full, and their segments can become victims only once they are closed.
             self.close(context, |_| true);
         }
         if mutated!(context.seeded, OpenHeadFreed) {
@@ -130,7 +134,7 @@ impl ColdHeads {
         context.checkpoint_needs.set_cold_segments(open);
     }
 
-    /// Closes those of the named heads that are not busy. Returns whether any was open.
+    /// Closes the heads that `is_named` selects and that are not busy. Returns whether any was open.
     pub(super) fn close(&mut self, context: &mut DiskContext, is_named: impl Fn(usize) -> bool) -> bool {
         let is_closed = |head: &usize| self.heads[*head].segment().is_some() && is_named(*head) && !self.is_busy(*head);
         let closed: Vec<usize> = (0..ZONES_MAX).filter(is_closed).collect();
@@ -143,7 +147,8 @@ impl ColdHeads {
         !closed.is_empty()
     }
 
-    /// Leaves only the head with the most room open, as the first zone's. No head may be busy. Returns whether any was closed.
+    /// Closes all heads but the one with the most free space, which becomes the first zone's. No head may be busy.
+    /// Returns whether any was closed.
     pub(super) fn merge(&mut self, context: &mut DiskContext) -> bool {
         let rank = |head: &usize| {
             (
@@ -164,7 +169,7 @@ impl ColdHeads {
         self.chunks.iter_mut().find_map(|(_, chunk)| chunk.written(io))
     }
 
-    /// Changes the maps for the chunks that are durable. Returns the blocks that were moved.
+    /// Updates the maps for the chunks that are durable. Returns how many blocks were moved.
     pub(super) fn place(&mut self, context: &mut DiskContext, groups: &mut Groups) -> u64 {
         let moved: u64 = self
             .chunks

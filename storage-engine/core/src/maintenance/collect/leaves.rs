@@ -11,10 +11,11 @@ use crate::map::{DiskBlock, Missing, Touching};
 
 pub(super) type Groups = BTreeMap<GroupId, Group>;
 
-/// What leaves are needed for.
+/// Why garbage collection needs a block's leaves.
 #[derive(Clone, Copy)]
 pub(super) enum Need {
-    /// To learn whether a block is live. All leaves of its address are loaded, so that the bitmap can learn of its neighbours.
+    /// To learn whether a block is live. All leaves of its address are loaded, so that the bitmap learns about its
+    /// neighbours too.
     Liveness,
     Move,
 }
@@ -29,8 +30,8 @@ impl Need {
         }
     }
 
-    /// Whether the blocks after this one need no look in this turn: its leaves are being read, and theirs will stay in memory meanwhile. To
-    /// go through all in each turn would cost their number squared.
+    /// Whether the leaves of `first` are still being read, so that the blocks queued after it can be skipped in this
+    /// turn. Their leaves stay in memory meanwhile. Visiting all blocks in each turn would take quadratic time.
     pub(super) fn is_awaited(self, context: &DiskContext, groups: &Groups, first: &Named) -> bool {
         groups.get(&first.group).is_some_and(|group| {
             let missing: Missing = self.evicted(group, first);

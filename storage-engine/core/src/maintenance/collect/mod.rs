@@ -8,8 +8,8 @@
 //! waits). The victim has the highest (1 - u) × age / (1 + u), where u is its live fraction. This
 //! is the cost-benefit policy of Rosenblum and Ousterhout, "The Design and Implementation of a
 //! Log-Structured File System" (1991), section 3.6. Age is the number of log frames since the
-//! segment was filled. Former segments of the log count fourfold. Under long writes, segments that
-//! are emptying by themselves are taken last.
+//! segment was filled. Former segments of the log count fourfold. Under long writes, segments that overwrites are
+//! already emptying are taken last.
 //!
 //! The victim is read sequentially. Its frames, or its chunks if it is cold, list its blocks, and those that a map still refers to are
 //! live. If corrupt headers leave some of its live count unexplained, the maps are searched for the rest.
@@ -90,17 +90,19 @@ use zones::Zones;
 
 /// Chunks in flight at full speed, unless a database would wait behind them.
 pub const COLLECTION_WRITES_MAX: usize = 4;
-/// The pause after a search that found no victim, for each so many segments that it went through.
+/// The pause after a search that found no victim, for each `SEARCH_SEGMENTS` segments of the disk.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 const LOOK_SEGMENTS: u32 = 4096;
-/// A victim with less garbage than this part, as a divisor, is not worth the writing: of 64 MiB, 4 would be gained.
+/// A segment with less garbage than this fraction (1/n) is not worth collecting: 64 MiB would yield only 4 MiB.
 const GAIN_PART: u64 = 16;
-/// The same while a write waits: index segments take up to a third of the sixteenth that the capacity leaves for garbage.
+/// The minimum fraction (1/n) of garbage while a write waits. It is lower because index segments take up to a third of
+/// the sixteenth that the capacity leaves for garbage.
 const GAIN_PART_BLOCKED: u64 = 32;
-/// The longest pause while something is put in order, as a multiple of what an operation took. Whoever reads it in pieces meanwhile asks more
-/// of the disk than this does.
+/// The longest pause during defragmentation, as a multiple of an operation's duration. It is short because clients'
+/// fragmented reads load the disk more than defragmentation does.
 const ORDER_PAUSE_MAX: f64 = 2.0;
-/// No pause is longer. An operation that hung says nothing about the load after it, which may use up the free segments.
+/// The upper bound on any pause. An operation that hung does not predict the later load, which may use up the free
+/// segments.
 const PAUSE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Reads of the victim that were begun together.
@@ -109,15 +111,15 @@ struct Reading {
     left: usize,
 }
 
-/// The collection of one disk.
+/// The garbage collector of one disk.
 pub(crate) struct Collector {
     zones: Zones,
-    /// Busy only while there is a victim.
+    /// No head is busy unless there is a victim.
     heads: ColdHeads,
     victim: Option<Victim>,
     reading: Option<Reading>,
     next: Timestamp,
-    /// No victim was found: not before then is there another look.
+    /// The earliest time to search for a victim again, after a search has found none.
     look_again: Timestamp,
     unfinished: Unfinished,
     backpressure: Backpressure,
@@ -139,7 +141,7 @@ impl Collector {
         }
     }
 
-    /// When a pause ends.
+    /// When the collector's current pause ends.
     pub(crate) const fn resumes(&self) -> Timestamp {
         self.next
     }
@@ -149,7 +151,7 @@ impl Collector {
         self.backpressure.resumes()
     }
 
-    /// Composes the log's next frames. Writers are slowed only while that gives time to a victim.
+    /// Composes the log's next frames. Writers are throttled only while a segment is being collected.
     pub(crate) fn compose_log(&mut self, context: &mut DiskContext, writes: &mut Vec<LogWrite>) {
         let gained: Option<f64> = self.victim.as_ref().and_then(|victim| victim.gained(context));
         let limit: Option<f64> = gained.and_then(|gained| {
@@ -159,7 +161,7 @@ impl Collector {
         self.backpressure.compose(context, limit, writes);
     }
 
-    /// A group is dropped from the disk: nothing of it is alive any more.
+    /// Forgets the blocks of a group that was dropped from the disk, none of which is live any more.
     pub(crate) fn forget(&mut self, context: &mut DiskContext, group: GroupId) {
         if let Some(live) = context.segments.bitmap_mut() {
             live.forget(group);
@@ -169,8 +171,8 @@ impl Collector {
         }
     }
 
-    /// A segment is about to be reused. Its last blocks may have died while they were being moved, and what is written there next must
-    /// not be taken for them.
+    /// Forgets the blocks of a segment that is about to be reused. They may have become garbage while they were being
+    /// moved, and the segment's next content must not be taken for them.
     pub(crate) fn forget_blocks(&mut self, reused: &Range<u64>) {
         self.heads.forget_blocks(reused);
         if let Some(victim) = &mut self.victim {
@@ -178,10 +180,11 @@ impl Collector {
         }
     }
 
-    /// Begins what is due: goes on until something is under way, since nothing else might wake the core up.
+    /// Starts the collection work that is due. It continues until I/O is in flight, since nothing else might wake the
+    /// core.
     #[inline]
     pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &mut Groups) {
-        // Every turn asks, and most have nothing to do.
+        // This runs in every turn, and usually has nothing to do.
         if self.victim.is_some()
             || context.log.free_segments_count() < context.ledger.low()
             || context.defrag.first().is_some()
@@ -198,7 +201,7 @@ impl Collector {
         self.backpressure.note_work(context.now, is_working);
     }
 
-    /// Does one thing; says whether there may be more to do at once.
+    /// Takes one step of collection. Returns whether another may follow at once.
     fn step_on(&mut self, context: &mut DiskContext, groups: &mut Groups) -> bool {
         if self.victim.is_none() {
             self.choose(context, groups);
@@ -222,7 +225,8 @@ impl Collector {
             return true;
         }
         let (gathered, is_read): (u64, bool) = (victim.batches.blocks(), !victim.has_reads(context));
-        // A search finds blocks one by one, and a chunk for each would cost as much as they free.
+        // A search of the maps finds blocks one by one, and writing a chunk for each would cost as much space as it
+        // frees.
         let is_flushing: bool = is_read && !victim.is_searching();
         if self.write(context, groups, is_flushing) {
             return true;
@@ -238,7 +242,7 @@ impl Collector {
         self.advance(context, groups)
     }
 
-    /// Reads on, searches the maps for what is left of the victim, or ends it.
+    /// Starts the victim's next reads, searches the maps for its remaining live blocks, or ends it.
     fn advance(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         let Some(victim) = &mut self.victim else { return false };
         let runs: Vec<DiskRun> = victim.next_reads(context);
@@ -257,7 +261,8 @@ impl Collector {
         true
     }
 
-    /// Collection cannot go on. If segments have run out and no checkpoint would free any, only the surplus of transfers is left.
+    /// Called when collection cannot continue. If segments have run out and no checkpoint would free any, makes state
+    /// transfers release the blocks that they hold beyond the capacity.
     fn abandon_starved_transfers(&self, context: &mut DiskContext, groups: &mut Groups) {
         if !context.ledger.has_surplus() {
             return;
@@ -289,7 +294,7 @@ impl Collector {
         });
     }
 
-    /// Chooses a victim: a segment that is worth it if free ones are few, else what is to be put in order.
+    /// Chooses a victim: the best segment if few are free, or else a part of a volume to defragment.
     fn choose(&mut self, context: &mut DiskContext, groups: &Groups) {
         if context.available_segments() >= context.ledger.low() {
             let room = |context: &DiskContext, group: GroupId, lba: u64| {
@@ -348,7 +353,7 @@ impl Collector {
         Some(victim.probed(self.unfinished.begin(context, segment)))
     }
 
-    /// The most live blocks of a victim for which collection has space, beside their names.
+    /// The most live blocks that a victim may have, so that collection has space for them and their chunk headers.
     fn fitting_blocks(&self, context: &DiskContext) -> u64 {
         let blocks: u64 = context.config.geometry.segment_blocks();
         let floor: usize = context.ledger.collection_floor();
@@ -356,7 +361,7 @@ impl Collector {
         (self.heads.left(&context.segments) + spare * blocks).saturating_sub(blocks / GAIN_PART_BLOCKED)
     }
 
-    /// A stretch of the victim, or some blocks of it, has come from the disk.
+    /// Handles a completed read of a part of the victim.
     pub(crate) fn read(
         &mut self,
         context: &mut DiskContext,
@@ -412,14 +417,15 @@ impl Collector {
             return true;
         };
         batch.put_back(items);
-        // Nothing is free but what the log and a checkpoint need, which may free what is dead.
+        // Only the segments that the log and a checkpoint need are free. A checkpoint may free those without live
+        // blocks.
         context.checkpoint_needs.request();
         self.next = context.now.after(context.config.timing.tick);
         self.abandon_starved_transfers(context, groups);
         false
     }
 
-    /// A write has ended well. Says whether it was collection's.
+    /// Handles a successful write. Returns whether it was garbage collection's.
     pub(crate) fn written(&mut self, context: &mut DiskContext, groups: &mut Groups, io: IoId) -> bool {
         let Some(since) = self.heads.written(io) else {
             return false;
@@ -429,7 +435,7 @@ impl Collector {
         true
     }
 
-    /// Changes the maps for blocks whose copies are durable, as far as their leaves are here.
+    /// Updates the maps for blocks whose copies are durable and whose leaves are in memory.
     fn place(&mut self, context: &mut DiskContext, groups: &mut Groups) {
         let moved: u64 = self.heads.place(context, groups);
         if moved > 0 {
@@ -443,12 +449,12 @@ impl Collector {
         }
     }
 
-    /// Whether what is moved is moved to put it in order.
+    /// Whether the current victim is being defragmented, rather than collected.
     fn is_ordering(&self) -> bool {
         self.victim.as_ref().is_some_and(|victim| victim.segment.is_none())
     }
 
-    /// Nothing of the victim is left to be looked at.
+    /// Ends the current victim, after all of it was examined.
     fn end(&mut self, context: &mut DiskContext) {
         let Some(Victim {
             segment: Some(segment),
@@ -463,7 +469,7 @@ impl Collector {
             return;
         };
         let live: u64 = context.segments.live_in(segment).into();
-        // Read errors without a verdict, such as that of a probe, say nothing new.
+        // A read error on which no repair has ruled, such as a probe's, does not change whether the segment is pinned.
         if damage != Damage::Found || !has_failed {
             context.segments.set_pinned(segment, damage == Damage::Pinning);
         }
@@ -490,7 +496,7 @@ impl Collector {
         }));
     }
 
-    /// The next operation waits, the longer the more is free, or soon will be, and the slower the disk was.
+    /// Delays the next operation. The pause grows with the free space, and with the duration of the last operation.
     fn pause(&mut self, context: &DiskContext, since: Timestamp) {
         let took = context.now.since(since);
         let pause = Headroom::of(context).pause();

@@ -8,11 +8,12 @@ use crate::disk::defrag::{VolumePart, is_in_pieces};
 use crate::disk::space::segments::Role;
 use crate::group::Moving;
 
-/// Of the blocks that would go together, the part, as a divisor, that may lie in the log and so has to stay where it is.
+/// A range is defragmented only if at most this fraction (1/n) of its blocks is still in the log, and so cannot move.
 const FIXED_PART: usize = 8;
 
-/// Looks at the next blocks on the list, at most as many as `room` has for their first address, and gives them in the order of the disk if they are worth it. One look a turn: a
-/// long list of parts that are not worth it must not keep the disk's clients waiting.
+/// Examines the next queued blocks, at most as many as `capacity` returns for their first address. Returns them in disk
+/// order if they are worth rewriting. Only one range is examined in a turn, so that a long queue of unsuitable ones
+/// does not delay clients.
 pub(super) fn next(
     context: &mut DiskContext,
     groups: &Groups,
@@ -56,7 +57,7 @@ pub(super) fn next(
     Some(moving)
 }
 
-/// In how many places of the disk blocks lie that follow each other in the volume.
+/// The number of contiguous disk runs among these blocks, which are in volume order.
 fn pieces(moving: &[Moving]) -> u64 {
     let breaks = moving.windows(2).filter(|pair| pair[0].from + 1 != pair[1].from);
     breaks.count() as u64 + u64::from(!moving.is_empty())

@@ -21,23 +21,25 @@ use crate::disk::DiskContext;
 use crate::disk::space::segments::{Role, Segments};
 use crate::time::Timestamp;
 
-/// Before a segment that could not be emptied is a candidate again.
+/// How long a segment that could not be emptied is skipped before it is a candidate again.
 const LEAVE_ALONE: Duration = Duration::from_secs(10);
-/// The same if blocks are counted that no map has. Hundreds of such segments would otherwise be the best victims again and again.
+/// How long a segment is skipped whose live count includes blocks that no map has. Hundreds of such segments would
+/// otherwise be the best victims again and again.
 const LEAVE_LEAKED_ALONE: Duration = Duration::from_secs(3600);
-/// Between two attempts at a damaged segment while a write waits.
+/// The interval between attempts at a segment with corrupt blocks while a write waits.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
-/// After a retry has failed, other victims go first for so many times as long as it took.
+/// After a failed retry, other victims have priority for this multiple of the retry's duration.
 const PAUSE_RATIO: u32 = 8;
-/// After so many failed probes in a row, a segment's live blocks are read only in one of so many retries, unless its probe succeeds.
+/// After this many failed probes in a row, only one in this many retries reads a segment's live blocks, unless its
+/// probe succeeds.
 const UNREADABLE_AFTER: u32 = 16;
 
-/// The read of a random block of the segment with which a retry begins. Random, because a block that is read again and again comes from
-/// the drive's cache.
+/// The read of one block with which the retry of a corrupt segment begins. The block is random, because one that is
+/// read repeatedly comes from the drive's cache.
 #[derive(Clone, Copy)]
 pub(super) struct Probe {
     pub(super) block: u64,
-    /// If it fails, the retry ends.
+    /// Whether a failure of this read ends the retry.
     pub(super) is_decisive: bool,
 }
 
@@ -53,7 +55,7 @@ struct Attempt {
     epoch: u64,
     at: Timestamp,
     obstacle: Obstacle,
-    /// Its probes that have failed in a row.
+    /// How many of the segment's probes have failed in a row.
     misses: u32,
 }
 
@@ -62,12 +64,12 @@ pub(super) struct Unfinished {
     segments: BTreeMap<u32, Attempt>,
     /// When the present victim was chosen, if it is a retry.
     retry_began: Option<Timestamp>,
-    /// Until then, damaged segments do not compete with other victims.
+    /// Until this time, segments with corrupt blocks do not compete with other victims.
     retries_resume: Timestamp,
 }
 
 impl Unfinished {
-    /// The present victim has ended with live blocks. With `has_missed`, its probe has failed.
+    /// Records that the current victim has ended with live blocks. `has_missed` says that its probe failed.
     pub(super) fn note(&mut self, context: &DiskContext, segment: u32, obstacle: Obstacle, has_missed: bool) {
         let now: Timestamp = context.now;
         if let Some(began) = self.retry_began.take() {
@@ -83,7 +85,7 @@ impl Unfinished {
         self.segments.insert(segment, attempt);
     }
 
-    /// A victim was chosen. Returns its probe if it is a damaged segment.
+    /// Records the choice of a victim. Returns the block to probe if the segment is known to be corrupt.
     pub(super) fn begin(&mut self, context: &mut DiskContext, segment: u32) -> Option<Probe> {
         let damaged: Option<&Attempt> = self.segments.get(&segment).filter(|own| own.is_damaged());
         self.retry_began = damaged.and(Some(context.now));
@@ -109,7 +111,7 @@ impl Unfinished {
             .is_some_and(|own| own.is_recent(now) || (own.is_damaged() && now < self.retries_resume))
     }
 
-    /// Forgets the segments that are empty or reused, or need not be left alone any more.
+    /// Forgets the segments that are empty or reused, or need not be skipped any more.
     pub(super) fn update(&mut self, context: &DiskContext) {
         let segments: &Segments = &context.segments;
         self.segments.retain(|&segment, own| {
@@ -120,11 +122,11 @@ impl Unfinished {
         });
     }
 
-    /// The damaged segment that was tried longest ago, if it is time to try it again.
+    /// The corrupt segment that was tried longest ago, if it is time to try it again.
     pub(super) fn due_retry(&self, context: &DiskContext) -> Option<u32> {
         let damaged = self.segments.iter().filter(|(_, own)| own.is_damaged());
         let (segment, own): (&u32, &Attempt) = damaged.min_by_key(|(_, own)| own.at)?;
-        // Without a waiting write, there is no reason to read the segment four times a second.
+        // Without a waiting write, there is no reason to read the segment every 250 ms.
         let pause: Duration = match context.is_first_waiter_blocked() {
             true => RETRY_AFTER,
             false => LEAVE_ALONE,

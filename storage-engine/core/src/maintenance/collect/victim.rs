@@ -1,6 +1,6 @@
 //! The victim of garbage collection or defragmentation: finds its live blocks and reads them into batches in memory.
 //!
-//! # When a block's stamp is believed
+//! # When a block's stamp (its birth index and checksum) is trusted
 //! If the disk has lost a write, a frame or chunk that a crash had torn may still stand in its place, and describe other blocks. Such a
 //! frame does not continue the log's chain. Such a chunk is the first of its segment, and was written together with the segment's header.
 //! So stamps are used only if that header is of this epoch, and only as far as the frames are chained to it. A block that does not match
@@ -35,19 +35,20 @@ use crate::group::{Moving, Named};
 use crate::map::{DiskRun, LeafId};
 use crate::mutation::mutated;
 
-/// Live blocks that lie so close together are read with one read: what lies between takes less time than another read.
+/// Live blocks with a gap of at most this length are fetched with one read, since the gap takes less time than another
+/// read.
 const GAP_BLOCKS_MAX: u64 = 16;
-/// Reads that are begun together: live blocks may lie one by one, and to wait for each would take a hundred times as long as to read them in one
-/// piece. So many short reads keep a disk busy for about as long as one of a MiB.
+/// The limit on reads that start together. Live blocks may be scattered singly, and waiting for each would take a
+/// hundred times as long as one sequential read. This many short reads take about as long as one of 1 MiB.
 const READS_MAX: usize = 64;
 
-/// How far the maps were searched for what a segment does not say.
+/// The progress of searching the maps for live blocks that the segment's own headers do not list.
 enum Search {
-    /// They need not be yet.
+    /// The search has not begun.
     Not,
-    /// From this leaf of this group's map on.
+    /// The search continues at this leaf of this group's map.
     From(GroupId, LeafId),
-    /// To their end.
+    /// The search is complete, or is not needed.
     Done,
 }
 
@@ -55,13 +56,13 @@ enum Search {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     Usual,
-    /// Collection is short. The live blocks are read and checked, and none is moved.
+    /// Space is short, so the live blocks are only read and verified, to learn whether all can be moved.
     Trial,
-    /// Collection is short, and has found that it can move all of them.
+    /// Space is short, and a trial has shown that all live blocks can be moved.
     AfterTrial,
 }
 
-/// The worst that was met among a victim's live blocks.
+/// The worst corruption found among a victim's live blocks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Damage {
     None,
@@ -71,27 +72,27 @@ pub(super) enum Damage {
     Pinning,
 }
 
-/// What is being moved: the live blocks of a segment, or blocks that are put in order.
+/// The blocks being moved: the live blocks of a segment, or a part of a volume that is defragmented.
 pub(super) struct Victim {
-    /// `None` for blocks that are put in order: they are of many.
+    /// `None` for defragmentation, whose blocks come from many segments.
     pub(super) segment: Option<u32>,
     role: Role,
-    /// What it gains: its garbage when it was chosen, unless it is a trial.
+    /// The space that collecting the segment frees: its garbage when it was chosen. 0 for a trial.
     pub(super) garbage_bytes: f64,
-    /// The disk's block that is looked at next.
+    /// The disk block at which the scan of the segment continues.
     at: u64,
     end: u64,
-    /// What the next frame must continue; `None` if stamps are not believed.
+    /// The chain checksum that the next frame must continue; `None` if the stamps in the headers are not trusted.
     chain: Option<u64>,
-    /// Everything that it says of itself was looked at, and the maps are searched for the rest.
+    /// The search of the maps, which follows the scan of the segment's own headers.
     search: Search,
-    /// What it says of the stretch that was read last, and is not known to be alive or not.
+    /// Blocks that the headers read last list, and whose liveness is not known yet.
     named: VecDeque<Named>,
-    /// Live blocks whose data is not taken yet.
+    /// Live blocks whose data has not been copied from a read yet.
     wanted: VecDeque<Moving>,
-    /// What was read last: the disk's blocks that it starts at, and its bytes.
+    /// The results of the last reads: the first disk block of each, and its bytes.
     stretches: Vec<(u64, Bytes)>,
-    /// A read of live blocks has failed: from the next one on each is read by itself.
+    /// A read of live blocks has failed, so from the next read on each block is read on its own.
     pub(super) has_failed: bool,
     reads_apart: bool,
     /// Live blocks with their data: before they are sorted into zones, and after.
@@ -101,9 +102,9 @@ pub(super) struct Victim {
     pub(super) mode: Mode,
     /// The blocks that a trial has found movable.
     checked: u64,
-    /// Only a retry has one, until it is read.
+    /// The block to probe first, if this is a retry of a corrupt segment. Cleared once it is read.
     probe: Option<Probe>,
-    /// That read has failed.
+    /// The probe has failed.
     pub(super) has_missed: bool,
 }
 
@@ -127,12 +128,12 @@ impl Victim {
         }
     }
 
-    /// The same, beginning with this probe.
+    /// Makes the victim begin with this probe.
     pub(super) fn probed(self, probe: Option<Probe>) -> Self {
         Self { probe, ..self }
     }
 
-    /// Blocks of one volume that lie here and there, in the order of the disk. They are all there is to look at.
+    /// A victim for defragmentation: scattered blocks of one volume, in disk order.
     pub(super) fn in_pieces(wanted: Vec<Moving>) -> Self {
         Self {
             segment: None,
@@ -157,7 +158,7 @@ impl Victim {
         }
     }
 
-    /// Nothing of a group is alive any more.
+    /// Drops the blocks of a group that has left the disk.
     pub(super) fn forget(&mut self, group: GroupId) {
         self.named.retain(|named| named.group != group);
         self.wanted.retain(|moving| moving.group != group);
@@ -165,7 +166,7 @@ impl Victim {
         self.batches.retain(|moving| moving.group != group);
     }
 
-    /// Nothing in a segment is.
+    /// Drops the blocks in a segment that is about to be reused.
     pub(super) fn forget_blocks(&mut self, reused: &Range<u64>) {
         self.named.retain(|named| !reused.contains(&named.block));
         self.wanted.retain(|moving| !reused.contains(&moving.from));
@@ -180,7 +181,7 @@ impl Victim {
         !self.named.is_empty()
     }
 
-    /// Whether a search has stopped in the middle of a map, having done enough for one turn.
+    /// Whether the search has paused in the middle of a map, after one turn's worth of work.
     pub(super) fn is_within_a_map(&self) -> bool {
         matches!(self.search, Search::From(_, leaf) if leaf != LeafId::FIRST)
     }
@@ -193,13 +194,13 @@ impl Victim {
         matches!(self.search, Search::From(..))
     }
 
-    /// The bytes of garbage in what was looked through. `None` if it is no segment.
+    /// The bytes of garbage in the part of the segment that was scanned so far. `None` for defragmentation.
     pub(super) fn gained(&self, context: &DiskContext) -> Option<f64> {
         let left: f64 = self.end.saturating_sub(self.at) as f64 / context.config.geometry.segment_blocks() as f64;
         self.segment.map(|_| self.garbage_bytes * (1.0 - left))
     }
 
-    /// Whether [`Self::next_reads`] has any.
+    /// Whether [`Self::next_reads`] would return any read.
     pub(super) fn has_reads(&self, context: &DiskContext) -> bool {
         self.probe.is_some() || !self.wanted.is_empty() || self.has_stretch(context)
     }
@@ -211,7 +212,7 @@ impl Victim {
                 .is_some_and(|segment| context.segments.live_in(segment) > 0)
     }
 
-    /// What to read next, all at once: live blocks, with one read where they lie near each other, or the next stretch.
+    /// The reads to start together: live blocks, coalesced where they are close, or else the next range of the segment.
     pub(super) fn next_reads(&mut self, context: &DiskContext) -> Vec<DiskRun> {
         if let Some(probe) = self.probe {
             return vec![DiskRun::new(probe.block, 1)];
@@ -224,7 +225,7 @@ impl Victim {
         }
         self.reads_apart |= self.has_failed;
         let mut runs: Vec<DiskRun> = Vec::new();
-        // What is left to the reads in all.
+        // How many more blocks these reads may cover in total.
         let mut left = MOVED_BLOCKS_MAX as u64;
         for moving in &self.wanted {
             let end = moving.from + moving.blocks();
@@ -249,7 +250,7 @@ impl Victim {
         runs
     }
 
-    /// A stretch, or some live blocks, has come from the disk: from this block on.
+    /// Handles a completed read that starts at `block`: a probe, a range of the segment, or live blocks.
     pub(super) fn was_read(
         &mut self,
         context: &mut DiskContext,
@@ -272,7 +273,7 @@ impl Victim {
                 }
                 self.stretches.push((block, bytes));
             }
-            // Its headers cannot be read: the maps know what is in it.
+            // The segment's headers are unreadable, so its live blocks are found by searching the maps.
             Err(_) if is_looking => {
                 context.note_bad_sector(block);
                 self.at = self.end;
@@ -286,7 +287,8 @@ impl Victim {
         }
     }
 
-    /// Learns what is in a stretch that begins with the header, a frame or a chunk.
+    /// Collects the blocks that the frames or chunks in `bytes` list. `bytes` begins with the segment header, a frame
+    /// or a chunk.
     fn look_through(&mut self, context: &DiskContext, start: u64, bytes: &Bytes) {
         let blocks = bytes.len() as u64 / BLOCK_BYTES;
         let mut at = start;
@@ -383,7 +385,7 @@ impl Victim {
     }
 
     fn chunk_at(&mut self, context: &DiskContext, at: u64, rest: &Bytes) -> ScannedItem {
-        // The names of at most 255 blocks take two blocks at most.
+        // The header that lists a chunk's blocks, at most 255, takes two blocks at most.
         let Some((info, body, header_blocks)) = (1..=2_u32).find_map(|blocks| {
             let bytes = rest
                 .get(..(blocks * BLOCK_SIZE) as usize)
@@ -412,7 +414,8 @@ impl Victim {
         ScannedItem::Next(block)
     }
 
-    /// Blocks follow each other in the volume and on the disk, one for each of `stamps`.
+    /// Queues a run of blocks, contiguous in the volume and on the disk, for a liveness check: one for each of
+    /// `stamps`.
     fn names(&mut self, group: GroupId, lba: u64, first: u64, stamps: impl Iterator<Item = Option<Stamp>>) {
         let stamps = stamps.map(|stamp| self.chain.and(stamp));
         self.named
@@ -424,7 +427,7 @@ impl Victim {
             }));
     }
 
-    /// Learns which of the blocks that were named are alive. Says whether it did: else it has to wait for leaves.
+    /// Determines which of the listed blocks are live. Returns `false` if it has to wait for evicted leaves.
     pub(super) fn sift(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         while let Some(named) = self.named.front() {
             if let Some(group) = groups.get(&named.group) {
@@ -449,7 +452,7 @@ impl Victim {
         self.named.is_empty()
     }
 
-    /// Takes live blocks out of what was read last, as many as it holds.
+    /// Verifies the live blocks that the last reads contain, and copies them into the batches.
     #[allow(
         clippy::cast_possible_truncation,
         reason = "places within a read of 1 MiB, or beyond it"
@@ -485,8 +488,9 @@ impl Victim {
         }
     }
 
-    /// Live blocks are damaged, or cannot be read: they are repaired where they are, and their segment emptied another time. A lost block
-    /// with wrong bytes is replaced by its placeholder then, but only for the sake of its segment. An unreadable one never is.
+    /// Starts an in-place repair of live blocks that are corrupt or unreadable. Their segment is emptied in a later
+    /// attempt. That replaces a lost block with wrong bytes by its placeholder, but only to free the segment. An
+    /// unreadable block is never replaced.
     fn repair(&mut self, context: &mut DiskContext, groups: &Groups, moving: Moving, data: Option<Bytes>) {
         if !moving.is_from_map {
             return self.named.push_back(Named {
@@ -544,15 +548,15 @@ impl Victim {
         group.find_lost(context, &loss, Consumer::Later);
     }
 
-    /// What the segment says of itself was moved: what is still counted as alive, the maps know. Says whether there is more to do at
-    /// once.
+    /// Searches the maps for the segment's live blocks that its headers did not list. Returns whether another step can
+    /// follow at once.
     pub(super) fn search_maps(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         let Some(segment) = self.segment else { return true };
         let (number, from) = match self.search {
             Search::Done => return true,
             Search::From(number, from) => (number, from),
             Search::Not => {
-                // What a map that was given up named may be counted still.
+                // The live count may still include blocks of a discarded map, which no search would find.
                 let is_known: bool =
                     u64::from(context.segments.live_in(segment)) <= self.checked || !context.discarded.is_settled();
                 if self.damage != Damage::None || is_known {
@@ -596,12 +600,12 @@ fn stamps(birth: u64, crcs: &[u32]) -> impl Iterator<Item = Option<Stamp>> {
     crcs.iter().map(move |&crc| Some(Stamp { birth, crc }))
 }
 
-/// What stands at a place of a victim.
+/// What the scan finds at a position in a victim.
 enum ScannedItem {
-    /// Something whole; the next begins here.
+    /// A valid frame or chunk. The next one begins at this disk block.
     Next(u64),
-    /// Something that was not read to its end.
+    /// A header that extends past the end of the read.
     NotRead,
-    /// Nothing of this segment.
+    /// No frame or chunk of this use of the segment.
     Nothing,
 }

@@ -2,7 +2,7 @@
 //!
 //! Garbage collection keeps each zone's blocks in segments of their own. A sequential overwrite then empties whole segments, instead of
 //! taking a little from all. Zones are only a hint: any block may be in any segment, and nothing of them is stored. A *census* of the
-//! maps' leaves finds about the same bounds after a start.
+//! maps' leaves finds about the same bounds after recovery.
 
 use cairn_api::ids::GroupId;
 
@@ -11,13 +11,14 @@ use super::leaves::Groups;
 use crate::disk::DiskContext;
 use crate::map::LEAF_SLOTS;
 
-/// A zone then has about 2% of a full disk, and fits the burst pool.
+/// The limit on address zones. A zone then has about 2% of a full disk, and fits the burst pool.
 pub(super) const ZONES_MAX: usize = 32;
-/// A victim, or all that fits in memory of it, may cost a block of names for each zone. That is at most this part of it, as a divisor: half of the least gain.
+/// Each zone may cost one block of chunk header for a victim, or for as much of it as fits in memory. The zones are
+/// limited so that this is at most this fraction (1/n) of those blocks: half of the minimum gain.
 const NAMES_PART: u64 = 64;
-/// Each zone's open segment is half empty, so there is one zone for so many segments of garbage.
+/// Each zone's open segment is half empty on average, so there is one zone for this many segments of garbage.
 const GARBAGE_SEGMENTS: usize = 3;
-/// The census is repeated when the live blocks have changed by this part, as a divisor.
+/// The census is repeated when the number of live blocks has changed by this fraction (1/n).
 const CHANGE_PART: u64 = 16;
 
 /// A volume, and the number of a leaf.
@@ -26,7 +27,7 @@ type Place = (GroupId, u64);
 /// A walk over all maps' leaves, in bounded steps.
 struct Census {
     zones: usize,
-    /// The volumes' blocks in all, and before `next`.
+    /// The allocated blocks of all volumes, and an estimate of those before `next`.
     blocks: u64,
     counted: f64,
     next: Place,
@@ -38,7 +39,8 @@ pub(super) struct Zones {
     /// Where each zone but the first begins.
     bounds: Vec<Place>,
     census: Option<Census>,
-    /// At the last census: the zones that it aimed at, and the live blocks. It is repeated after so many more victims at the latest.
+    /// The target number of zones and the live blocks at the last census, and after how many more victims it is
+    /// repeated at the latest.
     aimed: usize,
     live_blocks: u64,
     victims_left: usize,
@@ -53,7 +55,7 @@ impl Zones {
         self.bounds.partition_point(|bound| *bound <= (group, lba / LEAF_SLOTS))
     }
 
-    /// Leaves one zone, until the next regular census.
+    /// Merges all zones into one, until the next regular census.
     pub(super) fn merge(&mut self, context: &DiskContext) {
         (self.bounds, self.census) = (Vec::new(), None);
         self.postpone_census(context);
@@ -65,7 +67,7 @@ impl Zones {
         self.victims_left = (context.segments.count() as usize / 4).max(2 * ZONES_MAX);
     }
 
-    /// Between two victims. Only this and a merge change the zones.
+    /// Starts or continues a census between two victims. Only this and a merge change the zones.
     pub(super) fn update(&mut self, context: &DiskContext, groups: &Groups) {
         let zones: usize = affordable(context);
         self.victims_left = self.victims_left.saturating_sub(1);
@@ -88,7 +90,7 @@ impl Zones {
         }
     }
 
-    /// Takes a census further while a victim is being emptied.
+    /// Continues a census while a victim is being emptied.
     pub(super) fn step(&mut self, context: &DiskContext, groups: &Groups) {
         if let Some(census) = &mut self.census {
             census.step(context, groups);
@@ -97,7 +99,7 @@ impl Zones {
 }
 
 impl Census {
-    /// Returns whether it is complete.
+    /// Visits a bounded number of leaves. Returns whether the census is complete.
     fn step(&mut self, context: &DiskContext, groups: &Groups) -> bool {
         let mut budget: usize = context.pager.step_leaves().max(2 * ZONES_MAX);
         let zone_blocks: f64 = self.blocks.max(1) as f64 / self.zones as f64;
@@ -124,7 +126,7 @@ impl Census {
     }
 }
 
-/// The zones that the disk can afford, unless their number is set.
+/// The number of zones to use: the configured one, or else as many as the disk's garbage allows.
 fn affordable(context: &DiskContext) -> usize {
     let segment_blocks: u64 = context.config.geometry.segment_blocks();
     let garbage: usize = context.unfilled_segments().saturating_sub(context.ledger.low());

@@ -1,5 +1,5 @@
-//! Keeps the list of lost blocks true: adds what repairs find, drops what is overwritten, and has checkpoints store it
-//! (`docs/internals/repair.md`).
+//! Keeps the list of lost blocks current: adds what repairs find, drops what is overwritten, and has checkpoints store
+//! it (`docs/internals/repair.md`).
 //!
 //! Writes and trims never look at the list. A [`survey`] compares it with the block maps instead, and derives what each replica reports.
 //! Listed blocks are requested again and again ([`retry`]), because a member with an intact copy may return.
@@ -27,12 +27,11 @@ use crate::time::Timestamp;
 use retry::Retry;
 use survey::Survey;
 
-/// The least time between two checkpoints for the list's sake, unless a client or a scrub waits for one.
+/// The minimum interval between checkpoints that only store the list, unless a client or a scrub waits for one.
 const SAVE_PAUSE: Duration = Duration::from_secs(2);
 
 type Groups = BTreeMap<GroupId, Group>;
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct LostReview {
     survey: Survey,
@@ -41,7 +40,7 @@ pub(crate) struct LostReview {
 }
 
 impl LostReview {
-    /// Does what is due. It costs a disk without lost blocks three comparisons.
+    /// Does the work on the list that is due. On a disk without lost blocks, that costs three comparisons.
     #[inline]
     pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &Groups) {
         if !(context.repairs.first_finding().is_none() && context.lost.is_empty() && context.lost.is_saved()) {
@@ -62,12 +61,12 @@ impl LostReview {
         }
     }
 
-    /// Something has happened that may let lost blocks be repaired.
+    /// Schedules a retry of the lost blocks, after an event that may allow their repair.
     pub(crate) fn retry_soon(&mut self, now: Timestamp) {
         self.retry.soon(now);
     }
 
-    /// The link to a disk has come up.
+    /// Schedules a retry if the disk whose link has come up may supply lost blocks.
     pub(crate) fn peer_up(&mut self, context: &DiskContext, groups: &Groups, disk: DiskId) {
         let mut listed = context.lost.groups_from(GroupId(0));
         if listed.any(|group| {

@@ -1,4 +1,4 @@
-//! Reads listed blocks again and requests them from peers, one run at a time, in rounds that become rarer.
+//! Rereads lost blocks and requests them from peers, one run at a time, in rounds with exponential backoff.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -18,18 +18,19 @@ use crate::map::{LocatedBlock, Owner};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// After a peer has connected: its own link, on which it answers, may come a little later.
+/// The delay before a requested retry. A peer that has just connected answers on its own link, which may come up later.
 const SOON: Duration = Duration::from_millis(500);
-/// The pause between rounds doubles from the first to the last. Each round reads the bad sectors, which may take a drive seconds.
+/// The pause between rounds doubles from the minimum to the maximum. Each round reads the bad sectors, which may take a
+/// drive seconds.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// Where a round goes on.
+/// The position at which a round of retries continues.
 #[derive(Clone, Copy)]
 struct Cursor {
     group: GroupId,
     from: Bound<WordKey>,
-    /// Of the word that `from` includes, the blocks before this address were requested.
+    /// In the bitmap word that `from` includes, the blocks before this address were already requested.
     lba: u64,
 }
 
@@ -43,13 +44,12 @@ impl Cursor {
     }
 }
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct Retry {
     cursor: Option<Cursor>,
     next_round: Timestamp,
     pause: Duration,
-    /// Whether the next round was asked for, and the present one.
+    /// Whether the next round was explicitly requested, and whether the current one was.
     is_next_asked: bool,
     is_asked: bool,
 }
@@ -60,7 +60,7 @@ impl Retry {
         self.is_next_asked = true;
     }
 
-    /// More blocks are listed.
+    /// Resets the backoff, because more blocks are listed as lost.
     pub(super) fn after_change(&mut self, now: Timestamp) {
         (self.next_round, self.pause) = (self.next_round.min(now.after(PAUSE_MIN)), Duration::ZERO);
     }
@@ -79,7 +79,7 @@ impl Retry {
         context.repairs.note_retry(self.is_next_asked || self.is_asked);
     }
 
-    /// Returns whether the round can go on in this turn.
+    /// Requests the next run of lost blocks. Returns whether the round can continue in this turn.
     fn request_next(&mut self, context: &mut DiskContext, groups: &Groups, cursor: Cursor) -> bool {
         let word: Option<LostWord> = context.lost.word(cursor.group, cursor.from);
         let Some((word, group)) = word.zip(groups.get(&cursor.group)) else {

@@ -14,36 +14,35 @@ use crate::group::Group;
 use crate::map::{LocatedBlock, Missing, Owner};
 use crate::time::Timestamp;
 
-/// Words that one turn looks at.
+/// How many bitmap words of the list one turn compares.
 const STEP_WORDS: usize = 256;
-/// Between two rounds, so that a volume that is being written does not pay for its list in every turn.
+/// The pause between two rounds, so that a volume that is being written does not pay for its list in every turn.
 const PAUSE: Duration = Duration::from_millis(40);
 
 /// The survey of one replica.
 struct Walk {
     group: GroupId,
     from: Bound<WordKey>,
-    /// The list's version and the applied index when it began. If either changes meanwhile, another walk follows.
+    /// The list's version and the applied index when the walk began. If either changes meanwhile, another walk follows.
     begun_at: (u64, u64),
     ranges: Vec<LostRange>,
 }
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct Survey {
     walk: Option<Walk>,
-    /// The round goes on with this group.
+    /// The group with which the round continues.
     from: GroupId,
     next_round: Timestamp,
 }
 
 impl Survey {
-    /// Returns whether a replica reports more lost blocks than before.
+    /// Continues the survey. Returns whether a replica reports more lost blocks than before.
     pub(super) fn step(&mut self, context: &mut DiskContext, groups: &Groups) -> bool {
         let Some(mut walk) = self.walk.take().or_else(|| self.begin(context, groups)) else {
             return false;
         };
-        // While a state is staged, its blocks may be listed and not in the map yet.
+        // During a state transfer, blocks may be listed that are not in the map yet.
         let Some(group) = groups.get(&walk.group).filter(|group| !group.is_staging()) else {
             return false;
         };
@@ -96,7 +95,8 @@ impl Walk {
                 is_in_volume: owner == Owner::Head,
                 snapshots: group.map().snapshots_with(owner, word.birth),
             };
-            // Otherwise only a transfer's mark or a deleted snapshot has it, and nobody will read it.
+            // Otherwise only a state transfer's internal snapshot or a deleted snapshot has the block, and no client
+            // reads it.
             if range.is_in_volume || range.snapshots.is_some() {
                 push_joined(&mut self.ranges, range);
             }
@@ -129,7 +129,7 @@ impl Walk {
     }
 }
 
-/// The blocks of a word that the map has, in address order.
+/// The lost blocks of a bitmap word that the map still has, in address order.
 pub(super) fn listed_blocks(group: &Group, word: LostWord) -> Result<Vec<(Owner, LocatedBlock)>, Missing> {
     let mut found: Vec<(Owner, LocatedBlock)> = group
         .map()

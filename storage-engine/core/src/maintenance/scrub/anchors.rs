@@ -1,4 +1,4 @@
-//! Scrubs the two anchors. A start needs the newer one, and cannot rely on the older one alone.
+//! Scrubs the two anchors. Recovery needs the newer one, and cannot rely on the older one alone.
 //!
 //! An anchor may be rewritten while it is read, so a flaw counts only if a second reading finds it too.
 
@@ -10,12 +10,11 @@ use crate::disk::DiskContext;
 use crate::event::{DiskFault, ReadRange};
 use crate::mutation::mutated;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct AnchorScrub {
-    /// Of the locations.
+    /// The index of the next anchor location to read.
     next: usize,
-    /// The last durable checkpoint when the read began.
+    /// The generation of the last durable checkpoint when the read began.
     generation: u64,
     is_rereading: bool,
 }

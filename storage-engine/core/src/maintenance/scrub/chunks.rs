@@ -1,4 +1,5 @@
-//! Scrubs the table and the directory of the last checkpoint. The next start must read all of them, and refuses the disk otherwise.
+//! Scrubs the table and the directory of the last checkpoint. Recovery must read all their chunks, and refuses the disk
+//! otherwise.
 //!
 //! A running core has their content in memory. So corruption costs only a checkpoint that lists all
 //! leaves, and refers to no older chunk.
@@ -11,9 +12,8 @@ use crate::disk::DiskContext;
 use crate::disk::space::head::ChunkPlace;
 use crate::event::{DiskFault, ReadRange};
 
-/// See the module.
 pub(super) struct ChunkScrub {
-    /// The chunks that there were when the round began, and that are not read yet. The last is next.
+    /// The chunks that existed when the round began and are not read yet. They are read from the end.
     unread: Vec<(u64, ChunkPlace)>,
 }
 

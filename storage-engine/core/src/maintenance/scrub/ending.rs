@@ -1,18 +1,20 @@
-//! The end of a pass waits until its repairs and its list of lost blocks are durable, so that a crash just after it finds them.
-//! It also waits for the retry of listed blocks that its request has caused, so that it reports no loss that is about to end.
+//! The end of a scrub pass waits until its repairs and its list of lost blocks are durable, so that they survive a
+//! crash just after it. It also waits for the retry of lost blocks that its request has caused, so that it reports no
+//! loss that is about to be repaired.
 
 use std::time::Duration;
 
 use crate::disk::DiskContext;
 use crate::time::Timestamp;
 
-/// No checkpoint may be able to begin, or to cut a corrupt header off. The pass then ends without, and says so.
+/// A checkpoint may be unable to begin, or to truncate a corrupt header. After this time the pass ends without one, and
+/// reports that.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What a pass that has read everything waits for.
 pub(super) struct Ending {
     since: Timestamp,
-    /// The checkpoint that has all that the pass has found, once that is known.
+    /// The generation of the checkpoint that stores all findings of the pass, once that is known.
     generation: Option<u64>,
 }
 
@@ -24,7 +26,8 @@ impl Ending {
         }
     }
 
-    /// `None` while it waits, and then whether the disk's structures are repaired. A replica that has stopped forbids checkpoints.
+    /// Returns `None` while the pass must wait, and then whether the disk's structures are repaired. `may_checkpoint`
+    /// is false if a stopped replica prevents checkpoints.
     pub(super) fn outcome(&mut self, context: &mut DiskContext, may_checkpoint: bool) -> Option<bool> {
         let is_late: bool = context.now.since(self.since) > TIMEOUT;
         let repairs = &context.repairs;

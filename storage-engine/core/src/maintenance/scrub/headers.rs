@@ -1,5 +1,4 @@
-//! Scrubs the headers of the log. The next start must read every one of them, and refuses the disk
-//! if one is corrupt.
+//! Scrubs the headers of the log. Recovery must read every one of them, and refuses the disk if one is corrupt.
 //!
 //! The frames that were durable when the round began are followed from each segment's header on. The first flaw in a segment has the log
 //! cut past that segment. A read error may be in a payload between the headers, but a needless cut costs only a checkpoint.
@@ -18,14 +17,13 @@ use crate::event::{DiskFault, ReadRange};
 /// What is left to be read of one segment.
 struct Unread {
     begins: LogBeginning,
-    /// Of the next header, in bytes, and the sequence of the next frame.
+    /// The byte offset of the next header, and the sequence of the next frame.
     offset: u64,
     sequence: u64,
-    /// The sequence behind the last frame.
+    /// The sequence after the segment's last frame.
     end: u64,
 }
 
-/// See the module.
 pub(super) struct HeaderScrub {
     segments: VecDeque<Unread>,
 }
@@ -77,7 +75,7 @@ impl HeaderScrub {
 }
 
 impl Unread {
-    /// Goes over the headers in what was read at its offset; false at one that is not what it should be.
+    /// Verifies the headers in `bytes`, which were read at `self.offset`. Returns `false` at the first invalid one.
     #[allow(clippy::cast_possible_truncation, reason = "places within a segment")]
     fn follow(&mut self, context: &DiskContext, bytes: &Bytes) -> bool {
         let (start, geometry) = (self.offset, &context.config.geometry);

@@ -8,13 +8,14 @@
 //! # What a pass covers
 //! It visits groups by id, and in each the volume's blocks by address, then those of each snapshot. It starts at a random position and
 //! wraps around, so an engine that restarts more often than a pass takes still covers everything eventually. Blocks written during a
-//! pass may or may not be included. The commands in the meta group's log count as its blocks. What a start reads comes last, because a
-//! pass may take days: the [`structures`], and once all repairs are durable ([`ending`]) the space that a start searches ([`unused`]).
-//! That *round* is repeated until it finds nothing, so every repair is read back. After a clean scrub, a start succeeds.
+//! pass may or may not be included. The commands in the meta group's log count as its blocks. What recovery reads comes
+//! last, because a pass may take days: the [`structures`], and once all repairs are durable ([`ending`]) the space that
+//! recovery searches ([`unused`]). That *round* is repeated until it finds nothing, so every repair is read back. After
+//! a clean scrub, recovery succeeds.
 //! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
-//! The space that a start searches moves on with the log, over sectors that only a [`surface`] scan has read. So a short pass reads it
-//! again before the engine stops ([`stop`]).
+//! The space that recovery searches moves with the log, over sectors that only a [`surface`] scan has read. So a short
+//! pass reads it again before the engine stops ([`stop`]).
 //!
 //! # Why it is safe
 //! It reads the locations in the map, and a block stays intact until its segment is reused. Location and checksum are taken together,
@@ -67,33 +68,33 @@ use superblocks::SuperblockScrub;
 use surface::SurfaceScan;
 use unused::UnusedScrub;
 
-/// The pace of a pass that was asked for where none is set, in bytes a second.
+/// The rate of a requested pass if neither the request nor the settings give one, in bytes per second.
 const ASKED_BYTES_PER_S: u64 = 32 << 20;
-/// After its start a disk has better things to do.
+/// The delay before the first periodic pass, because a disk is busy just after startup.
 const FIRST_AFTER: Duration = Duration::from_secs(60);
-/// The least time from the beginning of one pass to that of the next, so that an empty disk has nothing to do.
+/// The minimum interval between the beginnings of two passes, so that an empty disk is not scrubbed continuously.
 const EVERY_MIN: Duration = Duration::from_secs(1);
 /// The pause before a stretch is read again that could not be repaired yet.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// A pace is kept over this time: what could not be read in time is made up for no further back.
+/// A pass that has fallen behind its rate catches up by at most this much time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 
 /// The pause of a pass that waits for something other than its reads.
 const POLL_AFTER: Duration = Duration::from_millis(2);
-/// A pass waits while so many write-backs do, or they would overflow and be dropped.
+/// A pass pauses while this many write-backs are queued, or the queue would overflow and drop some.
 const WRITE_BACKS_WAITING_MAX: usize = 1024;
-/// What is still damaged after so many rounds counts as unrepairable: the drive does not remap it.
+/// Whatever is still corrupt after this many rounds counts as unrepairable: the drive does not remap it.
 const ROUNDS_MAX: u32 = 8;
 
-/// How far a pass has made the disk fit for a start.
+/// Whether recovery could open the disk after a pass.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fitness {
     Fit,
     /// No checkpoint has replaced the corrupt structures.
     NotReplaced,
-    /// Something that a start reads stays damaged, although it was rewritten.
+    /// A block that recovery reads is still bad, although it was rewritten.
     Unreadable,
-    /// It could not be rewritten, because its segment is one of the last free ones.
+    /// A bad block could not be rewritten, because its segment is one of the last free ones.
     NotRewritten,
 }
 
@@ -101,12 +102,12 @@ enum Fitness {
 pub(crate) struct Scrub {
     settings: ScrubSettings,
     pass: Option<Pass>,
-    /// The number of the last read: what was begun for a pass that was stopped is nobody's.
+    /// The serial number of the last read. Results with other numbers belong to a stopped pass, and are ignored.
     serial: u64,
-    /// When the next pass begins by itself.
+    /// When the next periodic pass begins.
     due: Timestamp,
     last: Option<(ScrubReport, Timestamp)>,
-    /// Where the log was when the last round of a pass before a stop began.
+    /// The log's position when the last round of the pass before a shutdown began.
     before_stop: Option<LogPosition>,
     winding_down_since: Option<Timestamp>,
     pub(crate) superblocks: SuperblockScrub,
@@ -126,7 +127,7 @@ impl Scrub {
         }
     }
 
-    /// One that verifies a single replica as fast as it can, and numbers its reads from `serial` on.
+    /// A scrub that verifies a single replica as fast as it can, and numbers its reads from `serial` on.
     fn of_replica(context: &DiskContext, group: GroupId, serial: u64) -> Self {
         let settings: ScrubSettings = ScrubSettings {
             bytes_per_s: 0,
@@ -154,7 +155,7 @@ impl Scrub {
         }
     }
 
-    /// Somebody asks for a pass, for another pace, or for the end of it.
+    /// Handles a request to begin a pass, to change its rate, or to stop it.
     pub(crate) fn ask(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>, request: ScrubRequest) {
         let (bytes_per_s, scans_surface): (Option<u64>, bool) = match request {
             ScrubRequest::Begin { bytes_per_s } => (bytes_per_s, false),
@@ -205,7 +206,8 @@ impl Scrub {
         self.pass.insert(pass)
     }
 
-    /// Begins what is due: a pass, its next read or its end. `stopped` counts the replicas that have lost a page of their map.
+    /// Starts whatever is due: a pass, its next read or its end. `stopped` counts the replicas that have lost a map
+    /// page.
     #[inline]
     pub(crate) fn step(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>, stopped: usize) {
         if self.pass.is_none() && self.settings.bytes_per_s > 0 && context.now >= self.due {
@@ -276,7 +278,8 @@ impl Scrub {
         self.read_stretches(context, groups, since);
     }
 
-    /// Reads the next blocks of volumes, whose time counts from `since`, or begins the part that follows them.
+    /// Reads the next blocks of volumes, charging the rate limit from `since`. After the last, begins the pass's next
+    /// phase.
     fn read_stretches(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>, since: Timestamp) {
         let Some(pass) = &mut self.pass else { return };
         let now: Timestamp = context.now;
@@ -316,7 +319,8 @@ impl Scrub {
         });
     }
 
-    /// A round that is only repeated for a request does not count towards the limit.
+    /// Begins a round over the structures. `counts` is false for a round that is repeated only for a request, which
+    /// does not count towards `ROUNDS_MAX`.
     fn begin_round(&mut self, context: &mut DiskContext, counts: bool) {
         let Some(pass) = &mut self.pass else { return };
         if std::mem::take(&mut pass.repeats) || pass.rounds == 0 {
@@ -324,7 +328,8 @@ impl Scrub {
             context.retry_unwritable();
         }
         (pass.rounds, pass.corrupt_in_round) = (pass.rounds + u32::from(counts), 0);
-        // The checkpoint that the last round has asked for must be there first, or this one would find the same.
+        // The checkpoint that the last round requested must be durable first, or this round would find the same
+        // corruption.
         pass.step = ScrubStep::Settling(Ending::new(context.now));
     }
 
@@ -398,7 +403,7 @@ impl Scrub {
         });
     }
 
-    /// A read has come from the disk. That of another pass is ignored.
+    /// Handles a completed scrub read. Ignores a read of another pass.
     pub(crate) fn read(
         &mut self,
         context: &mut DiskContext,
@@ -442,7 +447,7 @@ impl Scrub {
         }
     }
 
-    /// Passes over what is whole, up to the first stretch that is not.
+    /// Advances the pass over the intact stretches of the batch, and starts a repair of the first corrupt one.
     fn go_on(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) {
         let Some(pass) = &mut self.pass else { return };
         let (ScrubStep::Reading(mut batch) | ScrubStep::Repairing(mut batch)) =
@@ -475,7 +480,8 @@ impl Scrub {
         group.find_lost(context, &loss, Consumer::Scrub { serial, is_verifying });
     }
 
-    /// A repair has ended. What is lost is counted and passed over; what could not be found yet is read again.
+    /// Handles the end of a repair. Lost blocks are counted and skipped. After an unanswered repair, the blocks are
+    /// reread.
     pub(crate) fn repaired(
         &mut self,
         context: &mut DiskContext,
@@ -509,7 +515,7 @@ impl Scrub {
         self.go_on(context, groups);
     }
 
-    /// The group is gone from this disk.
+    /// Abandons the current batch if it has blocks of a group that has left this disk.
     pub(crate) fn forget(&mut self, group: GroupId) {
         if let Some(pass) = &mut self.pass
             && let ScrubStep::Reading(batch) | ScrubStep::Repairing(batch) = &pass.step

@@ -1,6 +1,6 @@
 //! Scrubs the pages of the block maps. A corrupt page costs its replica, unless the leaf is still in memory.
 //!
-//! Each page that a start would read is covered in one of three ways:
+//! Each page that recovery would read is covered in one of three ways:
 //! - The page of an evicted leaf is verified when the pass loads it to find the leaf's blocks.
 //! - The page of a clean leaf in memory is read here. If it is corrupt, the leaf becomes dirty.
 //! - The page of a dirty leaf is forgotten, and so cannot be read. The pass has a checkpoint replace it.
@@ -18,9 +18,9 @@ use crate::group::Group;
 use crate::map::LeafId;
 use crate::mutation::mutated;
 
-/// Pages that were written together are read together, up to this length.
+/// Pages that were written together are fetched with one read, up to this length.
 const READ_BYTES_MAX: u64 = 256 << 10;
-/// Leaves that one step looks at.
+/// How many leaves one step visits.
 const STEP_LEAVES: usize = 1024;
 
 #[derive(Clone, Copy)]
@@ -36,13 +36,12 @@ impl Page {
     }
 }
 
-/// See the module.
 pub(super) struct PageScrub {
-    /// `None` after the last leaf.
+    /// The next leaf to visit; `None` after the last one.
     from: Option<(GroupId, LeafId)>,
-    /// The pages that are being read; the first begins the read.
+    /// The pages that are being read. The read starts at the first one.
     reading: Vec<Page>,
-    /// Those that were flawed among others, and are read again alone.
+    /// Pages that were invalid in a coalesced read, and are reread on their own.
     suspects: Vec<Page>,
     is_rereading: bool,
 }
@@ -123,7 +122,7 @@ impl PageScrub {
             let Some(map) = groups.get_mut(&page.group).map(Group::map_mut) else {
                 continue;
             };
-            // It has changed since, or was evicted.
+            // The leaf has changed since the read began, or was evicted.
             if map.cached(page.leaf) != Some(page.place) {
                 context.checkpointed.request();
             } else if self.is_rereading {

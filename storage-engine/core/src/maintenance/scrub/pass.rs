@@ -18,23 +18,24 @@ use crate::group::Group;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
-/// Stretches that are read together.
+/// The limit on stretches (contiguous runs of blocks) that are read together.
 pub(super) const STRETCHES_MAX: usize = 16;
-/// The blocks of all of them: 256 KiB, little enough not to be felt by who reads beside it.
+/// The limit on blocks in one batch of reads: 256 KiB, too little to delay clients noticeably.
 const BLOCKS_MAX: usize = 64;
-/// What a read counts as if it is shorter.
+/// A shorter read counts as this many bytes against the rate limit.
 pub(super) const READ_BYTES_MIN: u32 = 16 << 10;
 
-/// Among clients, a pass takes a tenth of the disk's time.
+/// On a disk with clients, a pass pauses this many times as long as its reads took, and so uses a tenth of the disk's
+/// time.
 pub(super) const PAUSE_RATIO: u32 = 9;
-/// A read that took very long met a stall, and says nothing about its cost.
+/// The limit on that pause. A very slow read has met a stall, and does not reflect the cost of scrubbing.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// What a client may have to wait behind one batch.
+/// The target duration of one batch of reads, for which a client may have to wait.
 pub(super) const BATCH_TIME: Duration = Duration::from_millis(10);
 
-/// What is known of a stretch that is read.
+/// The result of reading one stretch.
 pub(super) enum Found {
-    /// It has not come from the disk.
+    /// The read has not completed yet.
     Nothing,
     Whole,
     /// Some block does not match, or could not be read.
@@ -43,21 +44,21 @@ pub(super) enum Found {
 
 /// Stretches that are read together, in the order of the pass.
 pub(super) struct Batch {
-    /// The number of the first one's read; those of the others follow.
+    /// The serial number of the first stretch's read. The others are numbered consecutively.
     pub(super) first: u64,
     pub(super) stretches: VecDeque<(ScrubStretch, Found)>,
 }
 
 pub(super) enum ScrubStep {
     Ready,
-    /// Of the surface, the structures or the unused space.
+    /// A read of the surface, the structures or the unused space is in flight.
     ReadingStructures,
     Reading(Batch),
     /// A block of the first stretch is being repaired.
     Repairing(Batch),
-    /// Before a round reads the structures.
+    /// Waits for repairs to be durable before a round reads the structures.
     Settling(Ending),
-    /// Before it reads the unused space.
+    /// Waits for repairs to be durable before a round reads the unused space.
     Ending(Ending),
 }
 
@@ -65,7 +66,7 @@ pub(super) enum ScrubStep {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     Disk,
-    /// The blocks of one replica, which it verifies.
+    /// The blocks of one replica, to verify it.
     Replica(GroupId),
     /// Only the superblocks and the unused space.
     BeforeStop,
@@ -75,13 +76,13 @@ pub(super) struct Pass {
     pub(super) began: Timestamp,
     pub(super) bytes_per_s: u64,
     pub(super) scope: Scope,
-    /// Somebody has asked for it. Later requests join it.
+    /// The pass was requested, rather than periodic. Later requests join it.
     pub(super) is_requested: bool,
-    /// It includes a surface scan.
+    /// The pass includes a surface scan.
     pub(super) scans_surface: bool,
-    /// The segments in which that has met a bad sector.
+    /// The number of segments in which the surface scan has met a bad sector.
     pub(super) bad_segments: u64,
-    /// While they are read.
+    /// The state of each phase of the pass, while that phase runs.
     pub(super) surface: Option<SurfaceScan>,
     pub(super) structures: Option<Structures>,
     pub(super) unused: Option<UnusedScrub>,
@@ -94,20 +95,20 @@ pub(super) struct Pass {
     pub(super) blocks: u64,
     pub(super) blocks_expected: u64,
     damage_before: DamageCounts,
-    /// The losses that the list could not take before it began.
+    /// The overflow count of the list of lost blocks when the pass began.
     pub(super) overflows_before: u64,
-    /// The lost blocks that it has met: of volumes, and of the meta group's log.
+    /// The lost blocks that the pass has met in volumes, and in the meta group's log.
     pub(super) lost_blocks: u64,
     pub(super) lost_in_log: u64,
-    /// The most that any round has found, and those of the last.
+    /// The most corrupt structures that any round has found, and how many the last round has found.
     pub(super) corrupt_structures: u64,
     pub(super) corrupt_in_round: u64,
     pub(super) step: ScrubStep,
-    /// Nothing is read before.
+    /// The earliest time for the next read.
     pub(super) next: Timestamp,
     /// When the last reads started.
     pub(super) read_at: Timestamp,
-    /// How many the next batch may have.
+    /// How many stretches the next batch may have.
     stretches_max: usize,
 }
 
@@ -143,7 +144,7 @@ impl Pass {
         }
     }
 
-    /// The next stretches; none when the pass has come around.
+    /// The next stretches to read; empty once the pass is back at its starting point.
     pub(super) fn next_stretches(
         &mut self,
         groups: &BTreeMap<GroupId, Group>,
@@ -183,12 +184,13 @@ impl Pass {
         }
     }
 
-    /// So long takes what is read, at the pace of the pass.
+    /// The time that `bytes` take at the rate of the pass.
     pub(super) fn time_for(&self, bytes: u32) -> Duration {
         Duration::from_secs_f64(f64::from(bytes) / self.bytes_per_s.max(1) as f64)
     }
 
-    /// The last reads have ended. A rebuild may wait for a verification, so that does not yield.
+    /// Adapts the pause and the batch size to clients, after a batch has completed. The verification of a replica does
+    /// not yield, because a rebuild may wait for it.
     pub(super) fn yield_to_clients(&mut self, context: &DiskContext) {
         let took: Duration = context.now.since(self.read_at);
         let has_clients: bool = context.throttle.has_clients(context.now)
@@ -209,7 +211,7 @@ impl Pass {
         self.blocks += stretch.volume_blocks();
     }
 
-    /// Its counts so far, without repairs of structures.
+    /// The counts of the pass so far, without repairs of structures.
     pub(super) fn report(&self, context: &DiskContext) -> ScrubReport {
         let (before, now): (DamageCounts, DamageCounts) = (self.damage_before, context.repairs.totals());
         ScrubReport {

@@ -1,4 +1,4 @@
-//! The pass before a stop, which reads only the superblocks and the space that the next start searches.
+//! The scrub pass before a shutdown, which reads only the superblocks and the space that the next recovery searches.
 //!
 //! It first runs while the engine hands its leaderships over, and still serves. That space moves on meanwhile if clients write, so the
 //! pass is repeated once all connections are closed.
@@ -14,11 +14,12 @@ use super::stretch::ScrubPlace;
 use super::unused::UnusedScrub;
 use crate::disk::DiskContext;
 
-/// How long the pass before a stop may go on once all connections are closed, and the same on a drive that has shown a bad sector.
+/// How long the pass before a shutdown may continue once all connections are closed, without and with known bad
+/// sectors.
 const WIND_DOWN: Duration = Duration::from_secs(1);
 const WIND_DOWN_WITH_BAD_SECTORS: Duration = Duration::from_secs(5);
 
-/// What the space that a start searches depends on.
+/// The state that determines which space recovery would search.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct LogPosition {
     segments_begun: u64,
@@ -44,8 +45,9 @@ impl Scrub {
         self.before_stop = Some(LogPosition::of(context));
     }
 
-    /// Nothing adds to the log any more. Returns whether the engine can stop: the pass before the stop is repeated until it has read what
-    /// a start searches now, or its time is up. Clients wait for the restart meanwhile.
+    /// Called once nothing appends to the log any more. Returns whether the engine can stop. The pass before the
+    /// shutdown is repeated until it has read all that recovery would search, or it times out, since clients wait for
+    /// the restart.
     pub(crate) fn wind_down(&mut self, context: &DiskContext) -> bool {
         let is_first_call: bool = self.winding_down_since.is_none();
         let waited: Duration = context.now.since(*self.winding_down_since.get_or_insert(context.now));
@@ -60,7 +62,7 @@ impl Scrub {
         }
         let is_late: bool = match context.repairs.is_surface_owed() {
             true => waited > WIND_DOWN_WITH_BAD_SECTORS,
-            // It has had its time, unless the log has moved.
+            // The pass already ran during the leadership transfers, so it gets more time only if the log has moved.
             false => waited > WIND_DOWN || (is_first_call && !has_moved && !is_moving),
         };
         if is_late {

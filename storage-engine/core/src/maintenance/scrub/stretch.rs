@@ -13,7 +13,7 @@ use crate::disk::repair::loss::Loss;
 use crate::group::Group;
 use crate::map::{BlockMap, MapRun, Missing, Owner};
 
-/// A place in the order of a pass: what a snapshot keeps comes behind the volume as it is, so that a block which moves there
+/// A position in the order of a pass. Snapshots come after the live volume, so that a block that moves into a snapshot
 /// meanwhile is not missed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ScrubPlace {
@@ -23,7 +23,7 @@ pub(super) struct ScrubPlace {
 }
 
 impl ScrubPlace {
-    /// A block of a volume as it is.
+    /// The position of a block of the live volume.
     pub(super) const fn in_volume(group: GroupId, lba: Lba) -> Self {
         let owner = Owner::Head;
         Self { group, owner, lba }
@@ -34,26 +34,27 @@ impl ScrubPlace {
 pub(super) struct MissingLeaves {
     pub(super) group: GroupId,
     pub(super) leaves: Missing,
-    /// There is no data before this place. Without any leaves, the search has only paused.
+    /// The search has found no data before this position. If `leaves` is empty, it has only paused.
     pub(super) searched: ScrubPlace,
 }
 
-/// Blocks that lie together on the disk: of a volume, or the payload of a command of the meta group.
+/// Blocks that are contiguous on the disk: data of a volume, or the payload of a command of the meta group.
 pub(super) struct ScrubStretch {
     pub(super) group: GroupId,
     owner: Owner,
     pub(super) source: RepairSource,
-    /// Or the command's index.
+    /// The first block's address in the volume, or the Raft index of the command.
     lba: Lba,
-    /// The disk's.
+    /// The first block's address on the disk.
     pub(super) block: u64,
     pub(super) crcs: Vec<u32>,
-    /// Whether anybody can still read them, so that their loss counts.
+    /// Whether a client can still read the blocks, so that their loss counts.
     pub(super) is_visible: bool,
 }
 
 impl ScrubStretch {
-    /// The first blocks that hold data at or behind a place, at most so many; the leaves that must be here to know, if some are evicted.
+    /// The first run of data at or after `from`, of at most `blocks_max` blocks. Fails with the leaves to load if the
+    /// search meets evicted ones.
     pub(super) fn find(
         groups: &BTreeMap<GroupId, Group>,
         from: ScrubPlace,
@@ -132,7 +133,7 @@ impl ScrubStretch {
         }
     }
 
-    /// Its part before a place, so that no block is counted twice.
+    /// The part of the stretch before `end`, so that no block is counted twice.
     pub(super) fn before(mut self, end: ScrubPlace) -> Option<Self> {
         if self.place() < end && end < self.end() {
             self.crcs.truncate(usize::try_from(end.lba.0 - self.lba.0).ok()?);
@@ -140,7 +141,7 @@ impl ScrubStretch {
         (self.place() < end).then_some(self)
     }
 
-    /// 0 for a command.
+    /// The number of volume blocks in the stretch; 0 for the payload of a command.
     pub(super) fn volume_blocks(&self) -> u64 {
         self.crcs.len() as u64 * u64::from(self.source == RepairSource::Volume)
     }
@@ -150,7 +151,7 @@ impl ScrubStretch {
         (self.crcs.len() as u64 * BLOCK_BYTES) as u32
     }
 
-    /// For its repair, with what the disk gave.
+    /// Describes the stretch for a repair. `data` is what the read returned.
     pub(super) fn loss(&self, data: Option<Bytes>) -> Loss {
         Loss {
             group: self.group,

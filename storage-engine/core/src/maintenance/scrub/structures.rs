@@ -1,4 +1,4 @@
-//! Scrubs the structures that a start reads. Whatever is corrupt there is replaced from memory.
+//! Scrubs the structures that recovery reads. Whatever is corrupt there is replaced from memory.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,12 @@ enum Part {
     Pages,
 }
 
-/// See the module.
 pub(super) struct Structures {
     headers: HeaderScrub,
     chunks: ChunkScrub,
     anchors: AnchorScrub,
     pages: PageScrub,
-    /// Whose read is under way.
+    /// The part whose read is in flight.
     part: Part,
 }
 
@@ -42,7 +41,7 @@ impl Structures {
         }
     }
 
-    /// What to read next. With `None`, either [`Self::is_done`] or the next step goes on.
+    /// What to read next. `None` if the scrub [`Self::is_done`], or continues in the next step.
     pub(super) fn next(&mut self, context: &mut DiskContext, groups: &BTreeMap<GroupId, Group>) -> Option<ReadRange> {
         let (part, range): (Part, ReadRange) = None
             .or_else(|| Some((Part::Headers, self.headers.next(context)?)))
@@ -57,7 +56,7 @@ impl Structures {
         self.pages.is_done()
     }
 
-    /// Returns whether something is corrupt.
+    /// Verifies a completed read. Returns whether it found corruption.
     pub(super) fn read(
         &mut self,
         context: &mut DiskContext,

@@ -1,6 +1,6 @@
 //! Checks both copies of the superblock, and rewrites a corrupt one from memory.
 //!
-//! Partitioning tools erase exactly the two ends of a device, and nothing reads them again before the next start. So they are checked
+//! Partitioning tools erase exactly the two ends of a device, and nothing reads them again before the next recovery. So they are checked
 //! every few minutes, and not only by each pass. A copy is never written blindly: not over a valid superblock of another disk or of a
 //! later generation, and not beyond the end of a device that has shrunk. A rewritten copy is read back, and given some
 //! seconds if that fails: a cable may be at fault. Each check replaces the verdict of the one before.
@@ -18,20 +18,20 @@ use crate::time::Timestamp;
 
 const EVERY: Duration = Duration::from_secs(300);
 
-/// See the module. Of a disk with several regions, the first one's core does this.
+/// Scrubs the superblocks. On a disk with several regions, only the first region's core does this.
 pub(crate) struct SuperblockScrub {
     superblock: Option<Superblock>,
     due: Timestamp,
-    /// The offsets that this check has yet to read or write. The last is under way.
+    /// The offsets of the copies that this check has yet to read or write. The last one is in progress.
     left: Vec<u64>,
     write: Option<IoId>,
     /// How often the copy that is being checked was rewritten.
     writes: u32,
-    /// When it is written again.
+    /// When a copy that did not read back is written again.
     resumes: Option<Timestamp>,
     /// Whether this check, or the last, has met a copy that cannot be repaired.
     has_failed: bool,
-    /// Whether the last pass has met another structure that cannot be.
+    /// Whether the last scrub pass has met another structure that cannot be repaired.
     has_pass_failed: bool,
     /// Corrupt copies since the last pass began.
     pub(super) damage: DamageCounts,
@@ -56,7 +56,8 @@ impl SuperblockScrub {
         !self.left.is_empty()
     }
 
-    /// Gives the superblock to somebody who may replace it, unless a check is under way. None begins until [`Self::resume`].
+    /// Takes the superblock for a caller that may replace it; `None` during a check. No check begins until
+    /// [`Self::resume`].
     pub(crate) fn suspend(&mut self) -> Option<Superblock> {
         let is_idle: bool = !self.is_busy();
         self.superblock.take_if(|_| is_idle)
@@ -75,7 +76,8 @@ impl SuperblockScrub {
         }
     }
 
-    /// Reports the disk's fitness for a start, with what a pass has found out about the other structures.
+    /// Reports whether recovery could open the disk. `has_pass_failed` is a scrub pass's verdict on the other
+    /// structures.
     pub(super) fn conclude(&mut self, context: &mut DiskContext, has_pass_failed: Option<bool>) {
         self.has_pass_failed = has_pass_failed.unwrap_or(self.has_pass_failed);
         context.report(Report::Startable(!self.has_failed && !self.has_pass_failed));
@@ -130,7 +132,7 @@ impl SuperblockScrub {
         self.write = Some(io);
     }
 
-    /// A write has ended well, which may be of a superblock.
+    /// Handles a successful write: if it was a superblock's, reads it back.
     pub(crate) fn written(&mut self, context: &mut DiskContext, io: IoId) {
         if self.write.take_if(|own| *own == io).is_some()
             && let Some(offset) = self.left.last()

@@ -1,8 +1,9 @@
 //! The surface scan reads every segment, whatever is in it, for read errors.
 //!
-//! In time the log moves through all segments, and what a start searches moves with it ([`super::unused`]). So only a scan of all of them
-//! can tell that a start will succeed after any further writes. It costs the size of the disk rather than that of its data, so a pass
-//! includes it only on request, or, if nobody waits for the pass, once the drive has shown a bad sector.
+//! In time the log moves through all segments, and the space that recovery searches moves with it ([`super::unused`]).
+//! So only a scan of all segments can tell that recovery will succeed after any further writes. Its cost depends on the
+//! size of the disk rather than of the data. So a requested pass includes it only if asked to, and a periodic pass only
+//! once the drive has had a bad sector.
 //!
 //! A segment with a bad sector is cleared when it is dead (`disk::repair::clear`). A free one dies at once. One that is in use is marked
 //! before the pass ends, after the log has left it.
@@ -22,9 +23,9 @@ use crate::disk::DiskContext;
 use crate::event::{DiskFault, ReadRange};
 use crate::time::Timestamp;
 
-/// Of one read: 1 MiB.
+/// The length of one read: 1 MiB.
 const READ_BLOCKS: u32 = 256;
-/// The places of control reads: the two anchors, and the end of the log.
+/// The number of locations that are read to rule out an outage of the whole drive: the two anchors, and the log's end.
 const CONTROLS: usize = 3;
 const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -33,17 +34,16 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 enum Step {
     #[default]
     Piece,
-    /// The first block that is left, alone.
+    /// The next block on its own, after a long read has failed.
     Block,
     Control(usize),
     BlockAgain,
 }
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct SurfaceScan {
     segment: u32,
-    /// Its blocks that were read, and up to which they are read one by one.
+    /// How many blocks of the segment were read, and up to which of them blocks are read singly.
     done: u64,
     careful_to: u64,
     step: Step,
@@ -53,7 +53,7 @@ pub(super) struct SurfaceScan {
 }
 
 impl SurfaceScan {
-    /// What it reads in all.
+    /// How many blocks a complete scan reads.
     pub(super) fn blocks(context: &DiskContext) -> u64 {
         u64::from(context.segments.count()) * context.config.geometry.segment_blocks()
     }
@@ -63,7 +63,8 @@ impl SurfaceScan {
         blocks.start + self.done..blocks.end
     }
 
-    /// Only one segment is out of use at a time.
+    /// Whether the scan must pause: during an outage, or while a segment is zeroed, so that only one is out of use at a
+    /// time.
     pub(super) fn is_waiting(&self, context: &DiskContext) -> bool {
         context.now < self.resumes || context.is_clearing()
     }
@@ -130,12 +131,13 @@ impl SurfaceScan {
         blocks
     }
 
-    /// Takes the suspects out of the free segments and out of the log. Returns how many there were.
+    /// Ends the scan, and takes segments with bad sectors out of the free ones and out of the log. Returns their
+    /// number.
     pub(super) fn end(self, context: &mut DiskContext) -> u64 {
         for &segment in &self.suspects {
             if context.is_suspect(segment) {
                 if !retire_if_free(context, segment) && context.log.is_free(segment) {
-                    // So that a start knows it.
+                    // A checkpoint records the suspect segment, so that recovery knows it.
                     context.checkpointed.request();
                 }
                 context.header_damaged(context.config.geometry.segment_offset(segment));

@@ -1,12 +1,12 @@
-//! Scrubs the unused space that a start reads, in which only a read error matters.
+//! Scrubs the unused space that recovery reads, in which only a read error matters.
 //!
-//! A start reads the headers of segments, and searches the space where the log would go on. It refuses the disk if any of that is
-//! unreadable, because acknowledged frames might be there. A running core knows that none are. So it has the segment cleared
-//! (`disk::repair::clear`), or moves the log out of it.
+//! Recovery reads the headers of segments, and searches the space where the log would continue. It refuses the disk if
+//! any of that is unreadable, because acknowledged frames might be there. A running core knows that none are. So it has
+//! the segment cleared (`disk::repair::clear`), or moves the log out of it.
 //!
-//! Where a start searches depends on all that it finds on the way. So the scrub runs a start's own [`Recovery`] of the log, and makes its
-//! reads. It drops the records and the outcome, which mean nothing while the log is being written. It also reads one more free segment,
-//! in case the log moves on.
+//! Where recovery searches depends on all that it finds on the way. So the scrub runs the real [`Recovery`] of the log,
+//! and performs its reads. It drops the records and the outcome, which mean nothing while the log is being written. It
+//! also reads one more free segment, in case the log advances.
 //!
 //! The search changes with every checkpoint, so this is the last part of a pass. A repair takes another checkpoint, and may
 //! leave its bad block in a segment that is searched next. So the part is repeated until it can read everything. The log moves only
@@ -15,7 +15,7 @@
 //! # Why the zeros are safe
 //! They are written only after a block has failed twice on its own, and only to one of these:
 //! - A segment that nothing durable refers to. A free one is retired first, and so is not reused before the writes have ended.
-//! - The header of a segment that the log is not in. A start needs no such header, and tolerates a corrupt one.
+//! - The header of a segment that the log is not in. Recovery needs no such header, and tolerates a corrupt one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -30,12 +30,12 @@ use crate::event::{DiskFault, IoId, ReadRange};
 use crate::log::recovery::{LogRead, LogStart, READ_BYTES_MAX, RecoveredRecord, Recovery, RecoverySink};
 use crate::mutation::mutated;
 
-/// Why something is read.
+/// The purpose of a read of unused space.
 #[derive(Clone, Copy)]
 enum Purpose {
     Recovery(IoId),
     NextSegment,
-    /// A block of a read that has failed, by the number of the attempt.
+    /// One block of a failed read, with the number of the attempt.
     Probe(u32),
 }
 
@@ -45,22 +45,21 @@ impl RecoverySink for Discard {
     fn record(&mut self, _: RecoveredRecord) {}
 }
 
-/// See the module.
 pub(super) struct UnusedScrub {
     recovery: Box<Recovery>,
     last_io: u64,
-    /// What is left to be read. The first is under way.
+    /// The remaining reads. The first one is in flight.
     reads: VecDeque<(ReadRange, Purpose)>,
     /// The offsets of the blocks that were probed.
     probed: BTreeSet<u64>,
     /// The segments in which a block has failed twice on its own.
     bad_segments: BTreeSet<u32>,
-    /// Such a block is in a free segment that cannot be spared now.
+    /// A bad block is in a free segment that the disk cannot spare now.
     pub(super) is_withheld: bool,
     has_retired: bool,
-    /// Whether it ends at a finding, without the rest of the recovery.
+    /// Whether the scrub ends at the first bad block, without the rest of the simulated recovery.
     is_hurried: bool,
-    /// The offsets of such blocks in the log's segments.
+    /// The offsets of bad blocks in the log's segments.
     in_log: Vec<u64>,
 }
 
@@ -95,7 +94,7 @@ impl UnusedScrub {
         scrub
     }
 
-    /// The same, but what has most likely changed since the last pass comes first: the time may not be enough for all.
+    /// Like [`Self::new`], but first reads what has most likely changed since the last pass, since time may run out.
     pub(super) fn from_end_of_log(context: &DiskContext) -> Self {
         let mut scrub: Self = Self::new(context);
         let next = context.log.free_segments_in_order().take(1);
@@ -131,7 +130,8 @@ impl UnusedScrub {
         self.reads.front().map(|(range, _)| *range)
     }
 
-    /// The whole segment is going to be dealt with, and failed reads are slow: so only the recovery reads any more of it.
+    /// Records a bad block, and drops the segment's other reads except those of recovery. The whole segment will be
+    /// replaced, and failing reads are slow.
     fn found(&mut self, context: &mut DiskContext, offset: u64) {
         context.note_bad_sector(offset / BLOCK_BYTES);
         let segment: u32 = context.segments.segment_of(offset / BLOCK_BYTES);
@@ -195,7 +195,7 @@ fn rest_of_segment(context: &DiskContext, from: u64) -> impl Iterator<Item = (Re
     })
 }
 
-/// Sees to it that a start does not meet this unreadable block outside the log.
+/// Makes sure that recovery does not meet this unreadable block, which is outside the log.
 fn replace(context: &mut DiskContext, offset: u64, fault: &DiskFault) {
     let segment: u32 = context.segments.segment_of(offset / BLOCK_BYTES);
     let is_header: bool = offset == context.config.geometry.segment_offset(segment);
@@ -205,12 +205,12 @@ fn replace(context: &mut DiskContext, offset: u64, fault: &DiskFault) {
         tracing::warn!(disk = %context.config.disk, offset, %fault, "the header of a segment is unreadable: overwriting it");
         context.clear_header(segment);
     } else {
-        // The last checkpoint may list the segment as free, and have a start search it.
+        // The last checkpoint may list the segment as free, so that recovery would search it.
         context.checkpointed.request();
     }
 }
 
-/// Returns whether the segment is retired. The last free ones are promised to others.
+/// Marks a free segment dead, unless it is among the last free ones, which are reserved. Returns whether it is dead.
 pub(super) fn retire_if_free(context: &mut DiskContext, segment: u32) -> bool {
     context.retire_free(segment, context.ledger.reserve() + 1);
     matches!(context.segments.role(segment), Role::Dead(_))

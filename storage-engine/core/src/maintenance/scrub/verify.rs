@@ -9,12 +9,11 @@ use crate::disk::DiskContext;
 use crate::group::Group;
 use crate::time::Timestamp;
 
-/// Replicas of one disk that are verified at once. The others begin at a later request.
+/// The limit on a disk's replicas that are verified at once. Others begin at a later request.
 const RUNNING_MAX: usize = 4;
-/// Each pass numbers its reads from a multiple of this, so that none is taken for another's.
+/// Each pass numbers its reads from a different multiple of this, so that the passes' serial numbers never collide.
 const SERIALS: u64 = 1 << 40;
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct Verifier {
     running: BTreeMap<GroupId, Scrub>,
@@ -23,7 +22,7 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    /// Whether a replica is verified. If not, its pass begins or goes on.
+    /// Returns whether a replica is verified. If it is not, its pass begins or continues.
     pub(crate) fn ask(&mut self, context: &DiskContext, group: GroupId) -> bool {
         let is_verified: bool = self.verified.contains(&group);
         if !is_verified && !self.running.contains_key(&group) && self.running.len() < RUNNING_MAX {
@@ -34,7 +33,7 @@ impl Verifier {
         is_verified
     }
 
-    /// The replica has other donors, has lost the link to one, or is gone.
+    /// Discards a replica's verification, because its donors have changed, a link to one has broken, or it was dropped.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.running.remove(&group);
         self.verified.remove(&group);

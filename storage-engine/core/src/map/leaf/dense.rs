@@ -1,4 +1,4 @@
-//! The form of a leaf with many rows of slots: 16 bytes a slot, in arrays.
+//! The dense form of a leaf, for many short runs: arrays with 16 bytes for each slot.
 
 use std::ops::Range;
 
@@ -42,7 +42,7 @@ struct Arrays {
 pub(super) struct Dense {
     arrays: Box<Arrays>,
     data_slots: usize,
-    /// Slots that are no holes.
+    /// The number of slots that are not holes.
     filled_slots: usize,
     /// The latest birth that any slot has had.
     birth_max: u64,
@@ -81,7 +81,7 @@ impl Dense {
         self.filled_slots == 0
     }
 
-    /// Puts an extent where there are holes.
+    /// Inserts an extent into slots that are holes.
     #[inline]
     pub(super) fn put(&mut self, extent: &Extent, crcs: &[u32]) {
         self.set(extent.range(), extent.block(), extent.birth(), crcs);
@@ -89,7 +89,7 @@ impl Dense {
         self.filled_slots += extent.range().len();
     }
 
-    /// The same for a run of a page.
+    /// Inserts a run of a page into slots that are holes.
     #[inline(always)]
     pub(super) fn put_run(&mut self, run: PageRun<'_>) {
         let (code, crcs): (u64, &[u32]) = code_of(run.slots);
@@ -102,7 +102,7 @@ impl Dense {
     fn set(&mut self, range: Range<usize>, first: u64, birth: u64, crcs: &[u32]) {
         self.birth_max = self.birth_max.max(birth);
         if let [crc] = crcs {
-            // Most rows of a dense leaf.
+            // Most runs of a dense leaf are single blocks.
             (self.arrays.crcs[range.start], self.arrays.places[range.start]) = (*crc, PackedSlot::new(first, birth));
         } else if first < ZERO {
             self.arrays.crcs[range.clone()].copy_from_slice(crcs);
@@ -139,7 +139,8 @@ impl Dense {
         &self.arrays.crcs[range]
     }
 
-    /// The end of the row of like slots of one birth that begins at `slot`, not beyond `end`.
+    /// The end of the run that begins at `slot`, but at most `end`. Its slots have one birth index, and are of one kind
+    /// or contiguous on the disk.
     #[inline]
     pub(super) fn row_end(&self, slot: usize, end: usize) -> usize {
         let (first, birth) = (self.block(slot), self.birth(slot));

@@ -1,4 +1,4 @@
-//! The form of a leaf with few rows of slots: a sorted list of them.
+//! The sparse form of a leaf, for few runs: a sorted list of extents.
 
 use std::ops::Range;
 
@@ -6,12 +6,12 @@ use super::dense::Dense;
 use super::pieces::{Content, content_code};
 use super::{BIRTH_MAX, FIELD_BITS, HOLE, SLOTS, ZERO};
 
-/// A row of slots of one birth, none a hole, in 16 bytes.
+/// A run of slots with one birth index and no holes, in 16 bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Extent {
-    /// Where the first slot's data is, or what all are without data; above it the first slot.
+    /// Low 48 bits: the first disk block, or the code for slots without data. High bits: the first slot.
     place: u64,
-    /// The birth; above it the number of slots.
+    /// Low 48 bits: the birth index. High bits: the number of slots.
     life: u64,
 }
 
@@ -54,7 +54,7 @@ impl Extent {
         if self.is_data() { self.slots() } else { 0 }
     }
 
-    /// The block of the slot `skipped` further on.
+    /// The disk block, or the code, of the slot at offset `skipped` in the extent.
     const fn block_at(&self, skipped: usize) -> u64 {
         if self.is_data() {
             self.block() + skipped as u64
@@ -74,7 +74,7 @@ impl Extent {
         Some(Self::new(part, block, self.birth()))
     }
 
-    /// Whether `next` goes on where this ends, in the leaf, on the disk and in birth.
+    /// Whether `next` directly follows this extent in the leaf and on the disk, and has the same birth index.
     fn is_continued_by(&self, next: &Self) -> bool {
         self.range().end == next.start()
             && self.birth() == next.birth()
@@ -103,7 +103,7 @@ impl Extents {
         }
     }
 
-    /// None yet, and room for so many.
+    /// An empty list with capacity for `extents` extents.
     pub(super) fn with_room(extents: usize) -> Self {
         Self {
             extents: Vec::with_capacity(extents),
@@ -111,7 +111,7 @@ impl Extents {
         }
     }
 
-    /// All slots alike, without data.
+    /// One extent without data that covers the whole leaf.
     pub(super) fn all(code: u64, birth: u64) -> Self {
         let mut leaf = Self::new();
         leaf.extents.reserve_exact(1);
@@ -119,7 +119,7 @@ impl Extents {
         leaf
     }
 
-    /// Appends an extent behind all others, which it does not continue.
+    /// Appends an extent, which must not be a continuation of the last one.
     pub(super) fn push(&mut self, extent: Extent, crcs: &[u32]) {
         self.extents.push(extent);
         self.crcs.extend_from_slice(crcs);
@@ -194,7 +194,7 @@ impl Extents {
         self.replace(first..last, [left, new, right]);
     }
 
-    /// Replaces the extents at `indices` by `parts`, joining what goes on without a break, neighbours included.
+    /// Replaces the extents at `indices` by `parts`, and joins contiguous extents, including the neighbours.
     fn replace(&mut self, indices: Range<usize>, parts: [Option<Extent>; 3]) {
         let before = indices.start.checked_sub(1);
         let after = (indices.end < self.extents.len()).then_some(indices.end);
@@ -235,7 +235,7 @@ impl Extents {
     }
 }
 
-/// As `Vec::splice`, which allocates where it cannot know the length.
+/// Like `Vec::splice`, but without the temporary allocation that it makes when it cannot know the length.
 fn splice<T: Copy>(all: &mut Vec<T>, old: Range<usize>, new: &[T]) {
     let length: usize = all.len();
     all.extend_from_slice(&new[old.len().min(new.len())..]);

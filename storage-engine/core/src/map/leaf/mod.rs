@@ -23,23 +23,23 @@ pub const LEAF_SLOTS: u64 = SLOTS as u64;
 /// A leaf with more extents than this turns dense. At the limit, isolated blocks cost 20 bytes each as extents (16, and
 /// 4 of checksum) and a search touches 3 KiB; a dense leaf costs 8 KiB whatever it holds.
 const EXTENTS_MAX: usize = 192;
-/// A dense leaf that could do with this many extents turns back. Far enough below [`EXTENTS_MAX`] that a leaf does not
-/// swing between the two.
+/// A dense leaf that fits in this many extents becomes sparse again. It is far enough below [`EXTENTS_MAX`] that a leaf
+/// does not oscillate between the two forms.
 const EXTENTS_RETURN: usize = 64;
-/// A dense leaf is looked at for turning back only after a change of this many slots: the look costs a pass over it.
+/// A dense leaf is checked for becoming sparse only after a change of this many slots, because the check scans it.
 const RETURN_CHANGE_SLOTS: usize = 32;
 
-/// Bits of a block address and of a birth: 2^48 blocks are an exbibyte, 2^48 entries at a million a second nine years of
-/// nothing else.
+/// The bits of a block address and of a birth index. 2^48 blocks are an exbibyte, and 2^48 entries last nine years at a
+/// million per second.
 const FIELD_BITS: u32 = 48;
-/// The largest birth.
+/// The largest birth index.
 pub(super) const BIRTH_MAX: u64 = (1 << FIELD_BITS) - 1;
 
 /// In place of a block address: allocated zeros.
 const ZERO: u64 = DiskBlock::MAX.0 + 1;
 /// In place of a block address: trimmed, over a base.
 const TRIMMED: u64 = DiskBlock::MAX.0 + 2;
-/// In place of a block address, in dense leaves: nothing.
+/// In place of a block address, in dense leaves: a hole.
 const HOLE: u64 = DiskBlock::MAX.0 + 3;
 
 #[derive(Clone)]
@@ -48,7 +48,7 @@ enum Slots {
     Dense(Dense),
 }
 
-/// 2 MiB of a volume, or of what a snapshot of it keeps.
+/// Maps 2 MiB of a volume, or of the blocks that a snapshot keeps.
 #[derive(Clone)]
 pub struct Leaf {
     slots: Slots,
@@ -94,7 +94,7 @@ impl Leaf {
         Some(Self { slots })
     }
 
-    /// The leaf of a page that is decoded already.
+    /// The leaf of a page that is already decoded.
     pub(super) fn of_page(page: &LeafPage) -> Self {
         let mut extents: Extents = Extents::with_room(page.run_count());
         page.runs().for_each(|run| push_run(&mut extents, run));
@@ -162,7 +162,7 @@ impl Leaf {
         }
     }
 
-    /// The pieces of `range`, in order, holes included; not joined further than the leaf holds them.
+    /// The pieces of `range`, in order, holes included. Adjacent pieces are not joined.
     ///
     /// # Panics
     /// If the range leaves the leaf.
@@ -179,7 +179,7 @@ impl Leaf {
         self.pieces(0..SLOTS).filter(|piece| !piece.is_hole())
     }
 
-    /// All data that it names.
+    /// The disk runs of all data that the leaf refers to.
     pub(crate) fn data(&self) -> impl Iterator<Item = DiskRun> {
         self.filled().filter_map(|piece| match piece.content {
             Content::Data { block, crcs } => Some(DiskRun::new(block.0, crcs.len() as u64)),
@@ -187,7 +187,8 @@ impl Leaf {
         })
     }
 
-    /// The same block by block, which is several times faster for a dense leaf.
+    /// Visits each disk block that the leaf refers to. For a dense leaf, this is several times faster than
+    /// [`Self::data`].
     pub(super) fn visit_blocks(&self, visit: impl FnMut(u64)) {
         match &self.slots {
             Slots::Extents(_) => self.data().flat_map(DiskRun::blocks).for_each(visit),
@@ -198,17 +199,17 @@ impl Leaf {
         }
     }
 
-    /// One slot.
+    /// The piece of a single slot; `None` for a hole.
     pub(super) fn piece(&self, slot: usize) -> Option<Piece<'_>> {
         self.pieces(slot..slot + 1).next().filter(|piece| !piece.is_hole())
     }
 
-    /// Whether nothing in it was born after `birth`.
+    /// Whether no slot of the leaf was written after the Raft index `birth`.
     pub(super) fn is_born_by(&self, birth: u64) -> bool {
         self.filled().all(|piece| piece.birth <= birth)
     }
 
-    /// An upper bound on the births of its slots.
+    /// An upper bound on the birth indices of the leaf's slots.
     pub(super) fn birth_max(&self) -> u64 {
         match &self.slots {
             Slots::Extents(leaf) => leaf.birth_max(),
@@ -228,7 +229,7 @@ impl Leaf {
         }
     }
 
-    /// Bytes of memory.
+    /// The leaf's size in memory.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + match &self.slots {
@@ -238,7 +239,7 @@ impl Leaf {
     }
 }
 
-/// The address of the first block or what stands in place of one, and the checksums.
+/// A page run's first disk block, or the code for slots without data, and its checksums.
 #[inline]
 const fn code_of(slots: PageSlots<'_>) -> (u64, &[u32]) {
     match slots {

@@ -7,21 +7,21 @@ use super::extents::Extents;
 use super::{HOLE, Leaf, Slots, TRIMMED, ZERO};
 use crate::map::DiskBlock;
 
-/// What slots hold.
+/// The content of a run of slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Content<'a> {
     /// Data, contiguous on the disk from `block` on.
     Data {
         /// Where the first slot's data is.
         block: DiskBlock,
-        /// CRC32C of each slot's.
+        /// The CRC32C of each slot's data.
         crcs: &'a [u32],
     },
     /// Allocated zeros.
     Zero,
-    /// Trimmed, where a hole would show what is below: reads as zeros.
+    /// A tombstone for trimmed blocks of a clone. It reads as zeros, where a hole would show the base.
     Trimmed,
-    /// Nothing.
+    /// Unmapped.
     Hole,
 }
 
@@ -34,7 +34,7 @@ impl<'a> Content<'a> {
     }
 }
 
-/// The address of the first block, or what stands in place of one.
+/// The first disk block of the content, or the code for content without data.
 pub(super) const fn content_code(content: &Content<'_>) -> u64 {
     match content {
         Content::Data { block, .. } => block.0,
@@ -44,16 +44,16 @@ pub(super) const fn content_code(content: &Content<'_>) -> u64 {
     }
 }
 
-/// Slots of one kind and birth in a row, within one leaf.
+/// A run of slots with the same kind and birth index, within one leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Piece<'a> {
-    /// The first slot's place in the leaf.
+    /// The index of the first slot in the leaf.
     pub start: usize,
-    /// How many there are.
+    /// The number of slots.
     pub slots: usize,
     /// The Raft index of the entry that filled them; 0 for a hole.
     pub birth: u64,
-    /// What they hold.
+    /// The content of the slots.
     pub content: Content<'a>,
 }
 
@@ -72,7 +72,7 @@ impl Piece<'_> {
         }
     }
 
-    /// The slots.
+    /// The indices of the slots in the leaf.
     pub const fn range(&self) -> Range<usize> {
         self.start..self.start + self.slots
     }
@@ -81,7 +81,7 @@ impl Piece<'_> {
 /// Iterates over a leaf's [`Piece`]s.
 pub(super) struct Pieces<'a> {
     leaf: &'a Leaf,
-    /// What is still to come.
+    /// The slots that are not visited yet.
     range: Range<usize>,
     /// The first extent that ends after `range.start`, and where its checksums begin.
     extent: usize,

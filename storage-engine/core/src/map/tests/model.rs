@@ -142,7 +142,7 @@ impl Pair {
                 blocks,
                 scatter: false,
             } => self.write(at, blocks),
-            // Every second block by itself: what turns a leaf dense.
+            // Every second block on its own, which makes a leaf dense.
             Step::Write { at, blocks, .. } => (0..blocks).step_by(2).for_each(|i| self.write(at + i, 1)),
             Step::Zero { at, blocks, allocate } => self.zero(at, blocks, allocate),
             Step::Snapshot => self.snapshot(),

@@ -1,4 +1,4 @@
-//! The stages of a checkpoint that say where its leaves are: the directory, and the table.
+//! The stages of a checkpoint that record the locations of its leaves: the directory, and the table.
 
 use bytes::BytesMut;
 use cairn_format::checksum::crc32c;
@@ -45,7 +45,8 @@ impl Writer {
         is_done || self.pause(context)
     }
 
-    /// Without a directory, this only learns which segments the table will refer to.
+    /// Lists the slice's leaves in the directory. Without a directory, only learns which segments the table will refer
+    /// to.
     pub(super) fn list_slice(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) -> bool {
         if self.write_entries(context, index) {
             return false;
@@ -78,7 +79,7 @@ impl Writer {
         true
     }
 
-    /// Writes the next chunk of the directory. Returns whether one is complete, even if there is no place for it yet.
+    /// Writes the next chunk of the directory. Returns whether a chunk was ready, even if there is no space for it yet.
     fn write_entries(&mut self, context: &mut DiskContext, index: &mut Index) -> bool {
         let Some(bytes) = self.entries.next_bytes() else {
             return false;
@@ -100,7 +101,8 @@ impl Writer {
         true
     }
 
-    /// All else is durable. The table goes on in the head's segment, and in free ones.
+    /// Prepares the table, once all pages and the directory are durable. It is written to the open index segment and to
+    /// free ones.
     fn begin_table(&mut self, context: &mut DiskContext, groups: &mut Groups, index: &mut Index) {
         index.sweep.end(self.plan.generation);
         let is_unused = |segment: &u32| {
@@ -147,10 +149,10 @@ impl Writer {
         }
     }
 
-    /// Encodes further leaves of a table without a directory. Returns whether all are.
+    /// Encodes more leaves of a table without a directory. Returns whether all are encoded.
     ///
     /// # Panics
-    /// If they are not as many as at T: such a table must not be anchored.
+    /// If their number differs from that when the checkpoint began: no anchor may refer to such a table.
     fn encode_leaves(&mut self, context: &mut DiskContext, groups: &mut Groups) -> bool {
         let (mut budget, before): (usize, usize) = (context.pager.step_leaves(), self.unwritten.len());
         let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
@@ -170,7 +172,7 @@ impl Writer {
         is_done
     }
 
-    /// Encodes further segments of a table with a directory. Returns whether all are.
+    /// Encodes more segments of a table with a directory. Returns whether all are encoded.
     fn encode_segments(&mut self) -> bool {
         if let Some(counts) = &self.table.counts {
             let (first, count): (usize, usize) = (counts.uses.len() - self.unlisted, self.unlisted.min(STEP_SEGMENTS));
@@ -205,7 +207,7 @@ impl Writer {
     }
 }
 
-/// Ascending segments as ranges: the first, and how many.
+/// Run-length encodes ascending segment numbers as (first, count).
 fn ranges(segments: impl Iterator<Item = u32>) -> Vec<(u32, u32)> {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for segment in segments {

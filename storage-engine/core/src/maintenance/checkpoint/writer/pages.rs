@@ -14,7 +14,7 @@ use crate::maintenance::checkpoint::reservation::BODY_BYTES_MAX;
 use crate::maintenance::checkpoint::walk::{Cursor, FrozenMaps};
 use crate::map::{BlockMap, LeafId, Missing};
 
-/// Leaves that are to be in memory before their pages are written: more than a chunk has of those that are hardly filled.
+/// How many leaves are loaded before their pages are written: more than a chunk holds of nearly empty leaves.
 const PAGES_AHEAD: usize = 128;
 
 impl Writer {
@@ -68,7 +68,8 @@ impl Writer {
         is_done || self.pause(context)
     }
 
-    /// Whether the next pending leaves are in memory. Asks for those that are not: they are clean, and leave sparse segments.
+    /// Whether the next leaves to write are in memory. Requests the evicted ones, which are being moved out of sparse
+    /// segments.
     fn load_pending(&self, context: &mut DiskContext, groups: &Groups) -> bool {
         let (mut left, mut is_all_here, mut cursor): (usize, bool, Cursor) = (PAGES_AHEAD, true, self.cursor);
         cursor.advance(&self.table.groups, |group, from| {
@@ -94,7 +95,7 @@ impl Writer {
         if !self.load_pending(context, groups) {
             return false;
         }
-        // The place is taken before the pages are: what was taken from a map must be written.
+        // Allocate the space first, because a page that was taken from a map must be written.
         let Some(place) = index.place(context, BODY_BYTES_MAX) else {
             return false;
         };
@@ -146,7 +147,7 @@ impl Writer {
     }
 }
 
-/// The place of a page at byte `at` of the body of the chunk at `block`.
+/// The disk location of a page that starts at byte `at` of the body of the chunk at `block`.
 #[allow(
     clippy::cast_possible_truncation,
     reason = "below 4,096, and pages of at most 12 KiB"
