@@ -244,7 +244,7 @@ impl DiskContext {
             let troubles: Option<[bool; 2]> = self
                 .timely_beat(*disk)
                 .map(|beat| [beat.fitness.is_stalled, beat.is_about_to_fill]);
-            let condition: Condition = Condition {
+            let condition = Condition {
                 epoch: peer.epoch,
                 is_heard: self.hears_beats(*disk),
                 troubles,

@@ -17,7 +17,7 @@ use super::DiskContext;
 use crate::map::LEAF_SLOTS;
 
 /// A disk read of this many blocks counts as sequential: a longer one would hardly be faster.
-const BLOCKS_A_READ: u64 = 16;
+const SEQUENTIAL_READ_BLOCKS: u64 = 16;
 /// The length limit of the queue. A part that does not fit is queued when clients read it again.
 const PARTS_MAX: usize = 256;
 
@@ -64,8 +64,8 @@ impl DefragTracker {
 }
 
 /// Whether `blocks` blocks in `pieces` contiguous runs are fragmented enough to be worth rewriting.
-pub(crate) const fn is_in_pieces(blocks: u64, pieces: u64) -> bool {
-    pieces > 1 && pieces * BLOCKS_A_READ > blocks
+pub(crate) const fn is_fragmented(blocks: u64, pieces: u64) -> bool {
+    pieces > 1 && pieces * SEQUENTIAL_READ_BLOCKS > blocks
 }
 
 impl DiskContext {
@@ -73,7 +73,7 @@ impl DiskContext {
     pub(crate) fn note_client_read(&mut self, group: GroupId, blocks: Range<u64>, reads: usize) {
         let settings = self.config.limits.ordering;
         let length = blocks.end - blocks.start;
-        if settings.after_reads == 0 || length < settings.read_blocks_min || !is_in_pieces(length, reads as u64) {
+        if settings.after_reads == 0 || length < settings.read_blocks_min || !is_fragmented(length, reads as u64) {
             return;
         }
         let mut at = blocks.start;
@@ -98,11 +98,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_many_short_pieces_are_worth_the_while() {
-        assert!(!is_in_pieces(256, 1));
-        assert!(!is_in_pieces(256, 16), "64 KiB each");
-        assert!(is_in_pieces(256, 17));
-        assert!(!is_in_pieces(1, 1));
-        assert!(is_in_pieces(2, 2));
+    fn only_many_short_runs_count_as_fragmented() {
+        assert!(!is_fragmented(256, 1));
+        assert!(!is_fragmented(256, 16), "64 KiB each");
+        assert!(is_fragmented(256, 17));
+        assert!(!is_fragmented(1, 1));
+        assert!(is_fragmented(2, 2));
     }
 }

@@ -13,7 +13,7 @@ use crate::map::DiskRun;
 /// another read.
 const GAP_BLOCKS_MAX: u64 = 8;
 /// The maximum length of a coalesced read.
-const TOGETHER_BLOCKS_MAX: u64 = (1 << 20) / BLOCK_BYTES;
+const JOINT_READ_BLOCKS_MAX: u64 = (1 << 20) / BLOCK_BYTES;
 
 /// The disk location of one piece of data to read.
 #[derive(Clone, Copy, Debug)]
@@ -82,7 +82,7 @@ pub(crate) fn join_reads(places: &[PiecePlace], segment_of: impl Fn(u64) -> u32)
         match reads.last_mut() {
             Some(last)
                 if blocks.start <= last.blocks.end + GAP_BLOCKS_MAX
-                    && blocks.end - last.blocks.start <= TOGETHER_BLOCKS_MAX
+                    && blocks.end - last.blocks.start <= JOINT_READ_BLOCKS_MAX
                     && segment_of(blocks.start) == segment_of(last.blocks.start) =>
             {
                 last.places.end += 1;

@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_long_queue_is_neither_a_stall_nor_slowness() {
-        let mut latency: Latency = Latency::default();
+        let mut latency = Latency::default();
         (0..5000).for_each(|io| latency.begin(true, IoId(io), 1, at(0)));
         for io in 0..4999 {
             latency.ended(true, IoId(io), at(io + 1));
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn a_slow_flush_asks_for_long_writes_only_if_the_disk_is_fast_otherwise() {
         for (millis_per_mib, expected_mib) in [(8, 4), (33, 1)] {
-            let mut latency: Latency = Latency {
+            let mut latency = Latency {
                 flush_time: Duration::from_millis(8),
                 ..Latency::default()
             };
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_write_behind_a_long_queue_of_reads_is_no_stall() {
-        let mut latency: Latency = Latency::default();
+        let mut latency = Latency::default();
         (0..=500).for_each(|io| latency.begin(io == 500, IoId(io), 1, at(0)));
         (0..500).for_each(|io| latency.ended(false, IoId(io), at(6 * io)));
         assert!(!latency.is_stalled(at(3000)) && latency.is_stalled(at(4000)));
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn quick_reads_do_not_hide_slow_writes_from_a_leader() {
-        let mut latency: Latency = Latency::default();
+        let mut latency = Latency::default();
         for io in 0..3000 {
             let (is_write, begun): (bool, Timestamp) = (io % 50 == 0, at(io * 5));
             latency.begin(is_write, IoId(io), if is_write { 1 } else { READ_WEIGHT }, begun);
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn one_operation_that_hangs_is_a_stall_while_others_complete() {
-        let mut latency: Latency = Latency::default();
+        let mut latency = Latency::default();
         latency.begin(false, IoId(0), 1, at(0));
         for io in 1..12_000 {
             latency.begin(io % 2 == 0, IoId(io), 1, at(io));

@@ -358,10 +358,10 @@ impl DiskContext {
         }
         let reading: Option<IoId> = self.io.oldest_read();
         let oldest = [reading, self.repairs.oldest_write_back()].into_iter().flatten().min();
-        for segment in self.segments.quiet_dead(oldest) {
+        for segment in self.segments.idle_dead(oldest) {
             let blocks: Range<u64> = self.segments.blocks_of(segment);
             let is_used: bool =
-                self.repairs.is_about(&blocks) || self.reading.is_about(&blocks) || self.is_discarding(segment);
+                self.repairs.refers_to(&blocks) || self.reading.refers_to(&blocks) || self.is_discarding(segment);
             if is_used || !self.clear_if_suspect(segment) {
                 continue;
             }

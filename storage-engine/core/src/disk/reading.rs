@@ -90,7 +90,7 @@ impl Reading {
 
     /// Whether a queued or started read is in this range of disk blocks. A queued read may start after its segment was
     /// retired, so comparing I/O ids does not keep the segment from being reused.
-    pub(crate) fn is_about(&self, blocks: &Range<u64>) -> bool {
+    pub(crate) fn refers_to(&self, blocks: &Range<u64>) -> bool {
         let range = blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES;
         self.waiting.iter().any(|waiting| range.contains(&waiting.offset))
             || self.under_way.values().any(|started| range.contains(&started.offset))
@@ -162,7 +162,7 @@ impl DiskContext {
     }
 
     fn start_read(&mut self, read: Waiting) {
-        let begun: Started = Started {
+        let begun = Started {
             offset: read.offset,
             length: read.length,
             is_for_client: read.is_for_client(),
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_read_in_flight_keeps_its_segment() {
-        let mut reading: Reading = Reading::new(true);
+        let mut reading = Reading::new(true);
         reading.under_way.insert(
             1,
             Started {
@@ -190,6 +190,6 @@ mod tests {
                 since: Timestamp::default(),
             },
         );
-        assert!(reading.is_about(&(512..1024)) && !reading.is_about(&(0..512)));
+        assert!(reading.refers_to(&(512..1024)) && !reading.refers_to(&(0..512)));
     }
 }

@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_working_set_that_fits_is_admitted_and_a_scan_is_not() {
-        let mut misses: RecentMisses = RecentMisses::default();
+        let mut misses = RecentMisses::default();
         let mut repeats = |leaf: u64| misses.repeats(LeafKey { leaf, ..LeafKey::FIRST }, 8 << 20);
         assert!(!(0..3).flat_map(|_| 10_000..50_000).any(&mut repeats));
         let mut uncached: Vec<u64> = (0..1000).collect();

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     fn raft(kind: RaftKind, group: u64, kib: usize) -> PeerMessage {
-        let entry: PeerEntry = PeerEntry {
+        let entry = PeerEntry {
             term: Term(1),
             index: LogIndex(1),
             header: Bytes::new(),
@@ -148,7 +148,7 @@ mod tests {
             raft(RaftKind::Append, 2, 0),
             raft(RaftKind::Heartbeat, 2, 0),
         ];
-        let mut queue: SendQueue = SendQueue::default();
+        let mut queue = SendQueue::default();
         for message in [&full, &empty, &beat] {
             queue.push(message.clone());
         }
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_small_write_goes_ahead_of_any_number_of_bulk_writers() {
-        let mut queue: SendQueue = SendQueue::default();
+        let mut queue = SendQueue::default();
         (0..32).for_each(|number| queue.push(raft(RaftKind::Append, 10 + number % 16, 1024)));
         for _ in 0..100 {
             assert_eq!(cycle(&mut queue), 1024);
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn busy_volumes_get_equal_bytes_whatever_their_sizes_and_depths() {
-        let mut queue: SendQueue = SendQueue::default();
+        let mut queue = SendQueue::default();
         (0..2).for_each(|_| queue.push(raft(RaftKind::Append, 2, 64)));
         (0..16).for_each(|_| queue.push(raft(RaftKind::Append, 3, 1024)));
         assert_eq!((0..17 * 20).filter(|_| cycle(&mut queue) == 1024).count(), 20);

@@ -335,7 +335,7 @@ impl LogWriter {
         let Some(segments) = self.free.len().checked_sub(reserve) else {
             return 0;
         };
-        let in_open = self.room_blocks().saturating_sub(RECORD_BLOCKS_MAX);
+        let in_open = self.open_segment_blocks().saturating_sub(RECORD_BLOCKS_MAX);
         let sure = segments as u64 * promised_blocks(&self.geometry) + in_open / 2;
         sure.saturating_sub((self.queued_blocks + self.reserved_blocks) / 2)
     }
@@ -343,7 +343,7 @@ impl LogWriter {
     /// Whether the queued records, plus one without payload, might not fit. The remaining space is kept for the frames
     /// that open the log. If even that is used up, [`Self::is_open`] never becomes true.
     pub fn is_exhausted(&self) -> bool {
-        self.free.is_empty() && self.room_blocks() <= self.queued_blocks + OPENING_BLOCKS
+        self.free.is_empty() && self.open_segment_blocks() <= self.queued_blocks + OPENING_BLOCKS
     }
 
     /// Whether the frame of this sequence is durable.
@@ -505,7 +505,7 @@ impl LogWriter {
     }
 
     /// Blocks left in the open segment.
-    pub(crate) fn room_blocks(&self) -> u64 {
+    pub(crate) fn open_segment_blocks(&self) -> u64 {
         self.open.map_or(0, |open| {
             (self.geometry.segment_end(open.segment) - open.cursor) / BLOCK_BYTES
         })
@@ -515,13 +515,13 @@ impl LogWriter {
         let mut begun = None;
         let is_opening = !self.is_open && self.in_flight.is_empty();
         let needed = self.next_blocks();
-        let batch = if self.free.is_empty() && self.room_blocks() < needed + OPENING_BLOCKS {
-            if !is_opening || self.room_blocks() == 0 {
+        let batch = if self.free.is_empty() && self.open_segment_blocks() < needed + OPENING_BLOCKS {
+            if !is_opening || self.open_segment_blocks() == 0 {
                 return None;
             }
             Vec::new()
         } else {
-            if self.room_blocks() < needed {
+            if self.open_segment_blocks() < needed {
                 begun = Some(self.begin_segment()?);
             }
             self.take_batch()
@@ -597,7 +597,7 @@ impl LogWriter {
 
     /// Takes what fits into one frame from the queue, at least its first record if there is one.
     fn take_batch(&mut self) -> Vec<Queued> {
-        let (room, holds_payload): (u64, bool) = (self.room_blocks(), self.holds_payload());
+        let (available, holds_payload): (u64, bool) = (self.open_segment_blocks(), self.holds_payload());
         let (mut records_bytes, mut payload_blocks, mut pieces) = (0, 0_u32, 0);
         let mut batch: Vec<Queued> = Vec::with_capacity(self.queue.len().min(FRAME_PIECES_MAX));
         while (!holds_payload || self.put_exempt_first())
@@ -610,7 +610,7 @@ impl LogWriter {
             if header_blocks > HEADER_BLOCKS_MAX
                 || (blocks > self.settings.frame_payload_blocks_max && !is_first_payload)
                 || pieces == FRAME_PIECES_MAX
-                || u64::from(header_blocks) + u64::from(blocks) > room
+                || u64::from(header_blocks) + u64::from(blocks) > available
             {
                 break;
             }

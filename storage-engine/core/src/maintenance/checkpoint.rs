@@ -139,8 +139,8 @@ impl Checkpoints {
     }
 
     /// Resumes appending to the index at `next_block`, the first block that recovery knows to be unused.
-    pub(crate) fn go_on_in(&mut self, segment: u32, epoch: u64, next_block: u64) {
-        self.index.head.go_on_in(segment, epoch, next_block);
+    pub(crate) fn resume_at(&mut self, segment: u32, epoch: u64, next_block: u64) {
+        self.index.head.resume_at(segment, epoch, next_block);
     }
 
     /// Requests a checkpoint.
@@ -204,7 +204,7 @@ impl Checkpoints {
             return false;
         }
         let beyond = free.saturating_sub(context.ledger.needed());
-        if context.segments.without_life_count() > beyond && self.lifeless(context).len() > beyond {
+        if context.segments.emptied_count() > beyond && self.freeable(context).len() > beyond {
             return true;
         }
         // Truncating the log frees nothing at once, but gives garbage collection more segments to choose from.
@@ -270,7 +270,7 @@ impl Checkpoints {
         let is_repair: bool = context.checkpointed.is_damaged();
         context.checkpointed.begin(generation);
         let catching_up: Vec<CatchingUp> = replicas.groups.values().filter_map(Group::catching_up).collect();
-        let plan: Plan = Plan {
+        let plan = Plan {
             generation,
             begins,
             listing,
@@ -289,7 +289,7 @@ impl Checkpoints {
             vouches: true,
             catching_up,
             lost,
-            counts: counts::at_present(context, replicas.groups, listing != Listing::InTable),
+            counts: counts::current(context, replicas.groups, listing != Listing::InTable),
             dropped: replicas
                 .dropped
                 .iter()
@@ -306,7 +306,7 @@ impl Checkpoints {
             context.pager.weigh(group.map_mut());
         }
         index.sweep.begin(listing, since);
-        let mut unused: BTreeSet<u32> = self.lifeless(context).into_iter().collect();
+        let mut unused: BTreeSet<u32> = self.freeable(context).into_iter().collect();
         if mutated!(context.seeded, FreedBeforeDurable) {
             std::mem::take(&mut unused)
                 .into_iter()
@@ -318,10 +318,10 @@ impl Checkpoints {
 
     /// The segments that nothing durable will refer to once this checkpoint is durable. Index segments are excluded,
     /// because they contain the previous checkpoint.
-    fn lifeless(&self, context: &DiskContext) -> Vec<u32> {
+    fn freeable(&self, context: &DiskContext) -> Vec<u32> {
         let cold: &[u32] = context.checkpoint_needs.cold_segments();
-        let lifeless = context.segments.without_life().into_iter();
-        lifeless.filter(|segment| !cold.contains(segment)).collect()
+        let freeable = context.segments.emptied().into_iter();
+        freeable.filter(|segment| !cold.contains(segment)).collect()
     }
 
     /// Handles a successful write. Returns whether it was a checkpoint's.

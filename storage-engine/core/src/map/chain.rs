@@ -175,7 +175,7 @@ impl Chain {
 
     /// The recovery points, ordered by time.
     pub(super) fn points(&self) -> impl Iterator<Item = Point> {
-        let first: Point = Point { unix_s: 0, tag: 0 };
+        let first = Point { unix_s: 0, tag: 0 };
         self.by_id.range(first.id()..).filter_map(|(id, _)| Point::of(*id))
     }
 }

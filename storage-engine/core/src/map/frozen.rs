@@ -67,7 +67,7 @@ impl Marks {
         self.frozen.dirty.insert(id);
         if self.frozen.pending.contains(&id) {
             let copy: Leaf = leaf.clone();
-            self.came(copy.memory_bytes());
+            self.add_bytes(copy.memory_bytes());
             self.frozen.aside.insert(id, copy);
         } else if let Some(stored) = stored {
             self.frozen.supersede(id, stored);
@@ -124,7 +124,7 @@ impl BlockMap {
                     .leaves
                     .stored_from(if owner == from.owner { from.number } else { 0 })
                 {
-                    let id: LeafId = LeafId { owner, number };
+                    let id = LeafId { owner, number };
                     while let Some((removed, stored)) = superseded.next_if(|(other, _)| **other < id) {
                         step(*removed, Some(stored))?;
                     }
@@ -208,7 +208,7 @@ impl BlockMap {
     pub(crate) fn page_encoded(&mut self, id: LeafId) {
         self.marks.frozen.pending.remove(&id);
         if let Some(leaf) = self.marks.frozen.aside.remove(&id) {
-            self.marks.went(leaf.memory_bytes());
+            self.marks.remove_bytes(leaf.memory_bytes());
         }
     }
 

@@ -32,7 +32,7 @@ pub(crate) const fn mix(mut value: u64) -> u64 {
 impl BlockMap {
     /// The digests of a bounded number of leaves from `first` on, up to the first that is evicted; and the leaves to load for the rest.
     pub(crate) fn leaf_digests(&self, first: u64) -> (LeafDigests, Missing) {
-        let mut digests: LeafDigests = LeafDigests {
+        let mut digests = LeafDigests {
             leaves: Vec::new(),
             next: self.next_leaf(first),
         };
@@ -49,7 +49,7 @@ impl BlockMap {
     }
 
     fn evicted_next(&self, first: u64) -> Missing {
-        let mut missing: Missing = Missing::new();
+        let mut missing = Missing::new();
         for number in self.leaf_numbers(0, first..u64::MAX).take(COMPARED_LEAVES_MAX) {
             missing.extend(self.evicted_for(Touching::All, number * LEAF_SLOTS..(number + 1) * LEAF_SLOTS));
             if missing.len() >= MISSING_MAX {

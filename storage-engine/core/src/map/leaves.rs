@@ -65,7 +65,7 @@ impl Kept {
     /// Whether a change of these slots can be a patch. Not if the checkpoint in progress is about to write a new page.
     fn may_patch(&self, id: LeafId, slots: &Range<usize>, marks: &Marks) -> bool {
         self.stored()
-            .is_some_and(|stored| patch::has_room(stored, slots, marks.patch_slots_max))
+            .is_some_and(|stored| patch::has_space_for(stored, slots, marks.patch_slots_max))
             && !marks.frozen.pending.contains(&id)
     }
 
@@ -286,9 +286,9 @@ impl Leaves {
         if kept.may_patch(id, &slots, marks)
             && let Some(leaf) = &mut kept.leaf
         {
-            marks.went_clean(leaf);
+            marks.uncount_clean(leaf);
             let result: R = change(leaf);
-            marks.came_clean(leaf);
+            marks.count_clean(leaf);
             marks.patch(id, &mut kept.stored, |stored, _| patch::record(stored, leaf, slots));
             kept.is_used.set(true);
             return result;
@@ -376,7 +376,7 @@ impl Leaves {
         }
         kept.stored.summary = leaf.summary();
         marks.evicted -= 1;
-        marks.came_clean(&leaf);
+        marks.count_clean(&leaf);
         kept.leaf = Some(Box::new(leaf));
         kept.is_used.set(true);
         !std::mem::replace(&mut kept.is_queued, true)
@@ -395,7 +395,7 @@ impl Leaves {
         kept.is_queued = false;
         match kept.leaf.take_if(|_| is_clean) {
             Some(leaf) => {
-                marks.went_clean(&leaf);
+                marks.uncount_clean(&leaf);
                 marks.evicted += 1;
                 Eviction::Done
             }

@@ -67,33 +67,33 @@ pub(crate) struct WeightChange {
 impl Marks {
     /// Accounts for a dirty leaf that was added to the map, or has just changed.
     pub(super) fn count_dirty(&mut self, leaf: &Leaf) {
-        self.came(leaf.memory_bytes());
+        self.add_bytes(leaf.memory_bytes());
         self.index.leaves += 1;
         self.index.dirty_bytes += leaf.page_bytes_max();
     }
 
     /// Subtracts a dirty leaf that is removed from the map, or is about to change.
     pub(super) fn uncount_dirty(&mut self, leaf: &Leaf) {
-        self.went(leaf.memory_bytes());
+        self.remove_bytes(leaf.memory_bytes());
         self.index.leaves -= 1;
         self.index.dirty_bytes -= leaf.page_bytes_max();
     }
 
-    pub(super) const fn came(&mut self, bytes: usize) {
+    pub(super) const fn add_bytes(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
-    pub(super) const fn went(&mut self, bytes: usize) {
+    pub(super) const fn remove_bytes(&mut self, bytes: usize) {
         self.bytes -= bytes;
     }
 
-    pub(super) fn came_clean(&mut self, leaf: &Leaf) {
-        self.came(leaf.memory_bytes());
+    pub(super) fn count_clean(&mut self, leaf: &Leaf) {
+        self.add_bytes(leaf.memory_bytes());
         self.clean_bytes += leaf.memory_bytes();
     }
 
-    pub(super) fn went_clean(&mut self, leaf: &Leaf) {
-        self.went(leaf.memory_bytes());
+    pub(super) fn uncount_clean(&mut self, leaf: &Leaf) {
+        self.remove_bytes(leaf.memory_bytes());
         self.clean_bytes -= leaf.memory_bytes();
     }
 

@@ -41,7 +41,7 @@ pub fn patch_slots_max(memory_bytes: usize, leaves: usize) -> usize {
 }
 
 /// Whether these slots fit in the leaf's patch, which may have up to `slots_max`.
-pub(super) fn has_room(stored: &StoredLeaf, slots: &Range<usize>, slots_max: usize) -> bool {
+pub(super) fn has_space_for(stored: &StoredLeaf, slots: &Range<usize>, slots_max: usize) -> bool {
     let after: usize = stored.patch.slots().len() + stored.patch.lacks(slots);
     after <= slots_max && after * PATCH_SLOT_BYTES * PAGE_PART <= usize::from(stored.page.bytes)
 }

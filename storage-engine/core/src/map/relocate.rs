@@ -72,7 +72,7 @@ impl BlockMap {
             return false;
         };
         let (number, slot): (u64, usize) = place(lba.0);
-        let moved: PatchSlot = PatchSlot::new(
+        let moved = PatchSlot::new(
             slot,
             stamp.birth,
             Patched::Data {

@@ -169,7 +169,7 @@ impl BlockMap {
     /// Undoes all that was staged in the leaves of `number`, which must be in memory. Returns the cost in slots.
     pub(super) fn unstage_leaf(&mut self, number: u64, have: u64) -> u64 {
         let cells: Vec<Cell<'_>> = self.aligned(number, &Vec::from_iter(self.cells(number, 0..SLOTS)));
-        let mut moves: Moves = Moves::default();
+        let mut moves = Moves::default();
         for cell in &cells {
             let time: u64 = if cell.time < have { cell.time } else { NOW };
             moves.add(cell, self.is_of_own_state(number, have, cell).then_some(time));

@@ -89,7 +89,7 @@ impl BlockMap {
             self.keep_privately(snapshot.at.get(), snapshot.size_blocks);
         }
         let before: Option<&Transfer> = self.transfer();
-        let own: Prefix = Prefix {
+        let own = Prefix {
             end: END,
             mark: have,
             filled_blocks: self.filled_blocks(),

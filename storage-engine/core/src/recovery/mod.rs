@@ -175,7 +175,7 @@ impl Recovering {
         let is_index = |segment: u32| of_table.contains(&segment) || reading.sweep.uses(segment);
         assign_roles(segments, &mut tail, (&recovery, &reading.uses), is_index, &lost.held());
         let last = chunks.first().copied();
-        let mut checkpointed: CheckpointChunks = CheckpointChunks::default();
+        let mut checkpointed = CheckpointChunks::default();
         checkpointed.set(
             reading.generation,
             &chunks,
@@ -186,7 +186,7 @@ impl Recovering {
         if let Some(ChunkPlace { block, blocks }) = last
             && let Some(segment) = segment_of(block)
         {
-            checkpoints.go_on_in(segment, segments.epoch(segment), block + u64::from(blocks));
+            checkpoints.resume_at(segment, segments.epoch(segment), block + u64::from(blocks));
         }
         let log = log_from(config, seeded, tail);
         let mut context = DiskContext::new(config.clone(), seeded, log, footprint, now, self.io);

@@ -239,7 +239,7 @@ impl Replay {
     }
 
     /// Whether the group's records at this point of the log belong to a replica that was dropped before the checkpoint.
-    fn is_of_the_past(&self, group: GroupId) -> bool {
+    fn is_superseded(&self, group: GroupId) -> bool {
         !self.groups.contains_key(&group) && (self.upcoming.contains_key(&group) || self.past.contains(&group))
     }
 
@@ -318,7 +318,7 @@ impl Replay {
     }
 
     fn entry(&mut self, group: GroupId, index: u64, entry: LogEntry) {
-        if self.is_of_the_past(group) {
+        if self.is_superseded(group) {
             return;
         }
         let Some(found) = self.groups.get_mut(&group) else {
@@ -376,7 +376,7 @@ impl Replay {
 
     /// Replays the beginning of a state transfer. The entries up to `staging.have` were committed by then.
     fn stage_begun(&mut self, group: GroupId, staging: Staging) {
-        if self.is_of_the_past(group) {
+        if self.is_superseded(group) {
             return;
         }
         if !self.groups.contains_key(&group) {
@@ -392,7 +392,7 @@ impl Replay {
 
     /// Replaces the replica's state by the transferred one, as `Group::install` does.
     fn stage_done(&mut self, group: GroupId, state: &VolumeState) {
-        if self.is_of_the_past(group) {
+        if self.is_superseded(group) {
             return;
         }
         // The entries after the transferred state are gone, so their membership changes prove no commit.
@@ -462,7 +462,7 @@ impl Replay {
     }
 
     fn hard_state(&mut self, group: GroupId, mut hard_state: HardState) {
-        if self.is_of_the_past(group) {
+        if self.is_superseded(group) {
             return;
         }
         let Some(found) = self.groups.get_mut(&group) else {
@@ -569,7 +569,7 @@ fn apply_to(
             }
             let missing = evicted_for(&header, &found.map);
             if !missing.is_empty() {
-                return Ok(and_what_follows(found, missing, index + 1..=commit));
+                return Ok(with_read_ahead(found, missing, index + 1..=commit));
             }
             let is_snapshot = matches!(header, EntryHeader::SnapshotCreate { .. });
             let late = u64::from(is_snapshot && mutated!(seeded, SnapshotAtAnotherIndex));
@@ -611,7 +611,7 @@ fn apply_to(
 }
 
 /// Adds the evicted leaves that the `next` entries will need, so that all are read with one wait.
-fn and_what_follows(found: &Recovered, mut missing: Missing, next: RangeInclusive<u64>) -> Missing {
+fn with_read_ahead(found: &Recovered, mut missing: Missing, next: RangeInclusive<u64>) -> Missing {
     for index in next {
         let header = found.log.get(index).map(|entry| EntryHeader::decode(&entry.header));
         if missing.len() >= AHEAD_MAX {
@@ -798,7 +798,7 @@ mod tests {
 
     /// The copies of the others may not have become durable.
     #[test]
-    fn an_entry_that_was_written_anew_leaves_what_stands_behind_it() {
+    fn a_rewritten_entry_keeps_the_entries_after_it() {
         let mut replay = created(1);
         for index in [1, 2, 3, 4, 1, 2] {
             entry(&mut replay, BASE + index, 6, None);
@@ -818,7 +818,7 @@ mod tests {
             commit: BASE + 2,
             ..HardState::default()
         });
-        let mut replay: Replay = Replay::new(Seeded::default(), footprint).behind(2, 4, groups, BTreeMap::new());
+        let mut replay = Replay::new(Seeded::default(), footprint).behind(2, 4, groups, BTreeMap::new());
         entry(&mut replay, BASE + 1, 6, None);
         assert!(replay.shortfall().is_some());
         entry(&mut replay, BASE + 2, 6, None);
@@ -848,7 +848,7 @@ mod tests {
             });
             commit_first_entry(&mut replay);
             let (groups, footprint) = replay.finish();
-            let mut replay: Replay = Replay::new(Seeded::default(), footprint).behind(2, 4, groups, BTreeMap::new());
+            let mut replay = Replay::new(Seeded::default(), footprint).behind(2, 4, groups, BTreeMap::new());
             let runs: Vec<MovedRun> = vec![MovedRun {
                 lba: 0,
                 from: 5000,
@@ -881,7 +881,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_was_dropped_starts_anew_under_another_number() {
+    fn a_dropped_group_starts_empty_under_another_replica_id() {
         let mut replay = created(1);
         entry(&mut replay, BASE + 1, 6, Some(MemberChange::Remove(ReplicaId(3))));
         replay.record(RecoveredRecord::GroupDropped(GROUP));

@@ -195,7 +195,7 @@ mod tests {
 
     /// How often a second of arrivals, one every 10 ms, is found slow.
     fn verdicts(bytes: usize, is_incomplete: fn(u64) -> bool) -> usize {
-        let mut arrivals: Arrivals = Arrivals::default();
+        let mut arrivals = Arrivals::default();
         let is_slow = |step: &u64| arrivals.note(Timestamp::from_nanos(step * 10_000_000), bytes, is_incomplete(*step));
         (0..=100).filter(is_slow).count()
     }

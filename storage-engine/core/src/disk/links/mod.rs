@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn light_volumes_pass_a_full_window_but_do_not_keep_it_full() {
         const MIB: usize = 1 << 20;
-        let mut link: Link = Link {
+        let mut link = Link {
             appended_bytes: MIB,
             leaders: [GroupId(2)].into(),
             ..Link::default()

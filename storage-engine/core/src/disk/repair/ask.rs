@@ -127,7 +127,7 @@ impl Asking {
         self.jobs.retain(|_, job| job.group != group);
     }
 
-    pub(super) fn is_about(&self, blocks: &Range<u64>) -> bool {
+    pub(super) fn refers_to(&self, blocks: &Range<u64>) -> bool {
         let mut all = self.jobs.values().flat_map(|job| &job.blocks);
         all.any(|block| blocks.contains(&block.block))
     }
@@ -333,7 +333,7 @@ impl DiskContext {
             match job.step {
                 // A disk read cannot be cancelled, so the repair waits for it.
                 AskStep::Probing(_) => {}
-                _ if now >= job.deadline => self.end_repair(number, self.has_run_out_of_patience(job)),
+                _ if now >= job.deadline => self.end_repair(number, self.is_lost_at_deadline(job)),
                 AskStep::Asking(peer, until) if now >= until || !self.links.is_up(peer) => self.ask_next(number),
                 AskStep::Pausing(until) if now >= until => self.ask_next(number),
                 AskStep::Doubting(until) if now >= until => self.probe(number),
@@ -342,7 +342,7 @@ impl DiskContext {
         }
     }
 
-    fn has_run_out_of_patience(&self, job: &Job) -> bool {
+    fn is_lost_at_deadline(&self, job: &Job) -> bool {
         let known: &KnownDamage = &self.repairs.known;
         let is_old = |block: &Block| self.has_long_failed(block.block);
         job.probes > 0

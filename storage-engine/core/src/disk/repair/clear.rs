@@ -125,7 +125,7 @@ impl DiskContext {
         let clearing: &Clearing = &self.repairs.clearing;
         let is_uncleared = |segment: &u32| {
             let blocks: Range<u64> = self.segments.blocks_of(*segment);
-            (self.is_pressed() && self.repairs.healing.is_about(&blocks)) || clearing.has_failed(blocks)
+            (self.is_pressed() && self.repairs.healing.refers_to(&blocks)) || clearing.has_failed(blocks)
         };
         let dead = self.segments.dead().filter(is_uncleared);
         dead.chain(clearing.suspects.iter().copied()).collect()
@@ -175,7 +175,7 @@ impl DiskContext {
     pub(crate) fn is_clearing(&self) -> bool {
         let is_written = |segment: u32| {
             let blocks: Range<u64> = self.segments.blocks_of(segment);
-            self.repairs.healing.is_about(&blocks) && !self.repairs.clearing.has_failed(blocks)
+            self.repairs.healing.refers_to(&blocks) && !self.repairs.clearing.has_failed(blocks)
         };
         self.segments
             .dead()
@@ -220,7 +220,7 @@ impl DiskContext {
             self.repairs.clearing.failed.remove(&heal.block);
             let blocks: Range<u64> = self.segments.blocks_of(segment);
             let has_failed: bool = self.repairs.clearing.has_failed(blocks.clone());
-            if role == Role::Quarantined && !has_failed && !self.repairs.healing.is_about(&blocks) {
+            if role == Role::Quarantined && !has_failed && !self.repairs.healing.refers_to(&blocks) {
                 self.segments.end_quarantine(segment);
             }
             return;

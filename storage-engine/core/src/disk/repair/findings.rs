@@ -42,7 +42,7 @@ impl DiskContext {
     /// Queues a verdict for the list of lost blocks. Ignores the payload of an entry, which has no `lba`.
     pub(super) fn note_finding(&mut self, group: GroupId, lba: Option<u64>, block: u64, verdict: Verdict) {
         let Some(lba) = lba else { return };
-        let finding: Finding = Finding {
+        let finding = Finding {
             group,
             lba,
             block,
@@ -83,7 +83,7 @@ impl DiskContext {
 
     /// Whether a block of the disk is lost, and nothing is about to repair it.
     pub(crate) fn stays_lost(&self, block: u64) -> bool {
-        self.is_lost(block) && !self.repairs.is_about(&(block..block + 1))
+        self.is_lost(block) && !self.repairs.refers_to(&(block..block + 1))
     }
 
     /// Whether a disk block has been failing for longer than the timeout for unreachable members.

@@ -84,13 +84,13 @@ impl Healing {
         self.under_way.first_key_value().map(|(io, _)| *io)
     }
 
-    pub(super) fn is_about(&self, blocks: &Range<u64>) -> bool {
+    pub(super) fn refers_to(&self, blocks: &Range<u64>) -> bool {
         self.all().any(|heal| blocks.contains(&heal.block))
     }
 
     /// Queues a write-back, unless its block already has one or the queue is full.
     pub(super) fn offer(&mut self, heal: Heal) {
-        if !self.is_full() && !self.is_about(&(heal.block..heal.block + 1)) {
+        if !self.is_full() && !self.refers_to(&(heal.block..heal.block + 1)) {
             self.push(heal);
         }
     }

@@ -49,7 +49,7 @@ impl KnownDamage {
             self.blocks.remove(&decided);
         }
         if self.blocks.len() < KNOWN_MAX {
-            let known: Block = Block {
+            let known = Block {
                 group,
                 since: now,
                 last: now,

@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_checkpoint_keeps_each_version_of_a_block_apart() {
-        let mut list: LostList = LostList::default();
+        let mut list = LostList::default();
         for (lba, birth) in [(70, 5), (70, 9), (71, 9)] {
             list.insert(GROUP, lba, birth, LogIndex(0));
         }
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_loss_is_stored_only_by_a_checkpoint_that_began_after_it() {
-        let mut list: LostList = LostList::default();
+        let mut list = LostList::default();
         list.insert(GROUP, 70, 5, LogIndex(0));
         list.save();
         list.insert(GROUP, 200, 5, LogIndex(0));
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_full_list_says_so_until_all_losses_fit() {
-        let mut list: LostList = LostList::default();
+        let mut list = LostList::default();
         (0..=WORDS_MAX as u64).for_each(|birth| list.insert(GROUP, 0, birth, LogIndex(0)));
         (0..WORDS_MAX as u64).for_each(|birth| list.remove(GROUP, 0, birth));
         assert!(list.save()[0].is_truncated);

@@ -200,8 +200,8 @@ impl Repairs {
     }
 
     /// Whether a repair or a write-back refers to one of these disk blocks.
-    pub(crate) fn is_about(&self, blocks: &Range<u64>) -> bool {
-        self.asking.is_about(blocks) || self.healing.is_about(blocks)
+    pub(crate) fn refers_to(&self, blocks: &Range<u64>) -> bool {
+        self.asking.refers_to(blocks) || self.healing.refers_to(blocks)
     }
 
     /// Forgets these disk blocks, because they are about to be reused.

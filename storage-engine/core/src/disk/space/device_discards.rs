@@ -107,7 +107,7 @@ impl DiskContext {
                 continue;
             };
             // Freeing increments the epoch, so this returns the segment with its current one.
-            let last: SegmentEpoch = SegmentEpoch {
+            let last = SegmentEpoch {
                 segment,
                 epoch: epoch - 1,
             };

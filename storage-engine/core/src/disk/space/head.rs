@@ -46,7 +46,7 @@ impl Head {
     }
 
     /// Resumes appending at `next_block`, the first block that recovery knows to be unused.
-    pub(crate) fn go_on_in(&mut self, segment: u32, epoch: u64, next_block: u64) {
+    pub(crate) fn resume_at(&mut self, segment: u32, epoch: u64, next_block: u64) {
         self.open = Some(Open {
             segment,
             epoch,

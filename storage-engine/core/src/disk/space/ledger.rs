@@ -239,7 +239,7 @@ impl DiskContext {
     pub(crate) fn dying_segments(&self) -> usize {
         let is_empty = |segment: &&u32| self.segments.live_in(**segment) == 0;
         let open: usize = self.checkpoint_needs.cold_segments().iter().filter(is_empty).count();
-        self.segments.without_life_count() + self.segments.dead_count() - open
+        self.segments.emptied_count() + self.segments.dead_count() - open
     }
 
     /// The number of segments that are free, or will be without garbage collection.
@@ -323,7 +323,7 @@ impl DiskContext {
     /// Whether the disk is so full that recovery points must be dropped: a single writer's share would be less than its
     /// headroom, or the current shares are so small that writes will soon wait.
     pub(crate) fn is_about_to_fill(&self) -> bool {
-        let (headroom, shares): (u64, u64) = (self.ledger.headroom_blocks(), self.ledger.writers.shares());
+        let (headroom, shares): (u64, u64) = (self.ledger.headopen_segment_blocks(), self.ledger.writers.shares());
         let needed: u64 = (2 * headroom).max(shares * headroom.min(SHARED_HEADROOM_BLOCKS));
         self.room(false).room_blocks < needed + self.ledger.margin_blocks
     }
@@ -337,11 +337,11 @@ impl DiskContext {
             margin_blocks,
             ..
         } = &self.ledger;
-        let room: Room = self.room(false);
-        let free: u64 = room.free_blocks.saturating_sub(*margin_blocks);
+        let space: Room = self.room(false);
+        let free: u64 = space.free_blocks.saturating_sub(*margin_blocks);
         Room {
             free_blocks: waiters.granted(group, free) + writers.share_of_free(free.saturating_sub(waiters.blocks())),
-            room_blocks: room.room_blocks.saturating_sub(*margin_blocks) / writers.shares(),
+            room_blocks: space.room_blocks.saturating_sub(*margin_blocks) / writers.shares(),
         }
     }
 }

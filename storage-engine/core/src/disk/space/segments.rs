@@ -86,7 +86,7 @@ impl Segment {
         }
     }
 
-    fn is_without_life(&self) -> bool {
+    fn is_emptied(&self) -> bool {
         matches!(self.role, Role::Data | Role::Cold) && self.live_blocks == 0
     }
 }
@@ -101,7 +101,7 @@ pub(crate) struct Segments {
     period: u64,
     deaths: u64,
     /// The filled segments without live blocks, and the dead ones. They are indexed because every turn asks for them.
-    without_life: BTreeSet<u32>,
+    emptied: BTreeSet<u32>,
     dead: BTreeSet<u32>,
     quarantined: BTreeSet<u32>,
     /// Segments in which garbage collection last met an unreadable block that has no other copy.
@@ -121,7 +121,7 @@ impl Segments {
             live_blocks: 0,
             period: 0,
             deaths: 0,
-            without_life: BTreeSet::new(),
+            emptied: BTreeSet::new(),
             dead: BTreeSet::new(),
             quarantined: BTreeSet::new(),
             pinned: BTreeSet::new(),
@@ -210,12 +210,12 @@ impl Segments {
     /// Applies `change` to a segment, and updates the set of segments without live blocks.
     fn change(&mut self, segment: u32, change: impl FnOnce(&mut Segment)) {
         let known = &mut self.segments[segment as usize];
-        let before: bool = known.is_without_life();
+        let before: bool = known.is_emptied();
         change(known);
-        if known.is_without_life() {
-            self.without_life.insert(segment);
+        if known.is_emptied() {
+            self.emptied.insert(segment);
         } else if before {
-            self.without_life.remove(&segment);
+            self.emptied.remove(&segment);
         }
     }
 
@@ -261,13 +261,13 @@ impl Segments {
     }
 
     /// The data and cold segments that have no live block.
-    pub(crate) fn without_life(&self) -> Vec<u32> {
-        self.without_life.iter().copied().collect()
+    pub(crate) fn emptied(&self) -> Vec<u32> {
+        self.emptied.iter().copied().collect()
     }
 
     /// The number of data and cold segments that have no live block.
-    pub(crate) fn without_life_count(&self) -> usize {
-        self.without_life.len()
+    pub(crate) fn emptied_count(&self) -> usize {
+        self.emptied.len()
     }
 
     /// Marks a segment dead, because nothing durable refers to it. `last_begun` is the id of the latest I/O.
@@ -277,7 +277,7 @@ impl Segments {
     }
 
     /// Dead segments whose reads and write-backs from before their death have ended.
-    pub(crate) fn quiet_dead(&self, oldest_under_way: Option<IoId>) -> Vec<u32> {
+    pub(crate) fn idle_dead(&self, oldest_under_way: Option<IoId>) -> Vec<u32> {
         let is_quiet = |role| matches!(role, Role::Dead(last) if oldest_under_way.is_none_or(|oldest| last < oldest));
         self.dead().filter(|segment| is_quiet(self.role(*segment))).collect()
     }

@@ -8,7 +8,7 @@ use crate::event::{Report, SpaceStatus};
 use crate::time::Timestamp;
 
 /// The minimum interval between two reports.
-const TOLD_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports the disk's space usage periodically, if it has changed.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ impl Teller {
         if context.now < self.next {
             return;
         }
-        self.next = context.now.after(TOLD_EVERY);
+        self.next = context.now.after(REPORT_INTERVAL);
         let status = context.space_status();
         if status != self.last {
             self.last = status;

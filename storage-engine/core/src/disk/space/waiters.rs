@@ -47,7 +47,7 @@ impl Waiters {
     pub(crate) fn set(&mut self, group: GroupId, demand: Demand, now: Timestamp) {
         self.retain(|waiter| waiter.group != group);
         if demand.blocks > 0 {
-            let waiter: Waiter = Waiter {
+            let waiter = Waiter {
                 group,
                 demand,
                 heard: now,
@@ -106,7 +106,7 @@ mod tests {
             [(2, 1, 0), (3, 256, 4), (4, 100, 4)],
             [(4, 100, 4), (3, 256, 4), (2, 1, 0)],
         ] {
-            let mut waiters: Waiters = Waiters::default();
+            let mut waiters = Waiters::default();
             for (group, blocks, rank) in arrivals {
                 waiters.set(GroupId(group), Demand { blocks, rank }, start);
             }

@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_trickle_is_no_stream_and_a_small_neighbour_of_a_stream_is_light() {
-        let mut writers: Writers = Writers::default();
+        let mut writers = Writers::default();
         for tick in 0..100 {
             if tick % 10 == 0 {
                 writers.wrote(GroupId(2), 128 << 10, at(50 * tick));

@@ -216,7 +216,7 @@ impl Evidence {
             },
             Err(fault) => {
                 if let Some(offset) = stretch.failed() {
-                    let words: String = fault.to_string();
+                    let words = fault.to_string();
                     self.trail.cannot_read(&Unreadable { offset, words });
                 }
                 None
@@ -348,7 +348,7 @@ impl Evidence {
     fn conclude(mut self: Box<Self>, context: &Context<'_>, sink: &mut impl RecoverySink) -> ScanStep {
         let vouched: u64 = context.durable_upto;
         if self.trail.at.sequence <= vouched && !mutated!(context.seeded, DamageTakenForTorn) {
-            let evidence: String = format!("the last checkpoint says that all frames up to {vouched} were durable");
+            let evidence = format!("the last checkpoint says that all frames up to {vouched} were durable");
             let outcome: LogOutcome = self.lost(Row::LostByCheckpoint, &evidence);
             return ScanStep::end(outcome, self.trail.rows);
         }

@@ -91,7 +91,7 @@ impl Headers {
         let bytes = match read {
             Ok(bytes) => bytes,
             Err(fault) => {
-                let words: String = fault.to_string();
+                let words = fault.to_string();
                 self.unreadable.get_or_insert(UnreadableHeader { segment, words });
                 return Ok(());
             }

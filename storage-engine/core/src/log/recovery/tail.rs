@@ -81,7 +81,7 @@ impl TailCheck {
     fn check(&mut self, input: Input, seeded: Seeded) -> Result<(), End> {
         let offset = input.offset;
         let bytes = input.result.map_err(|fault| {
-            let words: String = fault.to_string();
+            let words = fault.to_string();
             End::Unreadable(Unreadable { offset, words })
         })?;
         for content in bytes.as_chunks::<{ BLOCK_SIZE as usize }>().0 {

@@ -92,7 +92,7 @@ impl Walk {
             self.take(input);
         }
         loop {
-            match self.look(context) {
+            match self.next_part(context) {
                 NextPart::Frame(frame) => self.accept(frame, sink),
                 NextPart::LaterFrame(frame) => {
                     self.trail.rows.insert(Row::LaterOpening);
@@ -139,7 +139,7 @@ impl Walk {
 
     /// Finds the next part of the log. A segment that continues the log here takes precedence over a frame at this
     /// position, which is then stale, unless the frame has a later incarnation.
-    fn look(&self, context: &Context<'_>) -> NextPart {
+    fn next_part(&self, context: &Context<'_>) -> NextPart {
         let at = &self.trail.at;
         let segment = context
             .headers

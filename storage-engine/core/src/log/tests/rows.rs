@@ -242,7 +242,7 @@ fn a_header_that_was_never_written_is_noticed_behind_a_segment_that_was_freed_la
     let mut rig: Rig = past_a_used_segment();
     rig.disk
         .write(rig.geometry.segment_offset(2), &cold_header(2), |_| true);
-    let start: LogStart = LogStart {
+    let start = LogStart {
         freed: [1].into(),
         ..LogStart::default()
     };

@@ -16,7 +16,7 @@ use crate::group::Group;
 /// which a checkpoint begins too long.
 const SLOT_COUNTS_MAX: usize = 1 << 16;
 
-pub(super) fn at_present(context: &DiskContext, groups: &BTreeMap<GroupId, Group>, with_uses: bool) -> Option<Counts> {
+pub(super) fn current(context: &DiskContext, groups: &BTreeMap<GroupId, Group>, with_uses: bool) -> Option<Counts> {
     let all = groups
         .iter()
         .flat_map(|(number, group)| group.map().slot_counts(*number));

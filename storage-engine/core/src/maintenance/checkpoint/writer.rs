@@ -129,7 +129,7 @@ impl Writer {
         for segment in context.log.free_segments().chain(context.segments.dead()) {
             is_free[segment as usize] = true;
         }
-        let mut writer: Self = Self {
+        let mut writer = Self {
             slice_left: match plan.listing {
                 Listing::Slice(_, leaves) => leaves,
                 Listing::InTable | Listing::Whole => usize::MAX,
@@ -232,7 +232,7 @@ impl Writer {
         kind: ChunkKind,
         body: &[u8],
     ) {
-        let info: ChunkInfo = ChunkInfo {
+        let info = ChunkInfo {
             disk: context.config.disk,
             block: place.block,
             epoch: place.epoch,
@@ -252,12 +252,12 @@ impl Writer {
         if !context.log.is_durable(self.table.durable_upto()) {
             return;
         }
-        let table: TablePlace = TablePlace {
+        let table = TablePlace {
             block: self.last().block,
             blocks: self.last().blocks,
             chunks: u32::try_from(self.chunks.len()).unwrap_or(u32::MAX),
         };
-        let anchor: Anchor = Anchor {
+        let anchor = Anchor {
             disk: context.config.disk,
             generation: self.plan.generation,
             checkpoint: Some(CheckpointPlace {

@@ -43,7 +43,7 @@ impl Chunk {
         let Some(place) = head.place(length, floor, &mut context.log, &mut context.segments) else {
             return Err(items);
         };
-        let info: ChunkInfo = ChunkInfo {
+        let info = ChunkInfo {
             disk: context.config.disk,
             block: place.block,
             epoch: place.epoch,

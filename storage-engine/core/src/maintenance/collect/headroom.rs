@@ -39,7 +39,7 @@ pub(super) struct Headroom {
 impl Headroom {
     pub(super) fn of(context: &DiskContext) -> Self {
         let (needed, low): (usize, usize) = (context.ledger.needed(), context.ledger.low());
-        let in_log: f64 = context.log.room_blocks() as f64 / context.config.geometry.segment_blocks() as f64;
+        let in_log: f64 = context.log.open_segment_blocks() as f64 / context.config.geometry.segment_blocks() as f64;
         // Writers that are short of space have no pool left to spend.
         let is_pressed: bool = context.is_pressed();
         Self {

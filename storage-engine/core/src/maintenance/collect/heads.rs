@@ -84,7 +84,7 @@ impl ColdHeads {
     /// Chooses the head for a zone's next chunk, which must fit an item of `piece_blocks`. `None` while that head is
     /// busy.
     pub(super) fn target(&self, context: &DiskContext, zone: usize, piece_blocks: u64) -> Option<Target> {
-        let room = |head: usize| {
+        let capacity = |head: usize| {
             let left: u64 = self.heads[head]
                 .left(&context.segments)
                 .saturating_sub(NAMES_BLOCKS_MAX);
@@ -95,8 +95,8 @@ impl ColdHeads {
             .needed()
             .min(context.ledger.reserve() + WRITERS_SEGMENTS_MAX);
         let is_affordable: bool = context.log.free_segments_count() > floor;
-        let own: Option<(u64, usize)> = room(zone).or(is_affordable.then_some((CHUNK_BLOCKS_MAX, zone)));
-        let found: Option<(u64, usize)> = own.or_else(|| (0..ZONES_MAX).filter_map(room).max());
+        let own: Option<(u64, usize)> = capacity(zone).or(is_affordable.then_some((CHUNK_BLOCKS_MAX, zone)));
+        let found: Option<(u64, usize)> = own.or_else(|| (0..ZONES_MAX).filter_map(capacity).max());
         let (blocks, head): (u64, usize) = found.unwrap_or((CHUNK_BLOCKS_MAX, zone));
         (!self.is_busy(head)).then_some(Target {
             head,
@@ -156,11 +156,11 @@ impl ColdHeads {
                 self.heads[*head].left(&context.segments),
             )
         };
-        let roomiest: usize = (0..ZONES_MAX).max_by_key(rank).unwrap_or(0);
+        let emptiest: usize = (0..ZONES_MAX).max_by_key(rank).unwrap_or(0);
         if self.heads.iter().filter_map(Head::segment).count() < 2 {
             return false;
         }
-        self.heads.swap(0, roomiest);
+        self.heads.swap(0, emptiest);
         self.close(context, |head| head > 0)
     }
 

@@ -91,8 +91,8 @@ use zones::Zones;
 /// Chunks in flight at full speed, unless a database would wait behind them.
 pub const COLLECTION_WRITES_MAX: usize = 4;
 /// The pause after a search that found no victim, for each `SEARCH_SEGMENTS` segments of the disk.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
-const LOOK_SEGMENTS: u32 = 4096;
+const SEARCH_PAUSE: Duration = Duration::from_millis(1);
+const SEARCH_SEGMENTS: u32 = 4096;
 /// A segment with less garbage than this fraction (1/n) is not worth collecting: 64 MiB would yield only 4 MiB.
 const GAIN_PART: u64 = 16;
 /// The minimum fraction (1/n) of garbage while a write waits. It is lower because index segments take up to a third of
@@ -120,7 +120,7 @@ pub(crate) struct Collector {
     reading: Option<Reading>,
     next: Timestamp,
     /// The earliest time to search for a victim again, after a search has found none.
-    look_again: Timestamp,
+    next_search: Timestamp,
     unfinished: Unfinished,
     backpressure: Backpressure,
     serial: u64,
@@ -134,7 +134,7 @@ impl Collector {
             victim: None,
             reading: None,
             next: now,
-            look_again: now,
+            next_search: now,
             unfinished: Unfinished::default(),
             backpressure: Backpressure::default(),
             serial: 0,
@@ -254,7 +254,7 @@ impl Collector {
         } else {
             let has_searched: bool = victim.search_maps(context, groups);
             if has_searched && victim.is_within_a_map() {
-                self.next = context.now.after(LOOK_AGAIN);
+                self.next = context.now.after(SEARCH_PAUSE);
             }
             return has_searched;
         }
@@ -297,15 +297,15 @@ impl Collector {
     /// Chooses a victim: the best segment if few are free, or else a part of a volume to defragment.
     fn choose(&mut self, context: &mut DiskContext, groups: &Groups) {
         if context.available_segments() >= context.ledger.low() {
-            let room = |context: &DiskContext, group: GroupId, lba: u64| {
+            let capacity = |context: &DiskContext, group: GroupId, lba: u64| {
                 let target: Option<Target> = self.heads.target(context, self.zones.of(group, lba), 1);
                 target.map_or(0, |target| target.blocks_max)
             };
-            self.victim = order::next(context, groups, room).map(Victim::in_pieces);
+            self.victim = order::next(context, groups, capacity).map(Victim::fragments);
             return;
         }
         let now: Timestamp = context.now;
-        if now < self.look_again || Headroom::of(context).is_spent_freely() {
+        if now < self.next_search || Headroom::of(context).is_spent_freely() {
             return;
         }
         update_bitmap(context);
@@ -316,7 +316,7 @@ impl Collector {
         } else if context.is_pressed() && self.heads.merge(context) {
             self.zones.merge(context);
         } else {
-            self.look_again = now.after(LOOK_AGAIN * context.segments.count().div_ceil(LOOK_SEGMENTS));
+            self.next_search = now.after(SEARCH_PAUSE * context.segments.count().div_ceil(SEARCH_SEGMENTS));
         }
     }
 
@@ -338,14 +338,13 @@ impl Collector {
         let is_short: bool = self.unfinished.has_damaged()
             && (context.available_segments() < context.ledger.reserve()
                 || (context.is_first_waiter_blocked() && best(blocks, &|own| self.unfinished.has(own)).is_none()));
-        let is_left_alone = |segment: u32| self.unfinished.is_left_alone(segment, now);
+        let is_skipped = |segment: u32| self.unfinished.is_skipped(segment, now);
         let chosen: Option<u32> = if is_short {
-            best(self.fitting_blocks(context), &is_left_alone).or_else(|| self.unfinished.due_retry(context))
+            best(self.fitting_blocks(context), &is_skipped).or_else(|| self.unfinished.due_retry(context))
         } else if context.ledger.writers().is_streaming() {
-            best(blocks, &|own| is_left_alone(own) || segments.is_draining(own))
-                .or_else(|| best(blocks, &is_left_alone))
+            best(blocks, &|own| is_skipped(own) || segments.is_draining(own)).or_else(|| best(blocks, &is_skipped))
         } else {
-            best(blocks, &is_left_alone)
+            best(blocks, &is_skipped)
         };
         let segment: u32 = chosen?;
         let mode: Mode = if is_short { Mode::Trial } else { Mode::Usual };

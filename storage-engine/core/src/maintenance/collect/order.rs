@@ -4,7 +4,7 @@ use cairn_api::ids::GroupId;
 
 use super::leaves::Groups;
 use crate::disk::DiskContext;
-use crate::disk::defrag::{VolumePart, is_in_pieces};
+use crate::disk::defrag::{VolumePart, is_fragmented};
 use crate::disk::space::segments::Role;
 use crate::group::Moving;
 
@@ -17,10 +17,10 @@ const FIXED_PART: usize = 8;
 pub(super) fn next(
     context: &mut DiskContext,
     groups: &Groups,
-    room: impl Fn(&DiskContext, GroupId, u64) -> u64,
+    capacity: impl Fn(&DiskContext, GroupId, u64) -> u64,
 ) -> Option<Vec<Moving>> {
     let VolumePart { group, blocks } = context.defrag.first()?;
-    let blocks_max: u64 = room(context, group, blocks.start);
+    let blocks_max: u64 = capacity(context, group, blocks.start);
     let data = match groups.get(&group) {
         Some(state) => match state.stored_blocks().data_in(blocks.clone()) {
             Ok(data) => data,
@@ -37,7 +37,7 @@ pub(super) fn next(
         .collect();
     context.defrag.advance(&blocks, stretch.last().map(|last| last.lba));
     let in_all = stretch.len();
-    let is_worth_it = is_in_pieces(in_all as u64, pieces(&stretch));
+    let is_worth_it = is_fragmented(in_all as u64, pieces(&stretch));
     let can_move = |moving: &Moving| {
         let segment = context.segments.segment_of(moving.from);
         matches!(context.segments.role(segment), Role::Data | Role::Cold)
@@ -50,7 +50,7 @@ pub(super) fn next(
         }
         return None;
     }
-    if !is_in_pieces(moving.len() as u64, pieces(&moving)) {
+    if !is_fragmented(moving.len() as u64, pieces(&moving)) {
         return None;
     }
     moving.sort_unstable_by_key(|moving| moving.from);

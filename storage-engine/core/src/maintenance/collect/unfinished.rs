@@ -22,10 +22,10 @@ use crate::disk::space::segments::{Role, Segments};
 use crate::time::Timestamp;
 
 /// How long a segment that could not be emptied is skipped before it is a candidate again.
-const LEAVE_ALONE: Duration = Duration::from_secs(10);
+const SKIP_TIME: Duration = Duration::from_secs(10);
 /// How long a segment is skipped whose live count includes blocks that no map has. Hundreds of such segments would
 /// otherwise be the best victims again and again.
-const LEAVE_LEAKED_ALONE: Duration = Duration::from_secs(3600);
+const LEAKED_SKIP_TIME: Duration = Duration::from_secs(3600);
 /// The interval between attempts at a segment with corrupt blocks while a write waits.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// After a failed retry, other victims have priority for this multiple of the retry's duration.
@@ -76,7 +76,7 @@ impl Unfinished {
             self.retries_resume = now.after(now.since(began) * PAUSE_RATIO);
         }
         let misses: u32 = self.segments.get(&segment).map_or(0, |own| own.misses);
-        let attempt: Attempt = Attempt {
+        let attempt = Attempt {
             epoch: context.segments.epoch(segment),
             at: now,
             obstacle,
@@ -105,7 +105,7 @@ impl Unfinished {
         self.segments.values().any(Attempt::is_damaged)
     }
 
-    pub(super) fn is_left_alone(&self, segment: u32, now: Timestamp) -> bool {
+    pub(super) fn is_skipped(&self, segment: u32, now: Timestamp) -> bool {
         self.segments
             .get(&segment)
             .is_some_and(|own| own.is_recent(now) || (own.is_damaged() && now < self.retries_resume))
@@ -129,7 +129,7 @@ impl Unfinished {
         // Without a waiting write, there is no reason to read the segment every 250 ms.
         let pause: Duration = match context.is_first_waiter_blocked() {
             true => RETRY_AFTER,
-            false => LEAVE_ALONE,
+            false => SKIP_TIME,
         };
         (context.now.since(own.at) >= pause).then_some(*segment)
     }
@@ -142,8 +142,8 @@ impl Attempt {
 
     fn is_recent(&self, now: Timestamp) -> bool {
         let pause: Duration = match self.obstacle {
-            Obstacle::Leak => LEAVE_LEAKED_ALONE,
-            Obstacle::Damage | Obstacle::Other => LEAVE_ALONE,
+            Obstacle::Leak => LEAKED_SKIP_TIME,
+            Obstacle::Damage | Obstacle::Other => SKIP_TIME,
         };
         now.since(self.at) < pause
     }

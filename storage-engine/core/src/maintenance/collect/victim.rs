@@ -124,7 +124,7 @@ impl Victim {
             end: blocks.end,
             search: Search::Not,
             mode,
-            ..Self::in_pieces(Vec::new())
+            ..Self::fragments(Vec::new())
         }
     }
 
@@ -134,7 +134,7 @@ impl Victim {
     }
 
     /// A victim for defragmentation: scattered blocks of one volume, in disk order.
-    pub(super) fn in_pieces(wanted: Vec<Moving>) -> Self {
+    pub(super) fn fragments(wanted: Vec<Moving>) -> Self {
         Self {
             segment: None,
             role: Role::Cold,
@@ -265,16 +265,16 @@ impl Victim {
             }
             return;
         }
-        let is_looking = self.wanted.is_empty() && block == self.at;
+        let is_scanning = self.wanted.is_empty() && block == self.at;
         match result {
             Ok(bytes) => {
-                if is_looking {
-                    self.look_through(context, block, &bytes);
+                if is_scanning {
+                    self.scan_headers(context, block, &bytes);
                 }
                 self.stretches.push((block, bytes));
             }
             // The segment's headers are unreadable, so its live blocks are found by searching the maps.
-            Err(_) if is_looking => {
+            Err(_) if is_scanning => {
                 context.note_bad_sector(block);
                 self.at = self.end;
             }
@@ -289,7 +289,7 @@ impl Victim {
 
     /// Collects the blocks that the frames or chunks in `bytes` list. `bytes` begins with the segment header, a frame
     /// or a chunk.
-    fn look_through(&mut self, context: &DiskContext, start: u64, bytes: &Bytes) {
+    fn scan_headers(&mut self, context: &DiskContext, start: u64, bytes: &Bytes) {
         let blocks = bytes.len() as u64 / BLOCK_BYTES;
         let mut at = start;
         if start + context.config.geometry.segment_blocks() == self.end {

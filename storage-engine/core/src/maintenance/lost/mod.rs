@@ -99,9 +99,9 @@ fn take_finding(context: &mut DiskContext, replica: &Group, finding: Finding, st
     match finding.verdict {
         Verdict::Lost => context.lost.insert(group, lba, stamp.birth, LogIndex(0)),
         Verdict::Intact => context.lost.remove(group, lba, stamp.birth),
-        Verdict::Suspect if context.repairs.is_about(&(block..block + 1)) => {}
+        Verdict::Suspect if context.repairs.refers_to(&(block..block + 1)) => {}
         Verdict::Suspect => {
-            let loss: Loss = Loss {
+            let loss = Loss {
                 group,
                 source: RepairSource::Volume,
                 at: lba,

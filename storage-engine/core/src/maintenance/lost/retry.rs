@@ -19,7 +19,7 @@ use crate::mutation::mutated;
 use crate::time::Timestamp;
 
 /// The delay before a requested retry. A peer that has just connected answers on its own link, which may come up later.
-const SOON: Duration = Duration::from_millis(500);
+const REQUESTED_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause between rounds doubles from the minimum to the maximum. Each round reads the bad sectors, which may take a
 /// drive seconds.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
@@ -56,7 +56,7 @@ pub(super) struct Retry {
 
 impl Retry {
     pub(super) fn soon(&mut self, now: Timestamp) {
-        (self.next_round, self.pause) = (self.next_round.min(now.after(SOON)), Duration::ZERO);
+        (self.next_round, self.pause) = (self.next_round.min(now.after(REQUESTED_RETRY_DELAY)), Duration::ZERO);
         self.is_next_asked = true;
     }
 

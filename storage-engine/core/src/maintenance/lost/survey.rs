@@ -89,7 +89,7 @@ impl Walk {
         let mut present: u64 = 0;
         for (owner, located) in found {
             present |= 1 << (located.lba.0 - word.lba);
-            let range: LostRange = LostRange {
+            let range = LostRange {
                 lba: located.lba,
                 blocks: 1,
                 is_in_volume: owner == Owner::Head,
@@ -117,7 +117,7 @@ impl Walk {
             .into_iter()
             .for_each(|range| push_joined(&mut ranges, range));
         ranges.sort_by_key(|range| range.lba);
-        let shown: LostBlocks = LostBlocks {
+        let shown = LostBlocks {
             ranges: ranges.into(),
             is_truncated: false,
         };

@@ -34,7 +34,7 @@ impl AnchorScrub {
     /// Returns whether an anchor is corrupt.
     pub(super) fn read(&mut self, context: &mut DiskContext, result: &Result<Bytes, DiskFault>) -> bool {
         let offset: u64 = ANCHOR_OFFSETS[self.next];
-        let newer: Anchor = Anchor {
+        let newer = Anchor {
             generation: self.generation,
             ..Anchor::formatted(context.config.disk)
         };

@@ -75,7 +75,7 @@ const FIRST_AFTER: Duration = Duration::from_secs(60);
 /// The minimum interval between the beginnings of two passes, so that an empty disk is not scrubbed continuously.
 const EVERY_MIN: Duration = Duration::from_secs(1);
 /// The pause before a stretch is read again that could not be repaired yet.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const REREAD_PAUSE: Duration = Duration::from_secs(1);
 /// A pass that has fallen behind its rate catches up by at most this much time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 
@@ -129,7 +129,7 @@ impl Scrub {
 
     /// A scrub that verifies a single replica as fast as it can, and numbers its reads from `serial` on.
     fn of_replica(context: &DiskContext, group: GroupId, serial: u64) -> Self {
-        let settings: ScrubSettings = ScrubSettings {
+        let settings = ScrubSettings {
             bytes_per_s: 0,
             ..ScrubSettings::default()
         };
@@ -198,7 +198,7 @@ impl Scrub {
             .map_or((GroupId(0), 0), |(number, group)| (*number, group.map().size_blocks()));
         let origin = ScrubPlace::in_volume(group, Lba(context.random_below(size)));
         self.due = now.after(self.settings.every.max(EVERY_MIN));
-        let mut pass: Pass = Pass::new(context, origin, bytes_per_s, Scope::Disk);
+        let mut pass = Pass::new(context, origin, bytes_per_s, Scope::Disk);
         pass.blocks_expected = groups.values().map(|group| group.map().space().stored()).sum();
         pass.blocks_expected += u64::from(scans_surface) * SurfaceScan::blocks(context);
         pass.scans_surface = scans_surface;
@@ -499,7 +499,7 @@ impl Scrub {
         match outcome {
             RepairOutcome::Unanswered => {
                 pass.step = ScrubStep::Ready;
-                pass.next = context.now.after(AGAIN_AFTER);
+                pass.next = context.now.after(REREAD_PAUSE);
                 return;
             }
             RepairOutcome::Lost { count, .. } => match visible.map(|own| own.source) {

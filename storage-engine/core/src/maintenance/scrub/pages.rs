@@ -90,7 +90,7 @@ impl PageScrub {
                 continue;
             };
             if let Some(place) = replica.map().cached(leaf) {
-                let page: Page = Page { group, leaf, place };
+                let page = Page { group, leaf, place };
                 let (start, own): (u64, ReadRange) = (
                     self.reading.first().unwrap_or(&page).read().range().offset,
                     page.read().range(),

@@ -70,7 +70,7 @@ impl UnusedScrub {
             .checkpointed
             .log_start(geometry.segment_count)
             .unwrap_or_default();
-        let mut scrub: Self = Self {
+        let mut scrub = Self {
             recovery: Box::new(Recovery::new(context.config.disk, geometry, start)),
             last_io: 0,
             reads: VecDeque::new(),
@@ -96,7 +96,7 @@ impl UnusedScrub {
 
     /// Like [`Self::new`], but first reads what has most likely changed since the last pass, since time may run out.
     pub(super) fn from_end_of_log(context: &DiskContext) -> Self {
-        let mut scrub: Self = Self::new(context);
+        let mut scrub = Self::new(context);
         let next = context.log.free_segments_in_order().take(1);
         let begins = context
             .log

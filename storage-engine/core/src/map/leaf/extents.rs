@@ -104,7 +104,7 @@ impl Extents {
     }
 
     /// An empty list with capacity for `extents` extents.
-    pub(super) fn with_room(extents: usize) -> Self {
+    pub(super) fn with_capacity(extents: usize) -> Self {
         Self {
             extents: Vec::with_capacity(extents),
             crcs: Vec::new(),

@@ -79,7 +79,7 @@ impl Leaf {
     /// The leaf of a page, built in one pass over the bytes that were read. `None` if they are malformed.
     pub(crate) fn of_encoded(page: &EncodedPage<'_>) -> Option<Self> {
         let slots: Slots = if page.run_count > EXTENTS_MAX {
-            let mut dense: Dense = Dense::new();
+            let mut dense = Dense::new();
             page.visit(
                 #[inline(always)]
                 |run| dense.put_run(run),
@@ -87,7 +87,7 @@ impl Leaf {
             .ok()?;
             Slots::Dense(dense)
         } else {
-            let mut extents: Extents = Extents::with_room(page.run_count);
+            let mut extents: Extents = Extents::with_capacity(page.run_count);
             page.visit(|run| push_run(&mut extents, run)).ok()?;
             Slots::Extents(extents)
         };
@@ -96,7 +96,7 @@ impl Leaf {
 
     /// The leaf of a page that is already decoded.
     pub(super) fn of_page(page: &LeafPage) -> Self {
-        let mut extents: Extents = Extents::with_room(page.run_count());
+        let mut extents: Extents = Extents::with_capacity(page.run_count());
         page.runs().for_each(|run| push_run(&mut extents, run));
         Self {
             slots: if page.run_count() > EXTENTS_MAX {

@@ -85,7 +85,7 @@ impl Pair {
             let (leaf, present, slots): (LeafId, PagePlace, std::ops::Range<usize>) = (*leaf, *present, slots.clone());
             let pages = self.pages.written.iter();
             for (&block, page) in pages.filter(|(_, page)| page.key == leaf.page_key(GROUP)) {
-                let mut bytes: BytesMut = BytesMut::new();
+                let mut bytes = BytesMut::new();
                 page.encode_into(&mut bytes);
                 let page: PageAt<'_> = (PagePlace { block, ..present }, EncodedPage::open(&bytes).unwrap().runs);
                 let answer: Option<Located> = self.map.locate(lba, blocks, Some(&page));
@@ -169,12 +169,12 @@ impl Pair {
     fn check_index_size(&mut self, leaves: usize, dirty: &[LeafId]) {
         let mut dirty_bytes: usize = 0;
         for (id, leaf) in self.map.leaves().filter(|(id, _)| dirty.contains(id)) {
-            let mut page: BytesMut = BytesMut::new();
+            let mut page = BytesMut::new();
             self.map.encode_page(id.page_key(GROUP), &mut page);
             assert!(page.len() <= leaf.page_bytes_max(), "{id:?}");
             dirty_bytes += leaf.page_bytes_max();
         }
-        let mut size: IndexSize = IndexSize {
+        let mut size = IndexSize {
             leaves,
             dirty_bytes,
             ..IndexSize::default()
@@ -259,7 +259,7 @@ impl Pair {
         self.map.page_encoded(leaf);
         let block = self.pages.written.keys().next_back().map_or(1, |last| last + 1);
         self.pages.written.insert(block, LeafPage::decode(&buffer).unwrap());
-        let page: PagePlace = PagePlace {
+        let page = PagePlace {
             block,
             at: 0,
             bytes: u16::try_from(buffer.len()).unwrap(),
@@ -284,7 +284,7 @@ pub(super) fn checkpointed(blocks: u64) -> Pair {
 
 /// What is evicted is told to whoever looks, and never taken for zeros.
 #[test]
-fn a_look_at_what_is_away_is_told_what_is_missing() {
+fn a_lookup_reports_the_evicted_leaves_it_needs() {
     let mut pair = checkpointed(1600);
     let before = pair.map.leaves_bytes();
     pair.evict();
@@ -303,7 +303,7 @@ fn a_look_at_what_is_away_is_told_what_is_missing() {
 
 #[test]
 #[should_panic(expected = "it would be taken for zeros")]
-fn what_is_away_is_not_read_by_accident() {
+fn an_evicted_leaf_is_not_read_by_accident() {
     let mut pair = checkpointed(1);
     pair.evict();
     pair.map.slot(Lba(model::range().start));
@@ -311,7 +311,7 @@ fn what_is_away_is_not_read_by_accident() {
 
 /// Of a hundred leaves, two change between the snapshots 1 and 2.
 fn two_changes() -> BlockMap {
-    let mut map: BlockMap = BlockMap::new(100 * LEAF_SLOTS);
+    let mut map = BlockMap::new(100 * LEAF_SLOTS);
     for number in 0..100 {
         map.write(
             Lba(number * LEAF_SLOTS),
@@ -329,7 +329,7 @@ fn two_changes() -> BlockMap {
 
 #[test]
 fn a_difference_of_snapshots_reads_only_the_leaves_that_changed() {
-    let mut pair: Pair = Pair::new(false);
+    let mut pair = Pair::new(false);
     (pair.map, pair.twin) = (two_changes(), two_changes());
     pair.live = pair.map.data().flat_map(DiskRun::blocks).collect();
     pair.mark(0);

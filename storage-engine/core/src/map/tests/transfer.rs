@@ -33,7 +33,7 @@ struct Replica {
 
 impl Replica {
     fn after(entries: &[Entry], is_clone: bool) -> Self {
-        let mut replica: Self = Self {
+        let mut replica = Self {
             map: BlockMap::new(BLOCKS),
             applied: 0,
             live: BTreeSet::new(),

@@ -113,7 +113,7 @@ impl Writer {
     /// Fills the body of the chunk at `block` with the pages of pending leaves.
     fn encode_pages(&mut self, context: &mut DiskContext, groups: &mut Groups, block: u64, body: &mut BytesMut) {
         let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut context.retired);
-        let mut page: BytesMut = BytesMut::new();
+        let mut page = BytesMut::new();
         self.cursor.advance(&self.table.groups, |group, _| {
             let is_retired: bool = maps.retired.has(group);
             let map: &mut BlockMap = maps.get(group);
