@@ -7,7 +7,7 @@
 //! replica whose hard state lagged could start with a configuration more than one change behind its log. It could then be elected by a
 //! quorum that does not intersect those of the current configuration (`group::members`).
 //!
-//! An elided entry (one that a witness gets without its payload) proves its own commit. So a witness never leads with
+//! An elided entry (the stub that a witness gets for a write) proves its own commit. So a witness never leads with
 //! such an entry unapplied, which it would have to replicate.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -602,8 +602,7 @@ fn apply_to(
         found.applied = index;
     }
     found.floor.take_if(|floor| floor.index.get() <= found.applied);
-    // An entry that the checkpoint has applied may still be replaced by a later record, until replay passes the
-    // checkpoint.
+    // A later record may replace an entry that the checkpoint has applied, until replay passes the checkpoint.
     if found.spec.size_blocks != 0 && (found.applied > found.checkpointed || found.begins.is_none()) {
         found.log.evict(found.applied, HEADERS_KEPT);
     }
