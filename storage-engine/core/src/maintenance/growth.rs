@@ -5,7 +5,7 @@
 //! 1. Read the block at the new end. If that fails, the device is not that large, and nothing has changed.
 //! 2. Write the second copy there. Recovery still finds the first copy, with the old size.
 //! 3. Write the first copy. If it is torn, recovery finds the second at the device's end.
-//! 4. Add the new segments as recovery of an expanded disk does: as used, without live blocks. The next checkpoint frees them.
+//! 4. Add the new segments as used ones without live blocks, as recovery does. The next checkpoint frees them.
 //!
 //! So nothing is written to a new segment until both copies name it, and a durable checkpoint lists it as free. The first new segment
 //! contains the old second copy, which nothing reads or writes after step 3.

@@ -4,9 +4,9 @@
 //! They come in clusters, and nothing has read the dead blocks, so all are written, and read back.
 //!
 //! # Quarantine
-//! A segment that does not read back is *quarantined*. Checkpoints list it as used, so recovery never searches it, and nothing is written there.
-//! It leaves the quarantine as a segment without live blocks, which only a checkpoint frees: the log never enters a segment that the last
-//! checkpoint does not list as free.
+//! A segment that does not read back is *quarantined*. Checkpoints list it as used, so recovery never searches it, and
+//! nothing is written there. It leaves the quarantine as a segment without live blocks, which only a checkpoint frees:
+//! the log never enters a segment that the last checkpoint does not list as free.
 //!
 //! The ledger does not allow for quarantined segments. So a segment is quarantined only if the next checkpoint and
 //! garbage collection can do without it, and collection then avoids other suspects while its reserve is in use. If

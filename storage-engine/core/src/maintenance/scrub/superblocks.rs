@@ -1,9 +1,10 @@
 //! Checks both copies of the superblock, and rewrites a corrupt one from memory.
 //!
-//! Partitioning tools erase exactly the two ends of a device, and nothing reads them again before the next recovery. So they are checked
-//! every few minutes, and not only by each pass. A copy is never written blindly: not over a valid superblock of another disk or of a
-//! later generation, and not beyond the end of a device that has shrunk. A rewritten copy is read back, and given some
-//! seconds if that fails: a cable may be at fault. Each check replaces the verdict of the one before.
+//! Partitioning tools erase exactly the two ends of a device, and nothing reads them again before the next recovery. So
+//! they are checked every few minutes, and not only by each pass. A copy is never written blindly: not over a valid
+//! superblock of another disk or of a later generation, and not beyond the end of a device that has shrunk. A rewritten
+//! copy is read back, and given some seconds if that fails: a cable may be at fault. Each check replaces the verdict of
+//! the one before.
 
 use std::time::Duration;
 
