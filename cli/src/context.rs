@@ -2,15 +2,15 @@
 
 use cairn_api::control;
 use cairn_api::features::Feature;
-use cairn_client::{Engines, joining};
-use tonic::Response;
+use cairn_client::{Client, Engines, joining};
+use tonic::{Response, Status};
 
 use crate::args::GlobalArgs;
 use crate::contexts::{self, Contexts};
 use crate::error::{CliError, Kind};
 use crate::output::{Output, remark};
 use crate::progress;
-use crate::views::{ClaimNames, NodeNames, claim_of};
+use crate::views::{ClaimNames, NodeNames, VolumeView, claim_of};
 
 /// What a command needs of the world.
 pub(crate) struct Context {
@@ -81,6 +81,20 @@ impl Context {
         }
     }
 
+    /// Sends a request with the retries of [`Engines::call`], and returns the reply's message.
+    pub(crate) async fn call<T>(
+        &self,
+        doing: &str,
+        request: impl AsyncFn(&mut Client) -> Result<Response<T>, Status>,
+    ) -> Result<T, CliError> {
+        Ok(self.engines.call(doing, request).await?.into_inner())
+    }
+
+    /// Prints a volume, with the names of its replicas' nodes.
+    pub(crate) async fn show_volume(&self, volume: &control::Volume) -> Result<(), CliError> {
+        self.output.show(&VolumeView::new(volume, &self.node_names().await))
+    }
+
     /// The cluster as an engine sees it.
     pub(crate) async fn cluster(&self) -> Result<control::ClusterStatus, CliError> {
         joining::cluster(&self.engines).await
@@ -92,24 +106,16 @@ impl Context {
             nodes_only: true,
             ..Default::default()
         };
-        let get = async |client: &mut cairn_client::Client| client.get_cluster(request).await;
-        let cluster: control::ClusterStatus = self.engines.call(doing, get).await?.into_inner();
+        let get = async |client: &mut Client| client.get_cluster(request).await;
+        let cluster: control::ClusterStatus = self.call(doing, get).await?;
         Ok(cluster.engine_without(feature).map(str::to_owned))
     }
 
     /// The nodes' names. They only make output readable, so a failure leaves ids instead of ending the command.
     pub(crate) async fn node_names(&self) -> NodeNames {
-        let catalogue = self
-            .engines
-            .glance(async |client| {
-                client
-                    .get_catalogue(control::GetCatalogueRequest {})
-                    .await
-                    .map(Response::into_inner)
-            })
-            .await;
-        let nodes: Vec<control::NodeSpec> = match catalogue {
-            Some(catalogue) => catalogue.nodes,
+        let get = async |client: &mut Client| client.get_catalogue(control::GetCatalogueRequest {}).await;
+        let nodes: Vec<control::NodeSpec> = match self.engines.glance(get).await {
+            Some(catalogue) => catalogue.into_inner().nodes,
             // Without a meta leader, each engine still has its own copy.
             None => {
                 let status: control::ClusterStatus = joining::nodes(&self.engines).await.unwrap_or_default();
@@ -136,23 +142,25 @@ impl Context {
 
     /// All volumes.
     pub(crate) async fn volumes(&self) -> Result<Vec<control::Volume>, CliError> {
-        let all = self.engines.call("cannot list volumes", async |client| {
+        let all = self.call("cannot list volumes", async |client| {
             client.list_volumes(control::ListVolumesRequest::default()).await
         });
-        Ok(all.await?.into_inner().volumes)
+        Ok(all.await?.volumes)
     }
 
     /// One volume.
     pub(crate) async fn volume(&self, name: &str) -> Result<control::Volume, CliError> {
         let request = control::GetVolumeRequest { name: name.to_owned() };
-        let result = self
-            .engines
-            .call(&format!("cannot show volume '{name}'"), async |client| {
-                client.get_volume(request.clone()).await.map(Response::into_inner)
-            })
-            .await;
-        result.map_err(list_volumes_remedy)
+        let doing: String = format!("cannot show volume '{name}'");
+        let get = async |client: &mut Client| client.get_volume(request.clone()).await;
+        self.call(&doing, get).await.map_err(list_volumes_remedy)
     }
+}
+
+/// Asks the engine at `address` about its own node, once.
+pub(crate) async fn node_at(engines: &Engines, address: &str, doing: &str) -> Result<control::NodeInfo, CliError> {
+    let get = async |client: &mut Client| client.get_node(control::GetNodeRequest {}).await;
+    Ok(engines.ask(address, doing, get).await?.into_inner())
 }
 
 /// Who names a volume that is not there wants to know which are.

@@ -112,12 +112,7 @@ pub(crate) async fn token(context: &Context, args: &AuthorityTokenArgs) -> Resul
         valid_s: u32::try_from(args.valid.as_secs()).unwrap_or(u32::MAX).max(1),
     };
     let what = format!("there is no token for {}", args.who);
-    let made = context.engines.call(&what, async |client| {
-        client
-            .create_join_token(request.clone())
-            .await
-            .map(Response::into_inner)
-    });
+    let made = context.call(&what, async |client| client.create_join_token(request.clone()).await);
     let made = made.await?;
     context.output.show(&TokenView {
         token: made.token,

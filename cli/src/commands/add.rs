@@ -19,7 +19,7 @@ pub(crate) async fn add(context: &Context, global: &GlobalArgs, args: &AddArgs) 
             ..ListTenantsRequest::default()
         };
         let ask = async |client: &mut Client| client.list_tenants(request.clone()).await;
-        context.engines.call("cannot add engines", ask).await?;
+        context.call("cannot add engines", ask).await?;
     }
     let mut added = Vec::with_capacity(args.newcomers.len());
     for address in &args.newcomers {

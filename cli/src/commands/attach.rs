@@ -3,7 +3,6 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_api::control;
-use tonic::Response;
 
 use crate::args::AttachArgs;
 use crate::context::Context;
@@ -25,7 +24,6 @@ pub(crate) async fn attach(context: &Context, args: &AttachArgs) -> Result<(), C
         admits_mounts: false,
     };
     let attached = context
-        .engines
         .call(&format!("cannot attach volume '{}'", args.name), async |client| {
             let send = |request: control::AttachVolumeRequest| {
                 let mut client = client.clone();
@@ -37,11 +35,10 @@ pub(crate) async fn attach(context: &Context, args: &AttachArgs) -> Result<(), C
                     }
                 }
             };
-            let attached = match args.generation {
+            match args.generation {
                 Some(_) => send(request.clone()).await,
                 None => cairn_client::attach_from(request.clone(), send).await,
-            };
-            attached.map(Response::into_inner)
+            }
         })
         .await?;
     context.output.show(&AttachedView {

@@ -1,6 +1,7 @@
 //! `cairn bin`, and undeleting volumes and snapshots.
 
 use cairn_api::control::{BinEntries, BinEntry, ListBinRequest, UndeleteRequest};
+use cairn_client::Client;
 
 use crate::args::{BinCommand, UndeleteArgs};
 use crate::context::Context;
@@ -13,10 +14,8 @@ const PURGED_MAX: usize = 50;
 
 /// With the name of a volume or of its PVC: the volume and its snapshots.
 async fn entries(context: &Context, name: Option<&str>) -> Result<Vec<BinEntry>, CliError> {
-    let listed = context.engines.call("cannot list the bin", async |client| {
-        client.list_bin(ListBinRequest::default()).await
-    });
-    let mut entries: Vec<BinEntry> = listed.await?.into_inner().entries;
+    let list = async |client: &mut Client| client.list_bin(ListBinRequest::default()).await;
+    let mut entries: Vec<BinEntry> = context.call("cannot list the bin", list).await?.entries;
     entries.retain(|own| context.shows(Some(&own.claim)));
     if let Some(name) = name {
         let (volume, snapshot): (&str, Option<&str>) = name
@@ -141,7 +140,6 @@ pub(crate) async fn undelete(context: &Context, args: &UndeleteArgs, is_snapshot
         snapshot_id: entry.snapshot_id,
     };
     context
-        .engines
         .call(&format!("cannot undelete '{}'", args.name), async |client| {
             client.undelete(request.clone()).await
         })

@@ -1,15 +1,14 @@
 //! `cairn cluster …`.
 
 use cairn_api::control;
-use cairn_client::joining;
-use tonic::Response;
+use cairn_client::{bootstrap, joining};
 
-use super::init;
+use super::node;
 use crate::args::{GlobalArgs, InitArgs, RebuildsArgs, RemoveArgs};
 use crate::context::{Context, remember_engines};
 use crate::error::{CliError, Kind};
 use crate::health::look::ClusterState;
-use crate::views::{ClusterStatusView, ClusterView, FindingView, RebuildsView, RemovedView, ReplacementView};
+use crate::views::{ClusterStatusView, ClusterView, FindingView, InitView, RebuildsView, RemovedView, ReplacementView};
 
 /// `cairn cluster remove`.
 pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), CliError> {
@@ -20,10 +19,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
     };
     let doing = format!("node '{node}' cannot be removed");
     let removed = context
-        .engines
-        .call(&doing, async |client| {
-            client.remove_node(request.clone()).await.map(Response::into_inner)
-        })
+        .call(&doing, async |client| client.remove_node(request.clone()).await)
         .await?;
     context.output.show(&RemovedView {
         node,
@@ -41,20 +37,12 @@ pub(crate) async fn rebuilds(context: &Context, args: &RebuildsArgs) -> Result<(
         paused: (args.pause || args.resume).then_some(args.pause),
     };
     let settings: Option<control::RebuildSettings> = if request == control::SetRebuildsRequest::default() {
-        let asked: control::GetHealthRequest = control::GetHealthRequest { without_leader: true };
-        let health: Response<control::Health> = context
-            .engines
-            .call("cannot show rebuilds", async |client| client.get_health(asked).await)
-            .await?;
-        health.into_inner().rebuilds
+        node::health(context, "cannot show rebuilds").await?.rebuilds
     } else {
-        let set: Response<control::RebuildSettings> = context
-            .engines
-            .call("cannot change rebuilds", async |client| {
-                client.set_rebuilds(request).await
-            })
-            .await?;
-        Some(set.into_inner())
+        let set = context.call("cannot change rebuilds", async |client| {
+            client.set_rebuilds(request).await
+        });
+        Some(set.await?)
     };
     let cluster: ClusterView = ClusterView::new(&joining::cluster(&context.engines).await?);
     context.output.show(&RebuildsView::new(settings, &cluster))
@@ -84,7 +72,10 @@ pub(crate) async fn init(context: &Context, global: &GlobalArgs, args: &InitArgs
             "name every engine: cairn cluster init --engine HOST,HOST,HOST",
         ));
     }
-    let made = init::init(&context.engines, args.name.as_deref()).await?;
+    let founded = bootstrap::found(&context.engines, args.name.as_deref()).await?;
     remember_engines(global, &global.engines_named());
-    context.output.show(&made)
+    context.output.show(&InitView {
+        created: founded.created,
+        cluster: ClusterView::new(&founded.cluster),
+    })
 }

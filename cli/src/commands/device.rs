@@ -4,7 +4,7 @@ use cairn_api::control;
 use tonic::Response;
 
 use crate::args::{AddDiskArgs, DevicesArgs, MoveDiskArgs, PoolsArgs};
-use crate::context::Context;
+use crate::context::{Context, node_at};
 use crate::error::{CliError, Kind, report};
 use crate::output::remark;
 use crate::views::{AddedDiskView, DeviceListView, DeviceView, DiskView, PoolListView};
@@ -122,9 +122,8 @@ pub(crate) async fn pools(context: &Context, args: &PoolsArgs) -> Result<(), Cli
         near: String::new(),
     };
     let reply = context
-        .engines
         .call("cannot list the pools", async |client| {
-            client.list_pools(request.clone()).await.map(Response::into_inner)
+            client.list_pools(request.clone()).await
         })
         .await?;
     context.output.show(&PoolListView {
@@ -156,15 +155,7 @@ async fn engines(context: &Context) -> Result<Vec<Engine>, CliError> {
     }
     let mut engines = Vec::new();
     for address in context.engines.addresses() {
-        let answer = context
-            .engines
-            .ask(address, "cannot identify the engine", async |client| {
-                client
-                    .get_node(control::GetNodeRequest {})
-                    .await
-                    .map(Response::into_inner)
-            });
-        match answer.await {
+        match node_at(&context.engines, address, "cannot identify the engine").await {
             Ok(node) => engines.push(Engine {
                 node: node.name,
                 address: address.clone(),

@@ -1,6 +1,6 @@
 //! `cairn disk …`.
 
-use crate::context::Context;
+use crate::context::{Context, node_at};
 use crate::error::{CliError, Kind, report};
 use crate::output::remark;
 use crate::views::{ClusterView, DiskListView, DiskView, NodeView, is_gateway};
@@ -32,16 +32,7 @@ async fn disks_of_each_engine(context: &Context) -> Result<Vec<DiskView>, CliErr
     let mut disks = Vec::new();
     let mut failures = Vec::new();
     for address in context.engines.addresses() {
-        let answer = context
-            .engines
-            .ask(address, "cannot list disks", async |client| {
-                client
-                    .get_node(control::GetNodeRequest {})
-                    .await
-                    .map(tonic::Response::into_inner)
-            })
-            .await;
-        match answer {
+        match node_at(&context.engines, address, "cannot list disks").await {
             Ok(node) => {
                 let own = regions::disks(&node.disks).into_iter().filter(|disk| !is_gateway(disk));
                 disks.extend(own.map(|disk| DiskView::new(&disk, &node.name, true)));

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use cairn_api::control;
-use tonic::Response;
 
 use super::disk;
 use crate::args::RemoveDiskArgs;
@@ -39,11 +38,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveDiskArgs) -> Result<(
             remedy,
         ));
     }
-    let ask = || {
-        context.engines.call(&doing, async |client| {
-            client.remove_disk(request.clone()).await.map(Response::into_inner)
-        })
-    };
+    let ask = || context.call(&doing, async |client| client.remove_disk(request.clone()).await);
     let begun: control::DiskRemoval = ask().await?;
     for volume in &begun.drops_donors_of {
         remark(&format!(

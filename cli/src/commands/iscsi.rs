@@ -6,7 +6,6 @@ use std::path::Path;
 
 use cairn_api::control::{ChapCredential, ExportVolumeRequest, IscsiTarget};
 use serde::Deserialize;
-use tonic::Response;
 
 use crate::args::ExportArgs;
 use crate::context::Context;
@@ -86,9 +85,8 @@ pub(crate) async fn unexport(context: &Context, name: &str) -> Result<(), CliErr
 
 async fn send(context: &Context, verb: &str, request: &ExportVolumeRequest) -> Result<(), CliError> {
     let target: IscsiTarget = context
-        .engines
         .call(&format!("cannot {verb} volume '{}'", request.name), async |client| {
-            client.export_volume(request.clone()).await.map(Response::into_inner)
+            client.export_volume(request.clone()).await
         })
         .await?;
     context.output.show(&IscsiView::new(&request.name, target))

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control;
-use tonic::Response;
 
 use crate::args::RewrapArgs;
 use crate::context::Context;
@@ -22,9 +21,7 @@ async fn keys(context: &Context, what: &str, everywhere: bool) -> Result<control
         everywhere,
         before_restart: false,
     };
-    let asked = context.engines.call(what, async |client| {
-        client.get_key_status(request).await.map(Response::into_inner)
-    });
+    let asked = context.call(what, async |client| client.get_key_status(request).await);
     asked.await
 }
 
@@ -97,9 +94,8 @@ async fn rewrap_one(context: &Context, name: &str, key_name: Option<&str>) -> Re
         key_name: key_name.unwrap_or_default().to_owned(),
     };
     let reply = context
-        .engines
         .call(&format!("cannot rewrap the key of volume '{name}'"), async |client| {
-            client.rewrap_volume(request.clone()).await.map(Response::into_inner)
+            client.rewrap_volume(request.clone()).await
         })
         .await?;
     Ok(RewrappedView::new(name, &reply))

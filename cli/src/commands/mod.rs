@@ -1,4 +1,4 @@
-//! The implementations of the commands: one file for each noun, and one for cluster bootstrap.
+//! The implementations of the commands.
 
 pub(crate) mod access;
 pub(crate) mod add;
@@ -10,7 +10,6 @@ mod creation;
 pub(crate) mod device;
 pub(crate) mod disk;
 pub(crate) mod disk_removal;
-pub(crate) mod init;
 pub(crate) mod iscsi;
 pub(crate) mod key;
 pub(crate) mod manual;

@@ -31,7 +31,6 @@ pub(crate) async fn fence(context: &Context, args: &DetachArgs, node: &str) -> R
         node: node.to_owned(),
     };
     context
-        .engines
         .call(&doing, async |client| client.fence_mount(request.clone()).await)
         .await?;
     context.output.show(&FencedMountView {

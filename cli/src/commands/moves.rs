@@ -7,7 +7,7 @@ use super::wait;
 use crate::args::MoveArgs;
 use crate::context::{Context, list_volumes_remedy};
 use crate::error::CliError;
-use crate::views::{ExplanationView, VolumeView};
+use crate::views::ExplanationView;
 
 /// `cairn volume move`.
 pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), CliError> {
@@ -21,11 +21,9 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
         ..Default::default()
     };
     let doing = format!("cannot move volume '{name}'");
-    let accepted = context
-        .engines
+    let mut volume: control::Volume = context
         .call(&doing, async |client| client.move_volume(request.clone()).await)
         .await?;
-    let mut volume: control::Volume = accepted.into_inner();
     if !args.no_wait {
         let awaited: Option<u64> = volume
             .joining
@@ -51,9 +49,7 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
             ));
         }
     }
-    context
-        .output
-        .show(&VolumeView::new(&volume, &context.node_names().await))
+    context.show_volume(&volume).await
 }
 
 /// A cancellation does not wait for the replicas that go back.
@@ -78,7 +74,6 @@ pub(crate) async fn explain(context: &Context, name: &str) -> Result<(), CliErro
     let request = control::ExplainVolumeRequest { name: name.to_owned() };
     let doing = format!("cannot explain volume '{name}'");
     let reply = context
-        .engines
         .call(&doing, async |client| client.explain_volume(request.clone()).await)
         .await;
     let control::Explanation {
@@ -86,7 +81,7 @@ pub(crate) async fn explain(context: &Context, name: &str) -> Result<(), CliErro
         plan,
         writes,
         sleep,
-    } = reply.map_err(list_volumes_remedy)?.into_inner();
+    } = reply.map_err(list_volumes_remedy)?;
     context.output.show(&ExplanationView {
         volume: request.name,
         replicas,

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use cairn_api::control;
 use cairn_client::Engines;
-use tonic::Response;
 
 use crate::args::{DrainArgs, WhatIfArgs};
 use crate::context::Context;
@@ -21,10 +20,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) async fn health(context: &Context, doing: &str) -> Result<control::Health, CliError> {
     let request = control::GetHealthRequest { without_leader: true };
     context
-        .engines
-        .call(doing, async |client| {
-            client.get_health(request).await.map(Response::into_inner)
-        })
+        .call(doing, async |client| client.get_health(request).await)
         .await
 }
 
@@ -55,11 +51,7 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Cli
         check_room: true,
     };
     let doing = format!("cannot drain node '{node}'");
-    let ask = || {
-        context.engines.call(&doing, async |client| {
-            client.drain_node(request.clone()).await.map(Response::into_inner)
-        })
-    };
+    let ask = || context.call(&doing, async |client| client.drain_node(request.clone()).await);
     let mut drain: control::Drain = ask().await?;
     let waiting = Waiting::start();
     while !drain.granted && !args.no_wait {
@@ -90,7 +82,6 @@ pub(crate) async fn end_drain(context: &Context, node: &str) -> Result<(), CliEr
     };
     let doing = format!("cannot return node '{node}'");
     context
-        .engines
         .call(&doing, async |client| client.return_node(request.clone()).await)
         .await?;
     let nodes = health(context, &doing).await?.nodes.into_iter();

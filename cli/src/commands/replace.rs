@@ -2,7 +2,6 @@
 
 use cairn_api::control;
 use cairn_client::Pauses;
-use tonic::Response;
 
 use super::disk;
 use crate::args::ReplaceArgs;
@@ -35,9 +34,8 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
         force: args.force,
     };
     let begun = context
-        .engines
         .call(&format!("cannot replace disk {old}"), async |client| {
-            client.replace_disk(request.clone()).await.map(Response::into_inner)
+            client.replace_disk(request.clone()).await
         })
         .await
         .map_err(|error| match error.kind {
@@ -106,9 +104,8 @@ async fn get(context: &Context, old: &str) -> Result<control::Replacement, CliEr
         old_disk_id: old.to_owned(),
     };
     context
-        .engines
         .call("cannot get the replacement's progress", async |client| {
-            client.get_replacement(request.clone()).await.map(Response::into_inner)
+            client.get_replacement(request.clone()).await
         })
         .await
 }

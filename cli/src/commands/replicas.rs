@@ -1,13 +1,11 @@
 //! `cairn volume replicas`: changes the replica count, then waits until the volume has reached it.
 
 use cairn_api::control;
-use tonic::Response;
 
 use super::wait;
 use crate::args::ReplicasArgs;
 use crate::context::{Context, list_volumes_remedy};
 use crate::error::CliError;
-use crate::views::VolumeView;
 
 /// `cairn volume replicas`.
 pub(crate) async fn set(context: &Context, args: &ReplicasArgs) -> Result<(), CliError> {
@@ -18,19 +16,16 @@ pub(crate) async fn set(context: &Context, args: &ReplicasArgs) -> Result<(), Cl
         ..Default::default()
     };
     let mut volume = context
-        .engines
         .call(
             &format!("cannot change the replicas of volume '{name}'"),
-            async |client| client.set_replicas(request.clone()).await.map(Response::into_inner),
+            async |client| client.set_replicas(request.clone()).await,
         )
         .await
         .map_err(list_volumes_remedy)?;
     if !args.no_wait {
         volume = wait_until_reached(context, volume).await?;
     }
-    context
-        .output
-        .show(&VolumeView::new(&volume, &context.node_names().await))
+    context.show_volume(&volume).await
 }
 
 /// Waits until nobody comes or goes any more.

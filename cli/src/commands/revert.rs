@@ -18,7 +18,7 @@ use crate::error::{CliError, Kind};
 use crate::moments;
 use crate::output::remark;
 use crate::progress::Waiting;
-use crate::views::{PointListView, PointView, RevertView, View as _, VolumeView};
+use crate::views::{PointListView, PointView, RevertView, View as _};
 
 pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliError> {
     let (name, Some(to)): (&str, &Option<String>) = (&args.name, &args.to) else {
@@ -156,13 +156,7 @@ async fn preview(context: &Context, args: &RevertArgs, plan: &RevertPlan, new: &
     }
     let volume: control::Volume = request_volume(context, &request).await?;
     remark_kept(source, plan);
-    show(context, &wait_until_ready(context, volume).await?).await
-}
-
-async fn show(context: &Context, volume: &control::Volume) -> Result<(), CliError> {
-    context
-        .output
-        .show(&VolumeView::new(volume, &context.node_names().await))
+    context.show_volume(&wait_until_ready(context, volume).await?).await
 }
 
 /// For a reservation that no operator is left to end.
@@ -175,15 +169,15 @@ async fn end_reservation(context: &Context, name: &str, record: &control::Revert
         }),
         ..Default::default()
     };
-    let ended = context.engines.call("cannot end the reservation", async |client| {
+    let ended = context.call("cannot end the reservation", async |client| {
         client.protect_volume(request.clone()).await
     });
-    let volume: control::Volume = ended.await?.into_inner();
+    let volume: control::Volume = ended.await?;
     remark(&format!(
         "warning: the volume is no longer reserved for {}. Its volumes may be of different times: each that has a snapshot {UNDO_PREFIX}{} was reverted",
         record.request, record.uid
     ));
-    show(context, &volume).await
+    context.show_volume(&volume).await
 }
 
 async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
@@ -199,7 +193,6 @@ async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
         recorded: false,
     };
     context
-        .engines
         .call(
             &format!("cannot cancel the revert of volume '{name}'"),
             async |client| client.cancel_revert(request.clone()).await,
@@ -210,7 +203,7 @@ async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
     loop {
         let volume: control::Volume = context.renewed().volume(name).await?;
         if !volume.leader.is_empty() && volume.attachment() != AttachedTo::Revert {
-            return show(&context.renewed(), &volume).await;
+            return context.renewed().show_volume(&volume).await;
         }
         pauses.next().await;
     }
@@ -221,7 +214,7 @@ pub(crate) async fn points(context: &Context, name: &str) -> Result<(), CliError
         context.volume(name).await?,
         control::GetVolumeRequest { name: name.to_owned() },
     );
-    let listed = context.engines.call("cannot list recovery points", async |client| {
+    let listed = context.call("cannot list recovery points", async |client| {
         client.list_points(request.clone()).await
     });
     let view = |own: control::RecoveryPoint| PointView {
@@ -230,7 +223,7 @@ pub(crate) async fn points(context: &Context, name: &str) -> Result<(), CliError
         kept_bytes: own.kept_bytes,
         name: own.name,
     };
-    let points: Vec<PointView> = listed.await?.into_inner().points.into_iter().map(view).collect();
+    let points: Vec<PointView> = listed.await?.points.into_iter().map(view).collect();
     // A pod that the operator has not seen yet may be of any revision.
     let is_current = |rollout: &Rollout| {
         points

@@ -168,9 +168,8 @@ async fn look(context: &Context, disk: &str) -> Result<ScrubView, CliError> {
 
 async fn ask(context: &Context, request: &control::ScrubDiskRequest) -> Result<ScrubView, CliError> {
     let scrub = context
-        .engines
         .call(&format!("cannot scrub disk {}", request.disk_id), async |client| {
-            client.scrub_disk(request.clone()).await.map(Response::into_inner)
+            client.scrub_disk(request.clone()).await
         })
         .await?;
     Ok(ScrubView::new(&scrub))

@@ -3,9 +3,8 @@
 use cairn_api::control::{self, SnapshotState};
 use cairn_client::{Client, Pauses};
 use std::cell::RefCell;
-use tonic::Response;
 
-use super::{bin, creation};
+use super::{bin, creation, wait};
 use crate::args::{Compared, SnapshotArgs, SnapshotCreateArgs, SnapshotDeleteArgs, SnapshotDiffArgs, SnapshotListArgs};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
@@ -35,9 +34,7 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
         ..Default::default()
     };
     let what = format!("cannot make snapshot '{name}' of volume '{volume}'");
-    let created = context.engines.call(&what, async |client| {
-        client.create_snapshot(request.clone()).await.map(Response::into_inner)
-    });
+    let created = context.call(&what, async |client| client.create_snapshot(request.clone()).await);
     let mut snapshot = created
         .await
         .map_err(|error| creation::explained(list_remedy(error), &request.request_id))?;
@@ -89,9 +86,8 @@ async fn create_together(context: &Context, args: &SnapshotCreateArgs) -> Result
     };
     let count = args.volumes.len();
     let what = format!("cannot create group snapshot '{}' of {count} volumes", args.name);
-    let created = context.engines.call(&what, async |client| {
-        let made = client.create_snapshots_together(request.clone()).await;
-        made.map(Response::into_inner)
+    let created = context.call(&what, async |client| {
+        client.create_snapshots_together(request.clone()).await
     });
     let reply = created
         .await
@@ -105,9 +101,7 @@ async fn get(context: &Context, volume: &str, name: &str) -> Result<control::Sna
         name: name.to_owned(),
     };
     let what = format!("cannot show snapshot '{name}' of volume '{volume}'");
-    let found = context.engines.call(&what, async |client| {
-        client.get_snapshot(request.clone()).await.map(Response::into_inner)
-    });
+    let found = context.call(&what, async |client| client.get_snapshot(request.clone()).await);
     found.await.map_err(list_remedy)
 }
 
@@ -124,8 +118,8 @@ pub(crate) async fn list(context: &Context, args: &SnapshotListArgs) -> Result<(
         volume: args.volume.clone().unwrap_or_default(),
         ..control::ListSnapshotsRequest::default()
     };
-    let listed = context.engines.call("cannot list snapshots", async |client| {
-        client.list_snapshots(request.clone()).await.map(Response::into_inner)
+    let listed = context.call("cannot list snapshots", async |client| {
+        client.list_snapshots(request.clone()).await
     });
     let mut list = SnapshotListView::new(&listed.await.map_err(list_remedy)?.snapshots);
     let claims = context.claims().await;
@@ -179,9 +173,7 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
         snapshot_id: args.id.unwrap_or(0),
     };
     let what = format!("cannot delete snapshot '{name}' of volume '{volume}'");
-    let deleted = context.engines.call(&what, async |client| {
-        client.delete_snapshot(request.clone()).await.map(Response::into_inner)
-    });
+    let deleted = context.call(&what, async |client| client.delete_snapshot(request.clone()).await);
     let until_unix_s: u64 = match deleted.await {
         Ok(reply) => {
             if !reply.warning.is_empty() {
@@ -217,24 +209,10 @@ async fn present_ids(context: &Context, volume: &str, name: &str) -> Option<(u64
 }
 
 async fn wait_until_gone(context: &Context, volume: &str, name: &str) -> Result<(), CliError> {
-    let waiting = Waiting::start();
-    let mut pauses = Pauses::start();
-    loop {
-        match get(context, volume, name).await {
-            Err(error) if error.kind == Kind::NotFound => return Ok(()),
-            Ok(_) => waiting.say(format!(
-                "snapshot {name}: the leader of volume {volume} has not deleted it yet"
-            )),
-            Err(_) if context.engines.is_over() => {}
-            Err(error) => return Err(error),
-        }
-        if context.engines.is_over() {
-            return Err(context.engines.too_late(
-                &format!("the deletion of snapshot '{name}' of volume '{volume}' is accepted but not complete"),
-                "",
-                "the deletion continues once the volume has a leader; --no-wait does not wait for that",
-            ));
-        }
-        pauses.next().await;
-    }
+    let progress: String = format!("snapshot {name}: the leader of volume {volume} has not deleted it yet");
+    let unfinished: String =
+        format!("the deletion of snapshot '{name}' of volume '{volume}' is accepted but not complete");
+    let remedy: &str = "the deletion continues once the volume has a leader; --no-wait does not wait for that";
+    let poll = async || get(context, volume, name).await;
+    wait::until_gone(context, poll, &progress, &unfinished, remedy).await
 }

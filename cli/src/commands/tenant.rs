@@ -13,14 +13,10 @@ async fn list(context: &Context, name: &str) -> Result<Vec<api::Tenant>, CliErro
         name: name.to_owned(),
         without_space: false,
     };
-    Ok(context
-        .engines
-        .call("cannot list tenants", async |client| {
-            client.list_tenants(request.clone()).await
-        })
-        .await?
-        .into_inner()
-        .tenants)
+    let listed = context.call("cannot list tenants", async |client| {
+        client.list_tenants(request.clone()).await
+    });
+    Ok(listed.await?.tenants)
 }
 
 fn changed(mut own: api::Quota, args: &QuotaArgs) -> api::Quota {
@@ -82,7 +78,6 @@ async fn set(context: &Context, name: &str, args: Option<&QuotaArgs>) -> Result<
         quota: args.map(|args| changed(known.unwrap_or_default(), args)),
     };
     context
-        .engines
         .call(&format!("cannot change the quota of tenant '{name}'"), async |client| {
             client.set_quota(request.clone()).await
         })
@@ -96,12 +91,11 @@ async fn set(context: &Context, name: &str, args: Option<&QuotaArgs>) -> Result<
     if let Some(own) = &request.quota
         && (own.allowed_pools.is_some() || own.limits.keys().any(|resource| quota::pool_of(resource).is_some()))
         && let Ok(listed) = context
-            .engines
             .call("cannot list pools", async |client| {
                 client.list_pools(api::ListPoolsRequest::default()).await
             })
             .await
-        && let Some(warning) = quota::unknown_pool(own, &listed.get_ref().pools)
+        && let Some(warning) = quota::unknown_pool(own, &listed.pools)
     {
         remark(&format!("warning: {warning}"));
     }

@@ -14,9 +14,7 @@ use crate::args::{CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, Resi
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::Waiting;
-use crate::views::{
-    ClusterView, DeletedView, DetachedView, ExportListView, NodeNames, OrphanListView, VolumeListView, VolumeView,
-};
+use crate::views::{ClusterView, DeletedView, DetachedView, ExportListView, NodeNames, OrphanListView, VolumeListView};
 
 /// `cairn volume create`.
 pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), CliError> {
@@ -37,9 +35,7 @@ pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), C
     } else {
         wait_until_ready(context, created).await?
     };
-    context
-        .output
-        .show(&VolumeView::new(&volume, &context.node_names().await))
+    context.show_volume(&volume).await
 }
 
 /// `cairn volume clone`.
@@ -63,9 +59,7 @@ pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), Cli
     if args.wait {
         volume = wait_until_whole(context, volume).await?;
     }
-    context
-        .output
-        .show(&VolumeView::new(&volume, &context.node_names().await))
+    context.show_volume(&volume).await
 }
 
 /// Waits until a clone needs its source no more.
@@ -88,10 +82,7 @@ pub(crate) async fn request_volume(
 ) -> Result<control::Volume, CliError> {
     let doing: String = format!("cannot create volume '{}'", request.name);
     let volume: control::Volume = context
-        .engines
-        .call(&doing, async |client| {
-            client.create_volume(request.clone()).await.map(Response::into_inner)
-        })
+        .call(&doing, async |client| client.create_volume(request.clone()).await)
         .await
         .map_err(|error| creation::explained(error, &request.request_id))?;
     if volume.writable_bytes > 0 {
@@ -153,19 +144,15 @@ pub(crate) async fn set(context: &Context, name: &str, change: &VolumeSpec) -> R
     }
     let change: &VolumeSpec = &change.clone().with_fixed_limits();
     let volume: control::Volume = context
-        .engines
         .call(&format!("cannot change volume '{name}'"), async |client| {
             cairn_client::settings::update(client, name, change).await
         })
         .await
-        .map_err(list_volumes_remedy)?
-        .into_inner();
+        .map_err(list_volumes_remedy)?;
     if change.limits().is_some() {
         wait_until_heard(context, name, volume.revision).await?;
     }
-    context
-        .output
-        .show(&VolumeView::new(&volume, &context.node_names().await))
+    context.show_volume(&volume).await
 }
 
 /// `cairn volume resize`.
@@ -177,9 +164,8 @@ pub(crate) async fn resize(context: &Context, args: &ResizeArgs) -> Result<(), C
         ..Default::default()
     };
     let accepted = context
-        .engines
         .call(&format!("cannot resize volume '{name}'"), async |client| {
-            client.resize_volume(request.clone()).await.map(Response::into_inner)
+            client.resize_volume(request.clone()).await
         })
         .await
         .map_err(list_volumes_remedy)?;
@@ -191,9 +177,7 @@ pub(crate) async fn resize(context: &Context, args: &ResizeArgs) -> Result<(), C
         wait_until_heard(context, name, revision).await?;
         grown
     };
-    context
-        .output
-        .show(&VolumeView::new(&volume, &context.node_names().await))
+    context.show_volume(&volume).await
 }
 
 /// Waits until the leader of `volume` serves all of it.
@@ -261,9 +245,7 @@ pub(crate) async fn list(context: &Context, only_orphans: bool) -> Result<(), Cl
 /// `cairn volume show`.
 pub(crate) async fn show(context: &Context, name: &str) -> Result<(), CliError> {
     let volume = context.volume(name).await?;
-    context
-        .output
-        .show(&VolumeView::new(&volume, &context.node_names().await))
+    context.show_volume(&volume).await
 }
 
 /// `cairn volume delete`.
@@ -297,9 +279,8 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         false => client.delete_volume(request.clone()).await,
     };
     let doing: String = format!("cannot delete volume '{name}'");
-    let until_unix_s: u64 = match context.engines.call(&doing, ask).await {
+    let until_unix_s: u64 = match context.call(&doing, ask).await {
         Ok(reply) => {
-            let reply: control::DeleteVolumeReply = reply.into_inner();
             if !reply.warning.is_empty() {
                 remark(&format!("warning: {}", reply.warning));
             }
@@ -351,7 +332,6 @@ async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>
             ..Default::default()
         };
         match context
-            .engines
             .call(&doing, async |client| client.delete_snapshot(request.clone()).await)
             .await
         {
@@ -394,24 +374,17 @@ async fn explain(context: &Context, error: CliError, name: &str, forced: bool, r
 }
 
 async fn wait_until_gone(context: &Context, name: &str) -> Result<(), CliError> {
-    let waiting = Waiting::start();
-    let mut pauses = Pauses::start();
-    loop {
-        match context.volume(name).await {
-            Err(error) if error.kind == Kind::NotFound => return Ok(()),
-            Ok(_) => waiting.say(format!("volume {name}: its replicas are being dropped")),
-            Err(_) if context.engines.is_over() => {}
-            Err(error) => return Err(error),
-        }
-        if context.engines.is_over() {
-            return Err(context.engines.too_late(
-                &format!("the deletion of volume '{name}' is accepted but not complete"),
-                "",
-                "the deletion continues once every node with a replica runs; --no-wait does not wait for that",
-            ));
-        }
-        pauses.next().await;
-    }
+    let progress: String = format!("volume {name}: its replicas are being dropped");
+    let unfinished: String = format!("the deletion of volume '{name}' is accepted but not complete");
+    let remedy: &str = "the deletion continues once every node with a replica runs; --no-wait does not wait for that";
+    wait::until_gone(
+        context,
+        async || context.volume(name).await,
+        &progress,
+        &unfinished,
+        remedy,
+    )
+    .await
 }
 
 /// `cairn volume detach`.
@@ -433,9 +406,8 @@ pub(crate) async fn detach(context: &Context, args: &DetachArgs) -> Result<(), C
         generation: args.client.as_ref().map_or(0, |_| cairn_api::client::GENERATION_MAX),
     };
     let detached = context
-        .engines
         .call(&format!("cannot detach volume '{name}'"), async |client| {
-            client.detach_volume(request.clone()).await.map(Response::into_inner)
+            client.detach_volume(request.clone()).await
         })
         .await;
     match detached {

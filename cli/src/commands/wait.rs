@@ -1,10 +1,10 @@
-//! Waits until a volume has reached the requested state.
+//! Waits until a volume has reached the requested state, or until a deleted volume or snapshot is gone.
 
 use cairn_api::control;
 use cairn_client::Pauses;
 
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, Kind};
 use crate::progress::Waiting;
 
 /// Looks at the volume again and again until nothing is missing, and says meanwhile what is. When time is over, `unfinished` says how far it
@@ -33,4 +33,29 @@ pub(super) async fn until(
         }
     }
     Ok(volume)
+}
+
+/// Polls `get` until it reports "not found", with `progress` beside the spinner. `unfinished` and `remedy` make up the
+/// error after the timeout.
+pub(super) async fn until_gone<T>(
+    context: &Context,
+    get: impl AsyncFn() -> Result<T, CliError>,
+    progress: &str,
+    unfinished: &str,
+    remedy: &str,
+) -> Result<(), CliError> {
+    let waiting = Waiting::start();
+    let mut pauses = Pauses::start();
+    loop {
+        match get().await {
+            Err(error) if error.kind == Kind::NotFound => return Ok(()),
+            Ok(_) => waiting.say(progress),
+            Err(_) if context.engines.is_over() => {}
+            Err(error) => return Err(error),
+        }
+        if context.engines.is_over() {
+            return Err(context.engines.too_late(unfinished, "", remedy));
+        }
+        pauses.next().await;
+    }
 }

@@ -14,15 +14,14 @@ use std::time::Duration;
 
 use cairn_api::control;
 use cairn_api::units::ByteSize;
-use cairn_client::Engines;
+use cairn_client::{Engines, bootstrap};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::fleet::{Death, Fleet};
 use self::layout::{EnginePlan, Layout};
 use crate::args::{DevArgs, FormatArgs, GlobalArgs};
-use crate::commands::init;
 use crate::commands::volume::{request_volume, wait_until_ready};
-use crate::context::Context;
+use crate::context::{Context, node_at};
 use crate::disk;
 use crate::error::{CliError, Kind};
 use crate::output::{Output, remark};
@@ -106,7 +105,7 @@ fn blank_disks(layout: &Layout) -> Vec<PathBuf> {
 async fn bring_up(global: &GlobalArgs, args: &DevArgs, engines: &[EnginePlan]) -> Result<(), CliError> {
     let addresses: Vec<String> = engines.iter().map(|engine| engine.control.to_string()).collect();
     wait_until_answering(&progress::engines(addresses.clone(), global.timeout), engines).await?;
-    init::init(&progress::engines(addresses.clone(), global.timeout), None).await?;
+    bootstrap::found(&progress::engines(addresses.clone(), global.timeout), None).await?;
     if let Some(name) = &args.volume {
         let context = Context {
             claims_in: None,
@@ -134,15 +133,7 @@ async fn wait_until_answering(asked: &Engines, engines: &[EnginePlan]) -> Result
         let mut problem = String::new();
         loop {
             waiting.say(format!("waiting for engine {}", engine.name));
-            let answer = asked
-                .ask(&address, "no answer", async |client| {
-                    client
-                        .get_node(control::GetNodeRequest {})
-                        .await
-                        .map(tonic::Response::into_inner)
-                })
-                .await;
-            problem = match answer {
+            problem = match node_at(asked, &address, "no answer").await {
                 // Engines read their disks before they can be members of anything.
                 Ok(node) if node.state() == control::NodeState::Recovering => "it is still reading its disk".to_owned(),
                 Ok(_) => break,

@@ -12,17 +12,13 @@ use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::ByteBar;
-use crate::views::VolumeView;
 
 const PAUSE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(600);
 const MAINTENANCE_PAUSE: Duration = Duration::from_secs(86_400);
 
 fn show(job: &Job<'_>, volume: &Volume) -> Result<(), CliError> {
-    job.output.show(&VolumeView::new(
-        volume,
-        &job.runtime.block_on(Context::new(job.global)?.node_names()),
-    ))
+    job.runtime.block_on(Context::new(job.global)?.show_volume(volume))
 }
 
 pub(super) fn target_of(volume: &Volume) -> Option<&str> {
