@@ -18,8 +18,7 @@ impl Output {
         let text = match self.0 {
             OutputFormat::Table => printable_lines(&view.table()),
             OutputFormat::Csv => view.table(),
-            OutputFormat::Json => serde_json::to_string_pretty(view)
-                .map_err(|error| CliError::failed(format!("the result could not be written as JSON: {error}"), ""))?,
+            OutputFormat::Json => serde_json::to_string_pretty(view).map_err(|error| not_json(&error))?,
         };
         to_stdout(&text)
     }
@@ -28,11 +27,7 @@ impl Output {
     pub(crate) fn show_line(self, view: &impl View) -> Result<(), CliError> {
         match self.0 {
             OutputFormat::Table | OutputFormat::Csv => self.show(view),
-            OutputFormat::Json => {
-                to_stdout(&serde_json::to_string(view).map_err(|error| {
-                    CliError::failed(format!("the result could not be written as JSON: {error}"), "")
-                })?)
-            }
+            OutputFormat::Json => to_stdout(&serde_json::to_string(view).map_err(|error| not_json(&error))?),
         }
     }
 
@@ -40,6 +35,10 @@ impl Output {
     pub(crate) fn is_json(self) -> bool {
         self.0 == OutputFormat::Json
     }
+}
+
+fn not_json(error: &serde_json::Error) -> CliError {
+    CliError::failed(format!("the result could not be written as JSON: {error}"), "")
 }
 
 /// Writes a line to stderr. A closed stderr is nobody's loss.

@@ -1,4 +1,6 @@
 //! Progress on stderr, shown only where stderr is a terminal: stdout belongs to results.
+//!
+//! indicatif clears a bar when it is dropped.
 
 use std::time::Duration;
 
@@ -40,12 +42,6 @@ pub(crate) fn engines(addresses: Vec<String>, timeout: Duration) -> Engines {
     Engines::new(addresses, timeout).shown_by(|| Box::new(Waiting::start()))
 }
 
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
-    }
-}
-
 /// A bar over a known number of bytes; gone when dropped.
 pub(crate) struct ByteBar(ProgressBar);
 
@@ -77,12 +73,6 @@ impl ByteBar {
     }
 }
 
-impl Drop for ByteBar {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
-    }
-}
-
 /// A bar over a known number of things, with what is being done now; gone when dropped.
 pub(crate) struct StepBar(ProgressBar);
 
@@ -100,12 +90,6 @@ impl StepBar {
         self.0.set_length(all);
         self.0.set_position(done);
         self.0.set_message(what.into());
-    }
-}
-
-impl Drop for StepBar {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
     }
 }
 

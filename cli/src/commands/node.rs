@@ -100,14 +100,11 @@ pub(crate) async fn what_if(context: &Context, args: &WhatIfArgs) -> Result<(), 
 
 /// What would be without these nodes, zones and racks.
 pub(crate) async fn without(engines: &Engines, without: Vec<String>) -> Result<WhatIfView, CliError> {
-    forecast(
-        engines,
-        control::WhatIfRequest {
-            without,
-            ..control::WhatIfRequest::default()
-        },
-    )
-    .await
+    let request = control::WhatIfRequest {
+        without,
+        ..control::WhatIfRequest::default()
+    };
+    forecast(engines, request).await
 }
 
 async fn forecast(engines: &Engines, request: control::WhatIfRequest) -> Result<WhatIfView, CliError> {

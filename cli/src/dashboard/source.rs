@@ -95,13 +95,8 @@ impl Source {
         let context = contexts
             .in_use(self.global.context.as_deref(), &self.global.engines_named())
             .ok()??;
-        Some(
-            contexts::credentials(&context.identity)
-                .ok()?
-                .current()
-                .identity
-                .clone(),
-        )
+        let credentials = contexts::credentials(&context.identity).ok()?;
+        Some(credentials.current().identity.clone())
     }
 
     /// What only one page needs.

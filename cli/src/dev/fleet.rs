@@ -61,20 +61,18 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Starts every engine.
     pub(super) fn start(program: &Path, plans: &[EnginePlan]) -> Result<Self, CliError> {
+        let member = |plan: &EnginePlan| Member {
+            plan: plan.clone(),
+            pid: None,
+            started: Instant::now(),
+            revival: None,
+            futile_lives: 0,
+        };
         let mut fleet = Self {
             program: program.to_owned(),
-            members: Vec::with_capacity(plans.len()),
+            members: plans.iter().map(member).collect(),
             ends: JoinSet::new(),
         };
-        for plan in plans {
-            fleet.members.push(Member {
-                plan: plan.clone(),
-                pid: None,
-                started: Instant::now(),
-                revival: None,
-                futile_lives: 0,
-            });
-        }
         for index in 0..fleet.members.len() {
             // The children of a fleet that is dropped half-way are killed with it: see `kill_on_drop`.
             fleet.spawn(index)?;

@@ -54,6 +54,11 @@ pub(crate) fn obstacle(pod: &Value) -> &str {
     .unwrap_or("it is gone")
 }
 
+/// Parses what kubectl has printed with `--output=json`.
+pub(crate) fn parse(printed: &str) -> Result<Value, CliError> {
+    serde_json::from_str(printed).map_err(|error| CliError::failed(format!("kubectl printed no JSON: {error}"), ""))
+}
+
 pub(crate) fn cannot_run(error: &io::Error) -> CliError {
     CliError::failed(format!("cannot run kubectl: {error}"), "install it, and put it in PATH")
 }
@@ -122,8 +127,7 @@ impl Kubectl {
     pub(crate) fn json(&self, args: &[&str]) -> Result<Value, CliError> {
         match self.run(&[args, &["--output=json"]].concat())?.trim() {
             "" => Ok(Value::Null),
-            told => serde_json::from_str(told)
-                .map_err(|error| CliError::failed(format!("kubectl printed no JSON: {error}"), "")),
+            printed => parse(printed),
         }
     }
 

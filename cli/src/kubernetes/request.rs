@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use cairn_client::words::printable;
 use serde_json::{Value, json};
 
-use super::kubectl::{Kubectl, items, name, text};
+use super::kubectl::{Kubectl, items, name, parse, text};
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::Waiting;
@@ -95,9 +95,7 @@ impl Request {
 
     pub(super) fn create(kubectl: &Kubectl, kind: &str, subject: &str, spec: &Value) -> Result<Self, CliError> {
         let object: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": kind, "metadata": {"generateName": format!("{subject}-")}, "spec": spec});
-        let created: String = kubectl.send(&["create", "--output=json"], &object)?;
-        let object: Value = serde_json::from_str(&created)
-            .map_err(|error| CliError::failed(format!("kubectl printed no JSON: {error}"), ""))?;
+        let object: Value = parse(&kubectl.send(&["create", "--output=json"], &object)?)?;
         lend(kubectl, &object);
         Ok(Self {
             kubectl: kubectl.clone(),

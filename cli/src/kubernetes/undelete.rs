@@ -16,15 +16,9 @@ const KIND: &str = "VolumeUndelete";
 /// A request in Cairn's namespace can also bring a namespace back. Those who may not write there ask in their own.
 fn place(kubectl: &Kubectl, args: &UndeleteClaimsArgs) -> String {
     let may_ask = |own: &String| {
+        let resource: &str = "volumeundeletes.cairn.storage";
         kubectl
-            .run(&[
-                "auth",
-                "can-i",
-                "create",
-                "volumeundeletes.cairn.storage",
-                "--namespace",
-                own,
-            ])
+            .run(&["auth", "can-i", "create", resource, "--namespace", own])
             .is_ok()
     };
     kubectl

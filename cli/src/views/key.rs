@@ -166,10 +166,10 @@ impl KeyStatusView {
 
 impl MasterKeyView {
     fn state(&self) -> String {
-        match (&self.problem, self.current, self.volumes) {
-            (Some(problem), ..) => problem.clone(),
-            (None, true, _) => "current".to_owned(),
-            (None, false, _) => "old: `cairn volume rewrap --all`".to_owned(),
+        match (&self.problem, self.current) {
+            (Some(problem), _) => problem.clone(),
+            (None, true) => "current".to_owned(),
+            (None, false) => "old: `cairn volume rewrap --all`".to_owned(),
         }
     }
 }

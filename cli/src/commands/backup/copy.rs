@@ -31,15 +31,12 @@ fn open(job: &Job<'_>, path: &CopyPath, placement: Placement) -> Result<CopyWork
 }
 
 fn open_placed(job: &Job<'_>, args: &CopyWorkerArgs) -> Result<CopyWorker, CliError> {
-    open(
-        job,
-        &args.path,
-        Placement {
-            pool: args.pool.clone(),
-            replicas: args.replicas,
-            key_name: args.key_name.clone(),
-        },
-    )
+    let placement = Placement {
+        pool: args.pool.clone(),
+        replicas: args.replicas,
+        key_name: args.key_name.clone(),
+    };
+    open(job, &args.path, placement)
 }
 
 pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> {
@@ -322,21 +319,16 @@ fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
     let (target, only): (&str, &str) = path.split_once('/').unwrap_or((path, ""));
     let repository: Repository = job.open(target)?;
     let mut copies: Vec<Status> = Vec::new();
-    for name in if only.is_empty() {
-        Journal::names(&repository).map_err(to_cli_error)?
-    } else {
-        [only.to_owned()].into()
-    } {
-        match open(
-            job,
-            &CopyPath {
-                target: target.to_owned(),
-                name,
-            },
-            Placement::default(),
-        )?
-        .status()
-        {
+    let names = match only {
+        "" => Journal::names(&repository).map_err(to_cli_error)?,
+        only => [only.to_owned()].into(),
+    };
+    for name in names {
+        let path = CopyPath {
+            target: target.to_owned(),
+            name,
+        };
+        match open(job, &path, Placement::default())?.status() {
             Err(Error::NotFound(_)) if only.is_empty() => {}
             status => copies.push(status.map_err(to_cli_error)?),
         }

@@ -75,15 +75,8 @@ mod tests {
                 .unwrap();
         };
         let place = |cluster: Option<&str>| {
-            Some(
-                known(cluster)
-                    .holder("vault")
-                    .ok()?
-                    .load("vault")
-                    .ok()?
-                    .location
-                    .to_string(),
-            )
+            let target = known(cluster).holder("vault").ok()?.load("vault").ok()?;
+            Some(target.location.to_string())
         };
         let places = || {
             [Some("prod"), Some("lab"), Some("new"), None]

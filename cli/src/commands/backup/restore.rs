@@ -26,16 +26,10 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
     check_name("volume", new).map_err(to_cli_error)?;
     let (repository, cluster): (Repository, Cluster) = (job.open(&path.target)?, job.cluster()?);
     let volume: Volume = match cluster.volume(new) {
-        Err(Error::NotFound(_)) => create(
-            &cluster,
-            &repository,
-            (
-                &path.target,
-                &path.choose(&repository, &args.choice.filter()).map_err(to_cli_error)?,
-            ),
-            new,
-            args,
-        )?,
+        Err(Error::NotFound(_)) => {
+            let id: BackupId = path.choose(&repository, &args.choice.filter()).map_err(to_cli_error)?;
+            create(&cluster, &repository, (&path.target, &id), new, args)?
+        }
         Ok(there) if !args.keep_existing && is_whole(&there) => return Err(taken(new)),
         there => check_resumed(there.map_err(to_cli_error)?, &args.settings.0)?,
     };

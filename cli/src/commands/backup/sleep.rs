@@ -22,15 +22,8 @@ fn show(job: &Job<'_>, volume: &Volume) -> Result<(), CliError> {
 }
 
 pub(super) fn target_of(volume: &Volume) -> Option<&str> {
-    Some(
-        volume
-            .origin
-            .as_ref()
-            .filter(|_| !is_whole(volume))?
-            .name
-            .split_once('/')?
-            .0,
-    )
+    let origin = volume.origin.as_ref().filter(|_| !is_whole(volume))?;
+    Some(origin.name.split_once('/')?.0)
 }
 
 fn open_for_sleep(job: &Job<'_>, order: &SleepOrder) -> Result<Repository, CliError> {

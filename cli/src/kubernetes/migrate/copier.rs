@@ -14,7 +14,7 @@ use super::session::Session;
 use super::{encryption, plan, trusted};
 use crate::args::MigrateArgs;
 use crate::error::CliError;
-use crate::kubernetes::kubectl::{Kubectl, cannot_run, is_ready, items, name, obstacle, text};
+use crate::kubernetes::kubectl::{Kubectl, cannot_run, is_ready, items, name, obstacle, parse, text};
 use crate::progress::ByteBar;
 
 const COMMAND: [&str; 4] = ["cairn", "copy", "/source", "/target"];
@@ -86,11 +86,11 @@ pub(super) fn check_admission(session: &Session, claim: &Value, users: &[Value])
     let mut pod: Value = without_source(pod(claim, &driver, users));
     pod["metadata"]["name"] = json!(format!("{}-test", plan::temporary_name(claim)));
     trusted::check(&pod, trusted::are_kept(claim, &session.args), |pod| {
-        let admitted: String = session
-            .kubectl
-            .send(&["create", "--dry-run=server", "--output=json"], pod)?;
-        serde_json::from_str(&admitted)
-            .map_err(|error| CliError::failed(format!("kubectl printed no JSON: {error}"), ""))
+        parse(
+            &session
+                .kubectl
+                .send(&["create", "--dry-run=server", "--output=json"], pod)?,
+        )
     })
 }
 
