@@ -377,14 +377,8 @@ async fn wait_until_gone(context: &Context, name: &str) -> Result<(), CliError> 
     let progress: String = format!("volume {name}: its replicas are being dropped");
     let unfinished: String = format!("the deletion of volume '{name}' is accepted but not complete");
     let remedy: &str = "the deletion continues once every node with a replica runs; --no-wait does not wait for that";
-    wait::until_gone(
-        context,
-        async || context.volume(name).await,
-        &progress,
-        &unfinished,
-        remedy,
-    )
-    .await
+    let poll = async || context.volume(name).await;
+    wait::until_gone(context, poll, &progress, &unfinished, remedy).await
 }
 
 /// `cairn volume detach`.

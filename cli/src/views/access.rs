@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{View, or_nothing};
 
 /// An authority that was made.
@@ -134,23 +134,16 @@ impl View for ContextListView {
         if self.contexts.is_empty() {
             return "No contexts. `cairn login NAME --token TOKEN` makes one.".to_owned();
         }
-        let columns = [
-            Column::Words("CONTEXT"),
-            Column::Words("CURRENT"),
-            Column::Words("IDENTITY"),
-            Column::Words("EXPIRES"),
-            Column::Words("ENGINES"),
-        ];
-        let row = |context: &ContextView| {
-            let end: Option<Timestamp> = context.expires_unix_s.and_then(|end| Timestamp::from_second(end).ok());
-            vec![
-                context.name.clone(),
-                if context.current { "yes" } else { "-" }.to_owned(),
-                or_nothing(context.identity.as_deref()),
-                or_nothing(end.map(|end| end.strftime("%F").to_string()).as_deref()),
-                context.engines.join(", "),
-            ]
+        let expiry = |context: &ContextView| {
+            let end: Timestamp = Timestamp::from_second(context.expires_unix_s?).ok()?;
+            Some(end.strftime("%F").to_string())
         };
-        layout(&columns, self.contexts.iter().map(row).collect())
+        Table::of(&self.contexts)
+            .words("CONTEXT", |context| &context.name)
+            .words("CURRENT", |context| if context.current { "yes" } else { "-" })
+            .words("IDENTITY", |context| or_nothing(context.identity.as_deref()))
+            .words("EXPIRES", |context| or_nothing(expiry(context)))
+            .words("ENGINES", |context| context.engines.join(", "))
+            .render()
     }
 }

@@ -8,9 +8,9 @@ use cairn_backup::{BackupId, Figures, Listed, Lost, Manifest, Origin};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::lost::first_rows;
+use super::lost::{ROWS_MAX, omitted_ranges};
 use super::snapshot::utc;
-use super::table::{Column, layout, properties};
+use super::table::{Table, properties};
 use super::{View, or_nothing};
 
 /// What a list says of one.
@@ -89,27 +89,16 @@ impl View for BackupListView {
         if self.backups.is_empty() {
             return "There is no such backup. `cairn backup create VOLUME --to TARGET` makes one.".to_owned();
         }
-        let row = |backup: &ListedBackupView| {
-            vec![
-                backup.path(),
-                ByteSize(backup.size_bytes).to_string(),
-                utc(backup.created_unix_s),
-                backup.verified(),
-                format!("{:.8}", or_nothing(backup.cluster.as_deref())),
-                or_nothing(backup.volume_id.map(|id| id.to_string()).as_deref()),
-            ]
-        };
-        layout(
-            &[
-                Column::Words("BACKUP"),
-                Column::Number("SIZE"),
-                Column::Words("CREATED"),
-                Column::Words("VERIFIED"),
-                Column::Words("CLUSTER"),
-                Column::Number("VOLUME ID"),
-            ],
-            self.backups.iter().map(row).collect(),
-        )
+        Table::of(&self.backups)
+            .words("BACKUP", ListedBackupView::path)
+            .number("SIZE", |backup| ByteSize(backup.size_bytes))
+            .words("CREATED", |backup| utc(backup.created_unix_s))
+            .words("VERIFIED", ListedBackupView::verified)
+            .words("CLUSTER", |backup| {
+                format!("{:.8}", or_nothing(backup.cluster.as_deref()))
+            })
+            .number("VOLUME ID", |backup| or_nothing(backup.volume_id))
+            .render()
     }
 }
 
@@ -160,9 +149,11 @@ impl LackingView {
         if all.is_empty() {
             return String::new();
         }
-        let columns: [Column; 2] = [Column::Number("LOST AT BYTE"), Column::Number("LENGTH")];
-        let row = |own: &Self| vec![own.offset_bytes.to_string(), ByteSize(own.length_bytes).to_string()];
-        format!("\n\n{}", first_rows(&columns, all, row))
+        let table: String = Table::of(all.iter().take(ROWS_MAX))
+            .number("LOST AT BYTE", |range| range.offset_bytes)
+            .number("LENGTH", |range| ByteSize(range.length_bytes))
+            .render();
+        format!("\n\n{table}{}", omitted_ranges(all.len()))
     }
 }
 
@@ -189,22 +180,18 @@ impl BackupView {
             lost: LackingView::all(&manifest.lost),
         }
     }
-
-    /// Data, changed, read and stored.
-    fn sizes(&self) -> [String; 4] {
-        let Figures {
-            changed_bytes,
-            read_bytes,
-            stored_bytes,
-            ..
-        } = self.figures;
-        [self.data_bytes, changed_bytes, read_bytes, stored_bytes].map(|bytes| ByteSize(bytes).to_string())
-    }
 }
 
 impl View for BackupView {
     fn table(&self) -> String {
-        let [data, changed, read, stored] = self.sizes();
+        let figures: Figures = self.figures;
+        let [data, changed, read, stored]: [ByteSize; 4] = [
+            self.data_bytes,
+            figures.changed_bytes,
+            figures.read_bytes,
+            figures.stored_bytes,
+        ]
+        .map(ByteSize);
         properties(&[
             ("Backup", self.listed.path()),
             ("Cluster", or_nothing(self.listed.cluster.as_deref())),
@@ -216,7 +203,7 @@ impl View for BackupView {
             ),
             ("Cost", format!("{changed} changed, {read} read, {stored} stored")),
             ("Same instant", self.together.join(", ")),
-            ("Locked until", or_nothing(self.locked_until_unix_s.map(utc).as_deref())),
+            ("Locked until", or_nothing(self.locked_until_unix_s.map(utc))),
             ("Digest", self.digest.clone()),
         ]) + &LackingView::table(&self.lost)
     }
@@ -231,17 +218,13 @@ pub struct BackupsMadeView {
 
 impl View for BackupsMadeView {
     fn table(&self) -> String {
-        let columns: Vec<Column> = [Column::Words("BACKUP")]
-            .into_iter()
-            .chain(["DATA", "CHANGED", "READ", "STORED"].map(Column::Number))
-            .collect();
-        layout(
-            &columns,
-            self.backups
-                .iter()
-                .map(|backup| [backup.listed.path()].into_iter().chain(backup.sizes()).collect())
-                .collect(),
-        )
+        Table::of(&self.backups)
+            .words("BACKUP", |backup| backup.listed.path())
+            .number("DATA", |backup| ByteSize(backup.data_bytes))
+            .number("CHANGED", |backup| ByteSize(backup.figures.changed_bytes))
+            .number("READ", |backup| ByteSize(backup.figures.read_bytes))
+            .number("STORED", |backup| ByteSize(backup.figures.stored_bytes))
+            .render()
     }
 }
 

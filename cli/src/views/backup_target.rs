@@ -5,7 +5,7 @@ use cairn_backup::{Collected, Target};
 use serde::Serialize;
 
 use super::View;
-use super::table::{Column, layout};
+use super::table::Table;
 
 /// A target.
 #[derive(Serialize, Clone, Debug)]
@@ -67,12 +67,11 @@ impl View for TargetListView {
         if self.targets.is_empty() {
             return "There is no target. `cairn backup target add` adds one.".to_owned();
         }
-        let rows = self
-            .targets
-            .iter()
-            .cloned()
-            .map(|target| vec![target.name, target.location, target.repository]);
-        layout(&["NAME", "LOCATION", "REPOSITORY"].map(Column::Words), rows.collect())
+        Table::of(&self.targets)
+            .words("NAME", |target| &target.name)
+            .words("LOCATION", |target| &target.location)
+            .words("REPOSITORY", |target| &target.repository)
+            .render()
     }
 }
 

@@ -5,7 +5,7 @@ use cairn_backup::time_text;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{View, non_empty, or_nothing, printable, size};
 
 /// In two units, and rounded to the smaller one, so that three days are `3d` also a moment later.
@@ -113,37 +113,24 @@ impl View for BinView {
             )
             .join("\n");
         }
-        let width: usize = if self.entries.iter().any(|own| own.used_bytes.is_some()) {
-            8
-        } else {
-            6
-        };
-        let row = |own: &BinEntryView| {
-            let cells: [String; 8] = [
-                own.name(),
-                own.id.to_string(),
-                size(Some(own.size_bytes)),
-                time_text(own.deleted_unix_s),
-                or_nothing((own.until_unix_s > 0).then(|| time_text(own.until_unix_s)).as_deref()),
-                printable(&or_nothing(own.claim.as_deref())),
-                size(own.used_bytes),
-                printable(&or_nothing(
-                    own.claim_manifest.as_ref().and_then(|note| note["created"].as_str()),
-                )),
-            ];
-            cells[..width].to_vec()
-        };
-        let columns: [Column; 8] = [
-            Column::Words("NAME"),
-            Column::Number("ID"),
-            Column::Number("SIZE"),
-            Column::Words("DELETED"),
-            Column::Words("UNTIL"),
-            Column::Words("CLAIM"),
-            Column::Number("USED"),
-            Column::Words("CREATED"),
-        ];
-        layout(&columns[..width], self.entries.iter().map(row).collect())
+        let table: Table<'_, BinEntryView> = Table::of(&self.entries)
+            .words("NAME", BinEntryView::name)
+            .number("ID", |entry| entry.id)
+            .number("SIZE", |entry| size(Some(entry.size_bytes)))
+            .words("DELETED", |entry| time_text(entry.deleted_unix_s))
+            .words("UNTIL", |entry| {
+                or_nothing((entry.until_unix_s > 0).then(|| time_text(entry.until_unix_s)))
+            })
+            .words("CLAIM", |entry| or_nothing(entry.claim.as_deref()));
+        if self.entries.iter().all(|entry| entry.used_bytes.is_none()) {
+            return table.render();
+        }
+        table
+            .number("USED", |entry| size(entry.used_bytes))
+            .words("CREATED", |entry| {
+                or_nothing(entry.claim_manifest.as_ref().and_then(|note| note["created"].as_str()))
+            })
+            .render()
     }
 }
 

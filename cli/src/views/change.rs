@@ -8,8 +8,8 @@ use cairn_api::units::{ByteSize, time_text};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::table::{Column, layout};
-use super::{View, non_empty, printable, span};
+use super::table::Table;
+use super::{View, non_empty, span};
 
 /// Fields by which programs talk to each other, or that another field repeats. JSON output has them.
 const INTERNAL: [&str; 11] = [
@@ -196,20 +196,20 @@ impl ChangeListView {
 
 impl View for ChangeListView {
     fn table(&self) -> String {
-        // Whoever may ask an engine has written these words.
-        let row = |one: &ChangeView| {
-            let result: String = one
+        let result = |change: &ChangeView| {
+            change
                 .setback()
-                .map_or_else(|| "done".to_owned(), |(word, why)| format!("{word}: {why}"));
-            let cells: [String; 5] = [one.when(), one.asker(), one.action(), one.details(), result];
-            cells.iter().map(|cell| printable(cell)).collect()
+                .map_or_else(|| "done".to_owned(), |(word, why)| format!("{word}: {why}"))
         };
         let table: String = match self.changes.is_empty() {
             true => "No changes.".to_owned(),
-            false => layout(
-                &["WHEN", "WHO", "CHANGE", "OF", "RESULT"].map(Column::Words),
-                self.changes.iter().map(row).collect(),
-            ),
+            false => Table::of(&self.changes)
+                .words("WHEN", ChangeView::when)
+                .words("WHO", ChangeView::asker)
+                .words("CHANGE", ChangeView::action)
+                .words("OF", ChangeView::details)
+                .words("RESULT", result)
+                .render(),
         };
         Vec::from_iter([table].into_iter().chain(self.gap())).join("\n\n")
     }

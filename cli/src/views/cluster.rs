@@ -8,9 +8,9 @@ use cairn_client::disks::{self, DiskStatus};
 use cairn_client::words::without_errno;
 use serde::Serialize;
 
-use super::table::{Column, layout, properties};
+use super::table::{Table, properties};
 use super::volume::{NodeNames, VolumeListView, VolumeView};
-use super::{DiskView, View, count, non_empty, or_nothing};
+use super::{DiskView, View, count, non_empty, or_nothing, size};
 
 /// A cluster as the engine that answered sees it.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -106,23 +106,6 @@ impl NodeView {
     pub(crate) fn trouble(&self) -> Option<&str> {
         self.problem.as_deref().map(without_errno)
     }
-
-    fn row(&self) -> Vec<String> {
-        let free: Option<u64> = self.disks.iter().map(|disk| disk.free_bytes).sum();
-        let size: u64 = self.disks.iter().map(|disk| disk.size_bytes).sum();
-        vec![
-            self.name.clone(),
-            if self.reachable { "yes" } else { "no" }.to_owned(),
-            self.state.clone(),
-            if self.meta_member { "member" } else { "-" }.to_owned(),
-            self.control_address.clone(),
-            self.data_address.clone(),
-            or_nothing(self.nbd_address.as_deref()),
-            self.disks.len().to_string(),
-            ByteSize(size).to_string(),
-            or_nothing(free.map(|bytes| ByteSize(bytes).to_string()).as_deref()),
-        ]
-    }
 }
 
 impl ClusterView {
@@ -151,19 +134,20 @@ impl ClusterView {
     }
 
     fn nodes_table(&self) -> String {
-        let columns = [
-            Column::Words("NODE"),
-            Column::Words("REACHABLE"),
-            Column::Words("STATE"),
-            Column::Words("META"),
-            Column::Words("CONTROL"),
-            Column::Words("PEERS"),
-            Column::Words("NBD"),
-            Column::Number("DISKS"),
-            Column::Number("SIZE"),
-            Column::Number("FREE"),
-        ];
-        layout(&columns, self.nodes.iter().map(NodeView::row).collect())
+        let total_bytes = |node: &NodeView| -> u64 { node.disks.iter().map(|disk| disk.size_bytes).sum() };
+        let free_bytes = |node: &NodeView| -> Option<u64> { node.disks.iter().map(|disk| disk.free_bytes).sum() };
+        Table::of(&self.nodes)
+            .words("NODE", |node| &node.name)
+            .words("REACHABLE", |node| if node.reachable { "yes" } else { "no" })
+            .words("STATE", |node| &node.state)
+            .words("META", |node| if node.meta_member { "member" } else { "-" })
+            .words("CONTROL", |node| &node.control_address)
+            .words("PEERS", |node| &node.data_address)
+            .words("NBD", |node| or_nothing(node.nbd_address.as_deref()))
+            .number("DISKS", |node| node.disks.len())
+            .number("SIZE", |node| ByteSize(total_bytes(node)))
+            .number("FREE", |node| size(free_bytes(node)))
+            .render()
     }
 
     /// Who may use the control API over the network, and where that differs. It is unknown for an engine that does not answer.

@@ -4,7 +4,7 @@ use cairn_api::control;
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{DiskView, View, non_empty, or_nothing};
 
 /// A block device of a node.
@@ -65,26 +65,18 @@ impl View for DeviceListView {
         if self.devices.is_empty() {
             return "No block devices: in a container, mount the machine's /dev and /sys.".to_owned();
         }
-        let columns = [
-            Column::Words("NODE"),
-            Column::Words("NAME"),
-            Column::Number("SIZE"),
-            Column::Words("MODEL"),
-            Column::Words("USABLE"),
-            Column::Words("PATH"),
-        ];
-        let row = |device: &DeviceView| {
-            let no = || format!("no, it {}", or_nothing(device.reason.as_deref()));
-            vec![
-                device.node.clone(),
-                device.name.clone(),
-                ByteSize(device.size_bytes).to_string(),
-                or_nothing(device.model.as_deref()),
-                if device.usable { "yes".to_owned() } else { no() },
-                device.path.clone(),
-            ]
+        let usable = |device: &DeviceView| match device.usable {
+            true => "yes".to_owned(),
+            false => format!("no, it {}", or_nothing(device.reason.as_deref())),
         };
-        layout(&columns, self.devices.iter().map(row).collect())
+        Table::of(&self.devices)
+            .words("NODE", |device| &device.node)
+            .words("NAME", |device| &device.name)
+            .number("SIZE", |device| ByteSize(device.size_bytes))
+            .words("MODEL", |device| or_nothing(device.model.as_deref()))
+            .words("USABLE", usable)
+            .words("PATH", |device| &device.path)
+            .render()
     }
 }
 
@@ -153,24 +145,13 @@ impl View for PoolListView {
         if self.pools.is_empty() {
             return "No pools: a pool is there once a disk is in it (`cairn disk add`).".to_owned();
         }
-        let columns = [
-            Column::Words("POOL"),
-            Column::Number("DISKS"),
-            Column::Number("NODES"),
-            Column::Number("CAPACITY"),
-            Column::Number("USED"),
-            Column::Number("LARGEST VOLUME"),
-        ];
-        let row = |pool: &PoolView| {
-            vec![
-                pool.name.clone(),
-                pool.disks.to_string(),
-                pool.nodes.to_string(),
-                ByteSize(pool.capacity_bytes).to_string(),
-                ByteSize(pool.used_bytes).to_string(),
-                ByteSize(pool.largest_volume_bytes).to_string(),
-            ]
-        };
-        layout(&columns, self.pools.iter().map(row).collect())
+        Table::of(&self.pools)
+            .words("POOL", |pool| &pool.name)
+            .number("DISKS", |pool| pool.disks)
+            .number("NODES", |pool| pool.nodes)
+            .number("CAPACITY", |pool| ByteSize(pool.capacity_bytes))
+            .number("USED", |pool| ByteSize(pool.used_bytes))
+            .number("LARGEST VOLUME", |pool| ByteSize(pool.largest_volume_bytes))
+            .render()
     }
 }

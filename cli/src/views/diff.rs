@@ -5,7 +5,7 @@ use cairn_api::units::ByteSize;
 use serde::Serialize;
 
 use super::View;
-use super::table::{Column, layout};
+use super::table::Table;
 
 /// Bytes in a row that changed.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -72,18 +72,10 @@ impl View for SnapshotDiffView {
                 None => format!("Snapshot {} of volume {} holds nothing.", self.to, self.volume),
             };
         }
-        let columns = [
-            Column::Number("OFFSET"),
-            Column::Number("LENGTH"),
-            Column::Words("KIND"),
-        ];
-        let row = |extent: &ChangedExtentView| {
-            vec![
-                extent.offset.to_string(),
-                ByteSize(extent.length).to_string(),
-                extent.kind.to_owned(),
-            ]
-        };
-        layout(&columns, self.extents.iter().map(row).collect())
+        Table::of(&self.extents)
+            .number("OFFSET", |extent| extent.offset)
+            .number("LENGTH", |extent| ByteSize(extent.length))
+            .words("KIND", |extent| extent.kind)
+            .render()
     }
 }

@@ -6,8 +6,8 @@ use cairn_client::disks::{self, DiskStatus};
 use serde::Serialize;
 
 use super::disk_health::DiskHealthView;
-use super::table::{Column, layout};
-use super::{View, non_empty, or_nothing};
+use super::table::Table;
+use super::{View, non_empty, or_nothing, size};
 
 /// A disk of an engine.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -173,31 +173,17 @@ impl View for DiskListView {
         if self.disks.is_empty() {
             return "No disks: name some in the engine's configuration, after `cairn disk format PATH`.".to_owned();
         }
-        let columns = [
-            Column::Words("NODE"),
-            Column::Words("PATH"),
-            Column::Number("SIZE"),
-            Column::Number("USED"),
-            Column::Number("FREE"),
-            Column::Number("REPLICAS"),
-            Column::Words("POOL"),
-            Column::Words("STATE"),
-            Column::Words("DISK"),
-        ];
-        let row = |disk: &DiskView| {
-            vec![
-                disk.node.clone(),
-                disk.path.clone(),
-                ByteSize(disk.size_bytes).to_string(),
-                or_nothing(disk.used_bytes.map(|bytes| ByteSize(bytes).to_string()).as_deref()),
-                or_nothing(disk.free_bytes.map(|bytes| ByteSize(bytes).to_string()).as_deref()),
-                or_nothing(disk.replicas.map(|count| count.to_string()).as_deref()),
-                or_nothing(disk.pool.as_deref()),
-                disk.state_words(),
-                disk.disk_id.clone(),
-            ]
-        };
-        let table: String = layout(&columns, self.disks.iter().map(row).collect());
+        let table: String = Table::of(&self.disks)
+            .words("NODE", |disk| &disk.node)
+            .words("PATH", |disk| &disk.path)
+            .number("SIZE", |disk| ByteSize(disk.size_bytes))
+            .number("USED", |disk| size(disk.used_bytes))
+            .number("FREE", |disk| size(disk.free_bytes))
+            .number("REPLICAS", |disk| or_nothing(disk.replicas))
+            .words("POOL", |disk| or_nothing(disk.pool.as_deref()))
+            .words("STATE", DiskView::state_words)
+            .words("DISK", |disk| &disk.disk_id)
+            .render();
         if self.disks.iter().all(|disk| disk.grown_to_bytes.is_none()) {
             return table;
         }
@@ -234,30 +220,16 @@ pub struct LocalDiskListView {
 
 impl View for LocalDiskListView {
     fn table(&self) -> String {
-        let columns = [
-            Column::Words("PATH"),
-            Column::Number("SIZE"),
-            Column::Words("CONTENT"),
-            Column::Words("DISK"),
-            Column::Words("CLUSTER"),
-            Column::Words("NODE"),
-        ];
-        let row = |disk: &LocalDiskView| {
-            let claimed = |id: &Option<String>| match (id, &disk.disk_id) {
-                (Some(id), _) => id.clone(),
-                (None, Some(_)) => "unclaimed".to_owned(),
-                (None, None) => "-".to_owned(),
-            };
-            vec![
-                disk.path.clone(),
-                or_nothing(disk.size_bytes.map(|bytes| ByteSize(bytes).to_string()).as_deref()),
-                disk.problem.clone().unwrap_or_else(|| disk.content.clone()),
-                or_nothing(disk.disk_id.as_deref()),
-                claimed(&disk.cluster_id),
-                claimed(&disk.node_id),
-            ]
-        };
-        layout(&columns, self.disks.iter().map(row).collect())
+        let owner =
+            |disk: &LocalDiskView, id: Option<&str>| or_nothing(id.or(disk.disk_id.as_ref().map(|_| "unclaimed")));
+        Table::of(&self.disks)
+            .words("PATH", |disk| &disk.path)
+            .number("SIZE", |disk| size(disk.size_bytes))
+            .words("CONTENT", |disk| disk.problem.as_ref().unwrap_or(&disk.content))
+            .words("DISK", |disk| or_nothing(disk.disk_id.as_deref()))
+            .words("CLUSTER", |disk| owner(disk, disk.cluster_id.as_deref()))
+            .words("NODE", |disk| owner(disk, disk.node_id.as_deref()))
+            .render()
     }
 }
 

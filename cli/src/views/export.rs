@@ -4,7 +4,7 @@ use cairn_api::control;
 use cairn_api::notes::SECTOR_SIZE;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{NodeView, View, or_nothing};
 
 /// How the kernel's client works best: several connections, and half a minute for a slow answer. With `-persist` it
@@ -146,32 +146,21 @@ fn escape(path: &str) -> String {
 
 impl View for ExportListView {
     fn table(&self) -> String {
-        let columns = [
-            Column::Words("NODE"),
-            Column::Words("REACHABLE"),
-            Column::Words("REPLICA"),
-            Column::Words("TCP"),
-            Column::Words("UNIX SOCKET, ON THE NODE ITSELF"),
-        ];
-        let row = |export: &ExportView| {
-            let role = match (export.leader, export.replica) {
-                (true, _) => "leader",
-                (false, true) => "yes",
-                (false, false) => "no",
-            };
-            vec![
-                export.node.clone(),
-                if export.reachable { "yes" } else { "no" }.to_owned(),
-                role.to_owned(),
-                or_nothing(export.uri.as_deref()),
-                or_nothing(export.socket_uri.as_deref()),
-            ]
+        let role = |export: &ExportView| match (export.leader, export.replica) {
+            (true, _) => "leader",
+            (false, true) => "yes",
+            (false, false) => "no",
         };
-        format!(
-            "{}\n\n{}",
-            layout(&columns, self.exports.iter().map(row).collect()),
-            self.examples()
-        )
+        let table: String = Table::of(&self.exports)
+            .words("NODE", |export| &export.node)
+            .words("REACHABLE", |export| if export.reachable { "yes" } else { "no" })
+            .words("REPLICA", role)
+            .words("TCP", |export| or_nothing(export.uri.as_deref()))
+            .words("UNIX SOCKET, ON THE NODE ITSELF", |export| {
+                or_nothing(export.socket_uri.as_deref())
+            })
+            .render();
+        format!("{table}\n\n{}", self.examples())
     }
 }
 

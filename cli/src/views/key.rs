@@ -4,7 +4,7 @@
 use cairn_api::control;
 use serde::Serialize;
 
-use super::table::{Column, layout, properties};
+use super::table::{Table, properties};
 use super::{View, non_empty, or_nothing};
 
 /// How a volume is encrypted.
@@ -78,17 +78,13 @@ impl View for RewrappedListView {
         if self.volumes.is_empty() {
             return "No volume is encrypted.".to_owned();
         }
-        let columns = [
-            Column::Words("VOLUME"),
-            Column::Words("MASTER KEY"),
-            Column::Words("REWRAPPED"),
-        ];
-        let row = |volume: &RewrappedView| {
-            let master = volume.encryption.as_ref().map(EncryptionView::master);
-            let word = if volume.changed { "now" } else { "was already" };
-            vec![volume.name.clone(), or_nothing(master.as_deref()), word.to_owned()]
-        };
-        layout(&columns, self.volumes.iter().map(row).collect())
+        Table::of(&self.volumes)
+            .words("VOLUME", |volume| &volume.name)
+            .words("MASTER KEY", |volume| {
+                or_nothing(volume.encryption.as_ref().map(EncryptionView::master))
+            })
+            .words("REWRAPPED", |volume| if volume.changed { "now" } else { "was already" })
+            .render()
     }
 }
 
@@ -193,22 +189,13 @@ impl View for KeyStatusView {
         if self.keys.is_empty() {
             return head;
         }
-        let columns = [
-            Column::Words("MASTER KEY"),
-            Column::Words("SERVICE"),
-            Column::Number("VERSION"),
-            Column::Number("VOLUMES"),
-            Column::Words("STATE"),
-        ];
-        let row = |key: &MasterKeyView| {
-            vec![
-                key.key_name.clone(),
-                or_nothing(non_empty(&key.service).as_deref()),
-                or_nothing(key.version.map(|version| version.to_string()).as_deref()),
-                key.volumes.to_string(),
-                key.state(),
-            ]
-        };
-        format!("{head}\n\n{}", layout(&columns, self.keys.iter().map(row).collect()))
+        let keys: String = Table::of(&self.keys)
+            .words("MASTER KEY", |key| &key.key_name)
+            .words("SERVICE", |key| or_nothing(non_empty(&key.service)))
+            .number("VERSION", |key| or_nothing(key.version))
+            .number("VOLUMES", |key| key.volumes)
+            .words("STATE", MasterKeyView::state)
+            .render();
+        format!("{head}\n\n{keys}")
     }
 }

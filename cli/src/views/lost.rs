@@ -4,11 +4,11 @@ use cairn_api::control;
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{View, count};
 
 /// The rows of a table, and the snapshots of a row. JSON has all of them.
-const ROWS_MAX: usize = 20;
+pub(super) const ROWS_MAX: usize = 20;
 const NAMED_MAX: usize = 3;
 const UNREAD: &str = "Only a scrub finds corrupt blocks that nothing has read yet.";
 
@@ -76,28 +76,20 @@ impl LostView {
 
     /// The first ranges. Offsets are exact, for the tools that find a file by them.
     pub(super) fn table(&self) -> String {
-        let columns: [Column; 3] = [
-            Column::Number("LOST AT BYTE"),
-            Column::Number("LENGTH"),
-            Column::Words("IN"),
-        ];
-        let row = |range: &LostRangeView| {
-            vec![
-                range.offset_bytes.to_string(),
-                ByteSize(range.length_bytes).to_string(),
-                range.places(),
-            ]
-        };
-        first_rows(&columns, &self.ranges, row)
+        let table: String = Table::of(self.ranges.iter().take(ROWS_MAX))
+            .number("LOST AT BYTE", |range| range.offset_bytes)
+            .number("LENGTH", |range| ByteSize(range.length_bytes))
+            .words("IN", LostRangeView::places)
+            .render();
+        table + &omitted_ranges(self.ranges.len())
     }
 }
 
-/// A table of the first ranges, and how many more there are.
-pub(super) fn first_rows<T>(columns: &[Column], ranges: &[T], row: impl Fn(&T) -> Vec<String>) -> String {
-    let table: String = layout(columns, ranges.iter().take(ROWS_MAX).map(row).collect());
-    match ranges.len().saturating_sub(ROWS_MAX) {
-        0 => table,
-        more => format!("{table}\nand {}: -o json lists all", count(more, "more range")),
+/// The line that follows a table if `ranges` exceeds [`ROWS_MAX`].
+pub(super) fn omitted_ranges(ranges: usize) -> String {
+    match ranges.saturating_sub(ROWS_MAX) {
+        0 => String::new(),
+        more => format!("\nand {}: -o json lists all", count(more, "more range")),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{View, non_empty, or_nothing};
 
 /// What has become of a claim.
@@ -42,18 +42,14 @@ pub struct MigrationListView {
 
 impl View for MigrationListView {
     fn table(&self) -> String {
-        let row = |one: &MigrationView| {
-            vec![
-                one.claim.clone(),
-                format!("{:?}", one.state).to_lowercase(),
-                or_nothing(one.downtime_seconds.map(|seconds| format!("{seconds} s")).as_deref()),
-                or_nothing(non_empty(&one.pods.join(",")).as_deref()),
-                or_nothing(one.old_volume.as_deref()),
-            ]
-        };
-        layout(
-            &["PVC", "STATE", "DOWNTIME", "PODS", "OLD VOLUME (KEPT)"].map(Column::Words),
-            self.claims.iter().map(row).collect(),
-        )
+        Table::of(&self.claims)
+            .words("PVC", |one| &one.claim)
+            .words("STATE", |one| format!("{:?}", one.state).to_lowercase())
+            .words("DOWNTIME", |one| {
+                or_nothing(one.downtime_seconds.map(|seconds| format!("{seconds} s")))
+            })
+            .words("PODS", |one| or_nothing(non_empty(&one.pods.join(","))))
+            .words("OLD VOLUME (KEPT)", |one| or_nothing(one.old_volume.as_deref()))
+            .render()
     }
 }

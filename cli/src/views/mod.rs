@@ -100,14 +100,10 @@ fn non_empty(text: &str) -> Option<String> {
 /// What stands in a table where there is nothing to say.
 const NOTHING: &str = "-";
 
-fn or_nothing(text: Option<&str>) -> String {
-    text.unwrap_or(NOTHING).to_owned()
+fn or_nothing(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| NOTHING.to_owned(), |value| value.to_string())
 }
 
 pub(crate) fn size(bytes: Option<u64>) -> String {
-    or_nothing(
-        bytes
-            .map(|bytes| cairn_api::units::ByteSize(bytes).to_string())
-            .as_deref(),
-    )
+    or_nothing(bytes.map(cairn_api::units::ByteSize))
 }

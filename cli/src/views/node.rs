@@ -4,7 +4,7 @@ use cairn_api::control;
 use cairn_api::status::Fate;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{FindingView, View, non_empty, or_nothing, span};
 
 /// All nodes, and what the cluster does by itself.
@@ -102,32 +102,10 @@ impl NodeHealthView {
             holders: node.holders,
         }
     }
-
-    fn row(&self) -> Vec<String> {
-        let silent: Option<String> = (self.silent_ms > 1).then(|| span(self.silent_ms / 1000));
-        vec![
-            self.name.clone(),
-            or_nothing(self.zone.as_deref()),
-            or_nothing(self.rack.as_deref()),
-            self.state.to_owned(),
-            self.replicas.to_string(),
-            or_nothing(silent.as_deref()),
-            or_nothing(non_empty(&self.holders.join(",")).as_deref()),
-        ]
-    }
 }
 
 impl View for HealthView {
     fn table(&self) -> String {
-        let columns = [
-            Column::Words("NAME"),
-            Column::Words("ZONE"),
-            Column::Words("RACK"),
-            Column::Words("STATE"),
-            Column::Number("REPLICAS"),
-            Column::Number("UNREACHABLE"),
-            Column::Words("DRAINED BY"),
-        ];
         let rest: String = match self.balance_resumes_in_s {
             Some(in_s) => format!(
                 "; rebalancing resumes in {}, with volumes that have moved recently",
@@ -141,7 +119,17 @@ impl View for HealthView {
             .as_ref()
             .map(|text| format!("\n\nOutage: {text}"))
             .unwrap_or_default();
-        let mut nodes: String = layout(&columns, self.nodes.iter().map(NodeHealthView::row).collect());
+        let mut nodes: String = Table::of(&self.nodes)
+            .words("NAME", |node| &node.name)
+            .words("ZONE", |node| or_nothing(node.zone.as_deref()))
+            .words("RACK", |node| or_nothing(node.rack.as_deref()))
+            .words("STATE", |node| node.state)
+            .number("REPLICAS", |node| node.replicas)
+            .number("UNREACHABLE", |node| {
+                or_nothing((node.silent_ms > 1).then(|| span(node.silent_ms / 1000)))
+            })
+            .words("DRAINED BY", |node| or_nothing(non_empty(&node.holders.join(","))))
+            .render();
         if !self.lost.is_empty() {
             nodes += &format!("\n\nDeclared lost, and not removed yet: {}", self.lost.join(", "));
         }

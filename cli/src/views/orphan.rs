@@ -4,7 +4,7 @@ use cairn_api::notes::{CLAIM, Decode as _, ORPHANED};
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{View, VolumeView, or_nothing, size, span};
 
 /// All of them.
@@ -42,26 +42,14 @@ impl View for OrphanListView {
         if self.volumes.is_empty() {
             return "No volume is orphaned.".to_owned();
         }
-        let row = |OrphanView { volume, orphaned_s }: &OrphanView| {
-            let stored: Option<u64> = volume
-                .allocated_bytes
-                .map(|bytes| bytes + volume.snapshot_bytes.unwrap_or(0));
-            vec![
-                volume.name.clone(),
-                ByteSize(volume.size_bytes).to_string(),
-                size(stored),
-                span(*orphaned_s),
-                or_nothing(CLAIM.text(&volume.labels)),
-            ]
-        };
-        let columns = [
-            Column::Words("NAME"),
-            Column::Number("SIZE"),
-            Column::Number("STORED"),
-            Column::Number("ORPHANED FOR"),
-            Column::Words("LAST PVC"),
-        ];
-        layout(&columns, self.volumes.iter().map(row).collect())
+        let stored = |volume: &VolumeView| Some(volume.allocated_bytes? + volume.snapshot_bytes.unwrap_or(0));
+        Table::of(&self.volumes)
+            .words("NAME", |orphan| &orphan.volume.name)
+            .number("SIZE", |orphan| ByteSize(orphan.volume.size_bytes))
+            .number("STORED", |orphan| size(stored(&orphan.volume)))
+            .number("ORPHANED FOR", |orphan| span(orphan.orphaned_s))
+            .words("LAST PVC", |orphan| or_nothing(CLAIM.text(&orphan.volume.labels)))
+            .render()
     }
 }
 

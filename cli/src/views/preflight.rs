@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use super::table::{Column, layout};
+use super::table::Table;
 
 /// How a check has ended.
 #[derive(Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,20 +83,17 @@ pub struct PreflightView {
 
 impl View for PreflightView {
     fn table(&self) -> String {
-        let first: usize = usize::from(self.checks.iter().all(|check| check.node.is_none()));
-        let row = |check: &Check| {
-            let result: &str = match check.result {
-                Verdict::Ok => "ok",
-                Verdict::Warning => "warning",
-                Verdict::Failed => "FAILED",
-            };
-            [check.node.as_deref().unwrap_or("-"), &check.check, result, &check.found].map(str::to_owned)[first..]
-                .to_vec()
+        let result = |check: &Check| match check.result {
+            Verdict::Ok => "ok",
+            Verdict::Warning => "warning",
+            Verdict::Failed => "FAILED",
         };
-        let table: String = layout(
-            &["NODE", "CHECK", "RESULT", "FOUND"].map(Column::Words)[first..],
-            self.checks.iter().map(row).collect(),
-        );
+        let table: String = Table::of(&self.checks)
+            .optional("NODE", |check| check.node.as_deref())
+            .words("CHECK", |check| &check.check)
+            .words("RESULT", result)
+            .words("FOUND", |check| &check.found)
+            .render();
         let remedies: BTreeSet<String> = self
             .checks
             .iter()

@@ -3,7 +3,7 @@
 use cairn_client::problems::Runbook;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{ClusterView, ProblemView, RebuildsView, View, count};
 
 fn lines(problems: &[ProblemView]) -> String {
@@ -94,11 +94,11 @@ pub struct RunbookListView {
 
 impl View for RunbookListView {
     fn table(&self) -> String {
-        let row = |one: &Runbook| vec![one.id.clone(), one.severity.word().to_owned(), one.sentence.clone()];
-        layout(
-            &["ID", "SEVERITY", "MEANING"].map(Column::Words),
-            self.runbooks.iter().map(row).collect(),
-        )
+        Table::of(self.runbooks)
+            .words("ID", |runbook| &runbook.id)
+            .words("SEVERITY", |runbook| runbook.severity.word())
+            .words("MEANING", |runbook| &runbook.sentence)
+            .render()
     }
 }
 

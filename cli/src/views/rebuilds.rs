@@ -6,7 +6,7 @@ use cairn_api::control;
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{ClusterView, View, claim_of, or_nothing, span};
 
 /// Rebuilds that a status lists.
@@ -43,17 +43,6 @@ impl RebuildView {
             writes_slowed: volume.writes_slowed,
         };
         volume.rebuilds.iter().map(view).collect()
-    }
-
-    fn row(&self) -> Vec<String> {
-        vec![
-            self.claim.as_ref().unwrap_or(&self.volume).clone(),
-            self.node.clone(),
-            format!("{}/s", ByteSize(self.bytes_per_s)),
-            ByteSize(self.left_bytes).to_string(),
-            or_nothing(self.left_s.map(span).as_deref()),
-            or_nothing(self.writes_slowed.then_some("slowed")),
-        ]
     }
 }
 
@@ -103,10 +92,16 @@ impl RebuildsView {
         let mut text: String = format!("Rebuilds are {pause}{limit}.");
         if !self.running.is_empty() {
             text.push('\n');
-            text += &layout(
-                &["VOLUME", "NODE", "RATE", "LEFT", "TIME LEFT", "WRITES"].map(Column::Words),
-                self.running.iter().take(rows_max).map(RebuildView::row).collect(),
-            );
+            text += &Table::of(self.running.iter().take(rows_max))
+                .words("VOLUME", |rebuild| rebuild.claim.as_ref().unwrap_or(&rebuild.volume))
+                .words("NODE", |rebuild| &rebuild.node)
+                .words("RATE", |rebuild| format!("{}/s", ByteSize(rebuild.bytes_per_s)))
+                .words("LEFT", |rebuild| ByteSize(rebuild.left_bytes))
+                .words("TIME LEFT", |rebuild| or_nothing(rebuild.left_s.map(span)))
+                .words("WRITES", |rebuild| {
+                    or_nothing(rebuild.writes_slowed.then_some("slowed"))
+                })
+                .render();
         }
         if self.running.len() > rows_max {
             text += &format!("\n`cairn cluster rebuilds` lists all {}.", self.running.len());

@@ -4,7 +4,7 @@ use cairn_api::control;
 use serde::Serialize;
 
 use super::View;
-use super::table::{Column, layout};
+use super::table::Table;
 
 /// A disk that another one replaces.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -145,30 +145,18 @@ impl View for ReplacementView {
                 self.groups_done, self.groups
             );
         }
-        let columns = [
-            Column::Words("VOLUME"),
-            Column::Words("STEP"),
-            Column::Number("ENTRIES"),
-            Column::Number("OF"),
-            Column::Number("OLD REPLICA"),
-            Column::Number("NEW REPLICA"),
-        ];
-        let row = |item: &ReplacementItemView| {
-            vec![
-                item.name(),
-                item.step.clone(),
-                item.entries_held.to_string(),
-                item.entries_last.to_string(),
-                item.old_replica_id.to_string(),
-                item.new_replica_id.to_string(),
-            ]
-        };
+        let table: String = Table::of(&self.items)
+            .words("VOLUME", ReplacementItemView::name)
+            .words("STEP", |item| &item.step)
+            .number("ENTRIES", |item| item.entries_held)
+            .number("OF", |item| item.entries_last)
+            .number("OLD REPLICA", |item| item.old_replica_id)
+            .number("NEW REPLICA", |item| item.new_replica_id)
+            .render();
         format!(
             "{old} is being replaced by {new}: {} of {} groups moved. This continues in the background; the same \
-             command shows the progress.\n\n{}",
-            self.groups_done,
-            self.groups,
-            layout(&columns, self.items.iter().map(row).collect())
+             command shows the progress.\n\n{table}",
+            self.groups_done, self.groups
         )
     }
 }

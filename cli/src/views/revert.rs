@@ -5,8 +5,8 @@ use cairn_api::units::ByteSize;
 use cairn_backup::time_text;
 use serde::{Deserialize, Serialize};
 
-use super::table::{Column, layout};
-use super::{View, printable, size};
+use super::table::Table;
+use super::{View, printable};
 
 /// A recovery point.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -54,23 +54,12 @@ impl View for PointListView {
             Some(revision) => format!("revision {}", printable(revision)),
             None => if own.before_pod { "a pod" } else { "-" }.to_owned(),
         };
-        let rows = self.points.iter().map(|own| {
-            vec![
-                own.name.clone(),
-                own.time.clone(),
-                size(Some(own.kept_bytes)),
-                before(own),
-            ]
-        });
-        layout(
-            &[
-                Column::Words("NAME"),
-                Column::Words("TIME"),
-                Column::Number("KEEPS"),
-                Column::Words("BEFORE"),
-            ],
-            rows.collect(),
-        )
+        Table::of(&self.points)
+            .words("NAME", |point| &point.name)
+            .words("TIME", |point| &point.time)
+            .number("KEEPS", |point| ByteSize(point.kept_bytes))
+            .words("BEFORE", before)
+            .render()
     }
 }
 
@@ -150,16 +139,13 @@ pub struct RevisionView {
 
 impl RollbackView {
     pub(crate) fn choices(&self) -> String {
-        let row = |own: &RevisionView| {
-            [&own.number.to_string(), &own.name, &own.time, &own.images.join(", ")]
-                .map(|cell| printable(cell))
-                .into()
-        };
-        let columns: [Column; 4] = ["REVISION", "NAME", "DATA OF", "IMAGES"].map(Column::Words);
-        format!(
-            "--to-revision chooses among:\n{}",
-            layout(&columns, self.revisions.iter().map(row).collect())
-        )
+        let table: String = Table::of(&self.revisions)
+            .words("REVISION", |revision| revision.number)
+            .words("NAME", |revision| &revision.name)
+            .words("DATA OF", |revision| &revision.time)
+            .words("IMAGES", |revision| revision.images.join(", "))
+            .render();
+        format!("--to-revision chooses among:\n{table}")
     }
 }
 

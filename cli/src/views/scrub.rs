@@ -8,7 +8,7 @@ use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use indicatif::HumanDuration;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{View, or_nothing};
 
 /// The scrubbing of a disk.
@@ -98,27 +98,9 @@ impl ScrubView {
         }
     }
 
-    fn row(&self) -> Vec<String> {
-        // What goes on is what matters; else what there was.
-        let pass = self.running.as_ref().or(self.last.as_ref());
-        let count = |of: fn(&ScrubPassView) -> u64| or_nothing(pass.map(|pass| of(pass).to_string()).as_deref());
-        let ended = self
-            .last_ended_s_ago
-            .map(|ago| format!("{} ago", HumanDuration(Duration::from_secs(ago))));
-        vec![
-            self.node.clone(),
-            self.path.clone(),
-            self.state(),
-            match self.bytes_per_s {
-                0 => "-".to_owned(),
-                pace => format!("{}/s", ByteSize(pace)),
-            },
-            or_nothing(ended.as_deref()),
-            or_nothing(pass.map(|pass| ByteSize(pass.bytes).to_string()).as_deref()),
-            count(|pass| pass.damaged),
-            count(|pass| pass.repaired),
-            count(|pass| pass.unrepairable),
-        ]
+    /// The running pass, or else the last one.
+    fn pass(&self) -> Option<&ScrubPassView> {
+        self.running.as_ref().or(self.last.as_ref())
     }
 }
 
@@ -136,17 +118,18 @@ impl ScrubPassView {
 
 impl View for ScrubListView {
     fn table(&self) -> String {
-        let columns = [
-            Column::Words("NODE"),
-            Column::Words("PATH"),
-            Column::Words("STATE"),
-            Column::Number("RATE"),
-            Column::Words("LAST"),
-            Column::Number("READ"),
-            Column::Number("CORRUPT"),
-            Column::Number("REPAIRED"),
-            Column::Number("LOST"),
-        ];
-        layout(&columns, self.disks.iter().map(ScrubView::row).collect())
+        let rate = |bytes_per_s: u64| (bytes_per_s > 0).then(|| format!("{}/s", ByteSize(bytes_per_s)));
+        let ago = |seconds: u64| format!("{} ago", HumanDuration(Duration::from_secs(seconds)));
+        Table::of(&self.disks)
+            .words("NODE", |disk| &disk.node)
+            .words("PATH", |disk| &disk.path)
+            .words("STATE", ScrubView::state)
+            .number("RATE", |disk| or_nothing(rate(disk.bytes_per_s)))
+            .words("LAST", |disk| or_nothing(disk.last_ended_s_ago.map(ago)))
+            .number("READ", |disk| or_nothing(disk.pass().map(|pass| ByteSize(pass.bytes))))
+            .number("CORRUPT", |disk| or_nothing(disk.pass().map(|pass| pass.damaged)))
+            .number("REPAIRED", |disk| or_nothing(disk.pass().map(|pass| pass.repaired)))
+            .number("LOST", |disk| or_nothing(disk.pass().map(|pass| pass.unrepairable)))
+            .render()
     }
 }

@@ -6,7 +6,7 @@ use cairn_api::units::ByteSize;
 use jiff::Timestamp;
 use serde::Serialize;
 
-use super::table::{Column, layout, properties};
+use super::table::{Table, properties};
 use super::{View, size};
 
 /// A snapshot of a volume.
@@ -120,31 +120,16 @@ impl View for SnapshotListView {
         if self.snapshots.is_empty() {
             return "No snapshots yet: `cairn snapshot create VOLUME --name NAME` makes one.".to_owned();
         }
-        let mut columns = vec![
-            Column::Words("VOLUME"),
-            Column::Words("SNAPSHOT"),
-            Column::Words("STATE"),
-            Column::Words("CREATED"),
-            Column::Number("SIZE"),
-            Column::Number("KEPT"),
-            Column::Number("EXCLUSIVE"),
-        ];
-        let has_claims: bool = self.snapshots.iter().any(|snapshot| snapshot.claim.is_some());
-        columns.extend(has_claims.then_some(Column::Words("PVC")));
-        let row = |snapshot: &SnapshotView| {
-            let mut row: Vec<String> = vec![
-                snapshot.volume.clone(),
-                snapshot.name.clone(),
-                snapshot.state.clone(),
-                snapshot.created(),
-                ByteSize(snapshot.size_bytes).to_string(),
-                size(snapshot.kept_bytes),
-                size(snapshot.exclusive_bytes),
-            ];
-            row.extend(has_claims.then(|| super::or_nothing(snapshot.claim.as_deref())));
-            row
-        };
-        layout(&columns, self.snapshots.iter().map(row).collect())
+        Table::of(&self.snapshots)
+            .words("VOLUME", |snapshot| &snapshot.volume)
+            .words("SNAPSHOT", |snapshot| &snapshot.name)
+            .words("STATE", |snapshot| &snapshot.state)
+            .words("CREATED", SnapshotView::created)
+            .number("SIZE", |snapshot| ByteSize(snapshot.size_bytes))
+            .number("KEPT", |snapshot| size(snapshot.kept_bytes))
+            .number("EXCLUSIVE", |snapshot| size(snapshot.exclusive_bytes))
+            .optional("PVC", |snapshot| snapshot.claim.as_deref())
+            .render()
     }
 }
 

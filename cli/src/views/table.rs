@@ -1,8 +1,9 @@
 //! Aligned columns without lines: easy on the eye, and `awk` can read them too.
 
 use cairn_client::words::printable;
-use comfy_table::presets;
-use comfy_table::{CellAlignment, Table};
+use comfy_table::{CellAlignment, presets};
+
+use super::or_nothing;
 
 /// A column's header, and on which side its cells stand.
 pub(super) enum Column {
@@ -12,9 +13,54 @@ pub(super) enum Column {
     Number(&'static str),
 }
 
+/// A table with one row for each item. It is built column by column, so each title stands beside its cell's value.
+pub(super) struct Table<'a, T> {
+    columns: Vec<Column>,
+    rows: Vec<(&'a T, Vec<String>)>,
+}
+
+impl<'a, T> Table<'a, T> {
+    pub(super) fn of(items: impl IntoIterator<Item = &'a T>) -> Self {
+        Self {
+            columns: Vec::new(),
+            rows: items.into_iter().map(|item| (item, Vec::new())).collect(),
+        }
+    }
+
+    /// Adds a left-aligned column.
+    pub(super) fn words<C: ToString>(self, title: &'static str, cell: impl Fn(&'a T) -> C) -> Self {
+        self.column(Column::Words(title), cell)
+    }
+
+    /// Adds a right-aligned column.
+    pub(super) fn number<C: ToString>(self, title: &'static str, cell: impl Fn(&'a T) -> C) -> Self {
+        self.column(Column::Number(title), cell)
+    }
+
+    /// Adds a left-aligned column, unless no item has a value for it.
+    pub(super) fn optional<C: ToString>(self, title: &'static str, cell: impl Fn(&'a T) -> Option<C>) -> Self {
+        if self.rows.iter().all(|row| cell(row.0).is_none()) {
+            return self;
+        }
+        self.words(title, |item| or_nothing(cell(item)))
+    }
+
+    fn column<C: ToString>(mut self, column: Column, cell: impl Fn(&'a T) -> C) -> Self {
+        self.columns.push(column);
+        for row in &mut self.rows {
+            row.1.push(cell(row.0).to_string());
+        }
+        self
+    }
+
+    pub(super) fn render(self) -> String {
+        layout(&self.columns, self.rows.into_iter().map(|(_, cells)| cells).collect())
+    }
+}
+
 /// Lays `rows` out under `columns`. Ends without a newline.
 pub(super) fn layout(columns: &[Column], rows: Vec<Vec<String>>) -> String {
-    let mut table = Table::new();
+    let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING).force_no_tty();
     table.set_header(columns.iter().map(|column| match column {
         Column::Words(name) | Column::Number(name) => *name,

@@ -67,7 +67,7 @@ impl View for TenantListView {
                 .chain(&own.limits)
                 .chain(&own.defaults);
             for resource in BTreeSet::from_iter(named.map(|(resource, _)| resource.as_str()).chain([VOLUMES])) {
-                let cell = |value: Option<&u64>| or_nothing(value.map(|value| amount(resource, *value)).as_deref());
+                let cell = |value: Option<&u64>| or_nothing(value.map(|value| amount(resource, *value)));
                 rows.push(vec![
                     own.name.clone(),
                     resource.to_owned(),

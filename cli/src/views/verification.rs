@@ -4,7 +4,7 @@ use cairn_api::control;
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
-use super::table::{Column, layout};
+use super::table::Table;
 use super::{View, or_nothing};
 
 /// The result of `cairn volume verify`.
@@ -75,24 +75,22 @@ impl VerificationView {
 }
 
 impl VerifiedReplicaView {
-    fn row(&self) -> Vec<String> {
+    fn differences(&self) -> Option<String> {
         let mut found: Vec<String> = Vec::new();
         if let Some(first) = self.ranges.first() {
             let (bytes, offset): (ByteSize, ByteSize) = (ByteSize(self.different_bytes), ByteSize(first.offset));
             found.push(format!("blocks within {bytes}, from offset {offset}"));
         }
         found.extend(self.state_differs.then(|| "log or state".to_owned()));
-        let state: &str = match self.version {
+        (!found.is_empty()).then(|| found.join("; "))
+    }
+
+    fn state(&self) -> &'static str {
+        match self.version {
             _ if self.set_aside => "set aside",
             Some(_) => "in use",
             None => "not compared",
-        };
-        vec![
-            self.node.clone(),
-            or_nothing(self.version.map(|version| version.to_string()).as_deref()),
-            state.to_owned(),
-            or_nothing((!found.is_empty()).then(|| found.join("; ")).as_deref()),
-        ]
+        }
     }
 }
 
@@ -100,15 +98,12 @@ impl View for VerificationView {
     fn table(&self) -> String {
         let volume: &str = &self.volume;
         match self.replicas.len() {
-            _ if self.replicas.iter().any(|own| own.set_aside || own.version.is_none()) => {
-                let columns = [
-                    Column::Words("NODE"),
-                    Column::Number("VERSION"),
-                    Column::Words("STATE"),
-                    Column::Words("DIFFERS IN"),
-                ];
-                layout(&columns, self.replicas.iter().map(VerifiedReplicaView::row).collect())
-            }
+            _ if self.replicas.iter().any(|own| own.set_aside || own.version.is_none()) => Table::of(&self.replicas)
+                .words("NODE", |replica| &replica.node)
+                .number("VERSION", |replica| or_nothing(replica.version))
+                .words("STATE", VerifiedReplicaView::state)
+                .words("DIFFERS IN", |replica| or_nothing(replica.differences()))
+                .render(),
             1 => format!("Volume {volume} has one replica, so there is nothing to compare."),
             count => format!("The {count} replicas of volume {volume} are equal, snapshots included."),
         }

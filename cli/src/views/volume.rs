@@ -15,8 +15,8 @@ use serde::Serialize;
 use super::iscsi::{PortalView, SessionView};
 use super::key::EncryptionView;
 use super::replica_state::ReplicaState;
-use super::table::{Column, layout, properties};
-use super::{LostView, RebuildView, View, claim_of, non_empty, or_nothing, size};
+use super::table::{Table, properties};
+use super::{LostView, NOTHING, RebuildView, View, claim_of, non_empty, or_nothing, size};
 
 /// Node names by node id.
 pub type NodeNames = BTreeMap<String, String>;
@@ -411,19 +411,6 @@ impl VolumeView {
             _ => size.to_string(),
         }
     }
-
-    fn row(&self) -> Vec<String> {
-        vec![
-            self.name.clone(),
-            ByteSize(self.size_bytes).to_string(),
-            self.data_replicas().count().to_string(),
-            self.state.clone(),
-            self.health.clone(),
-            or_nothing(self.leader.as_deref()),
-            or_nothing(self.attached_to.as_deref()),
-            or_nothing(self.limits.words().as_deref()),
-        ]
-    }
 }
 
 impl ReplicaView {
@@ -489,21 +476,6 @@ impl ReplicaView {
             self.replica_id, self.node, self.disk_id
         ))
     }
-
-    fn row(&self, volume: &VolumeView) -> Vec<String> {
-        let number = |value: Option<u64>| or_nothing(value.map(|value| value.to_string()).as_deref());
-        vec![
-            self.replica_id.to_string(),
-            self.node.clone(),
-            or_nothing(self.raft_role()),
-            number(self.term),
-            number(self.applied),
-            number(self.lag),
-            size(self.allocated_bytes),
-            self.disk_id.clone(),
-            self.state(volume).to_string(),
-        ]
-    }
 }
 
 /// How much `part` is of `whole`, never all of it: what is done is not shown.
@@ -516,7 +488,7 @@ impl View for VolumeView {
         let snapshots = match self.snapshots {
             Some(0) => "none".to_owned(),
             Some(count) => format!("{count}, which keep {}", size(self.snapshot_bytes)),
-            None => or_nothing(None),
+            None => NOTHING.to_owned(),
         };
         let mut pairs = vec![
             ("Volume", format!("{} (number {})", self.name, self.volume_id)),
@@ -584,21 +556,20 @@ impl View for VolumeView {
 
 impl VolumeView {
     fn replica_table(&self) -> String {
-        let columns = [
-            Column::Number("REPLICA"),
-            Column::Words("NODE"),
-            Column::Words("ROLE"),
-            Column::Number("TERM"),
-            Column::Number("APPLIED"),
-            Column::Number("LAG"),
-            Column::Number("ALLOCATED"),
-            Column::Words("DISK"),
-            Column::Words("STATE"),
-        ];
         let replicas = || self.replicas.iter().chain(&self.joining);
-        let rows = replicas().map(|replica| replica.row(self)).collect();
         let problems: String = replicas().filter_map(ReplicaView::problem).collect();
-        format!("{}{problems}", layout(&columns, rows))
+        let table: String = Table::of(replicas())
+            .number("REPLICA", |replica| replica.replica_id)
+            .words("NODE", |replica| &replica.node)
+            .words("ROLE", |replica| or_nothing(replica.raft_role()))
+            .number("TERM", |replica| or_nothing(replica.term))
+            .number("APPLIED", |replica| or_nothing(replica.applied))
+            .number("LAG", |replica| or_nothing(replica.lag))
+            .number("ALLOCATED", |replica| size(replica.allocated_bytes))
+            .words("DISK", |replica| &replica.disk_id)
+            .words("STATE", |replica| replica.state(self))
+            .render();
+        table + &problems
     }
 }
 
@@ -623,43 +594,23 @@ impl View for VolumeListView {
         if self.volumes.is_empty() {
             return "No volumes yet: `cairn volume create NAME --size 10GiB` makes one.".to_owned();
         }
-        let mut columns = vec![
-            Column::Words("VOLUME"),
-            Column::Number("SIZE"),
-            Column::Number("REPLICAS"),
-            Column::Words("STATE"),
-            Column::Words("HEALTH"),
-            Column::Words("LEADER"),
-            Column::Words("ATTACHED TO"),
-            Column::Words("LIMITS"),
-        ];
-        let mut rows: Vec<Vec<String>> = self.volumes.iter().map(VolumeView::row).collect();
-        // Where there are no clones nobody looks for them.
-        if self.volumes.iter().any(|volume| volume.origin.is_some()) {
-            columns.push(Column::Words("CLONE OF"));
-            for (row, volume) in rows.iter_mut().zip(&self.volumes) {
-                let origin = volume.origin.as_ref();
-                let words = origin.map(|origin| format!("{}, {}", origin.name, origin.progress()));
-                row.push(or_nothing(words.as_deref()));
-            }
-        }
-        // Where nothing is encrypted nobody looks for it.
-        if self.volumes.iter().any(|volume| volume.encryption.is_some()) {
-            columns.push(Column::Words("MASTER KEY"));
-            for (row, volume) in rows.iter_mut().zip(&self.volumes) {
-                row.push(or_nothing(
-                    volume.encryption.as_ref().map(EncryptionView::master).as_deref(),
-                ));
-            }
-        }
-        // Behind the others, so that scripts find those where they were.
-        if self.volumes.iter().any(|volume| volume.claim.is_some()) {
-            columns.push(Column::Words("PVC"));
-            for (row, volume) in rows.iter_mut().zip(&self.volumes) {
-                row.push(or_nothing(volume.claim.as_deref()));
-            }
-        }
-        layout(&columns, rows)
+        let source = |origin: &OriginView| format!("{}, {}", origin.name, origin.progress());
+        // The optional columns come last, so that scripts find the others in fixed places.
+        Table::of(&self.volumes)
+            .words("VOLUME", |volume| &volume.name)
+            .number("SIZE", |volume| ByteSize(volume.size_bytes))
+            .number("REPLICAS", |volume| volume.data_replicas().count())
+            .words("STATE", |volume| &volume.state)
+            .words("HEALTH", |volume| &volume.health)
+            .words("LEADER", |volume| or_nothing(volume.leader.as_deref()))
+            .words("ATTACHED TO", |volume| or_nothing(volume.attached_to.as_deref()))
+            .words("LIMITS", |volume| or_nothing(volume.limits.words()))
+            .optional("CLONE OF", |volume| volume.origin.as_ref().map(source))
+            .optional("MASTER KEY", |volume| {
+                volume.encryption.as_ref().map(EncryptionView::master)
+            })
+            .optional("PVC", |volume| volume.claim.as_deref())
+            .render()
     }
 }
 

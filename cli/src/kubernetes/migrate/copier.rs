@@ -86,11 +86,8 @@ pub(super) fn check_admission(session: &Session, claim: &Value, users: &[Value])
     let mut pod: Value = without_source(pod(claim, &driver, users));
     pod["metadata"]["name"] = json!(format!("{}-test", plan::temporary_name(claim)));
     trusted::check(&pod, trusted::are_kept(claim, &session.args), |pod| {
-        parse(
-            &session
-                .kubectl
-                .send(&["create", "--dry-run=server", "--output=json"], pod)?,
-        )
+        let dry_run: [&str; 3] = ["create", "--dry-run=server", "--output=json"];
+        parse(&session.kubectl.send(&dry_run, pod)?)
     })
 }
 
