@@ -24,7 +24,7 @@ mod prices;
 mod progress;
 mod redact;
 mod report;
-pub mod views;
+mod views;
 
 pub use dispatch::run;
 pub use kubernetes::plugin;

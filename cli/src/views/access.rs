@@ -8,11 +8,11 @@ use super::{View, or_nothing};
 
 /// An authority that was made.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct AuthorityView {
+pub(crate) struct AuthorityView {
     /// The cluster's name in certificates.
-    pub cluster: String,
+    pub(crate) cluster: String,
     /// Where it is.
-    pub folder: String,
+    pub(crate) folder: String,
 }
 
 impl View for AuthorityView {
@@ -28,15 +28,15 @@ impl View for AuthorityView {
 
 /// A certificate that was made.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct IssuedView {
+pub(crate) struct IssuedView {
     /// Whom it names.
-    pub identity: String,
+    pub(crate) identity: String,
     /// Where the files are.
-    pub folder: String,
+    pub(crate) folder: String,
     /// For how long it holds.
-    pub days: u32,
+    pub(crate) days: u32,
     /// How many other CAs the folder trusted, and still does.
-    pub other_authorities: usize,
+    pub(crate) other_authorities: usize,
 }
 
 impl View for IssuedView {
@@ -57,13 +57,13 @@ impl View for IssuedView {
 
 /// What somebody gets a certificate with.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct TokenView {
+pub(crate) struct TokenView {
     /// It.
-    pub token: String,
+    pub(crate) token: String,
     /// Whom the certificate will name.
-    pub identity: String,
+    pub(crate) identity: String,
     /// For how long it counts.
-    pub valid_s: u32,
+    pub(crate) valid_s: u32,
 }
 
 impl View for TokenView {
@@ -87,13 +87,13 @@ impl View for TokenView {
 
 /// A cluster that this user can use from now on.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct LoginView {
+pub(crate) struct LoginView {
     /// What it is called.
-    pub context: String,
+    pub(crate) context: String,
     /// Who the user is there.
-    pub identity: String,
+    pub(crate) identity: String,
     /// The engine that was asked.
-    pub engine: String,
+    pub(crate) engine: String,
 }
 
 impl View for LoginView {
@@ -109,24 +109,24 @@ impl View for LoginView {
 
 /// A cluster that this user knows.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ContextView {
+pub(crate) struct ContextView {
     /// What it is called.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether it is used unless another one is named.
-    pub current: bool,
+    pub(crate) current: bool,
     /// Its engines.
-    pub engines: Vec<String>,
+    pub(crate) engines: Vec<String>,
     /// Who the user is there, if his certificate can be read.
-    pub identity: Option<String>,
+    pub(crate) identity: Option<String>,
     /// When that certificate expires.
-    pub expires_unix_s: Option<i64>,
+    pub(crate) expires_unix_s: Option<i64>,
 }
 
 /// All of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ContextListView {
+pub(crate) struct ContextListView {
     /// By name.
-    pub contexts: Vec<ContextView>,
+    pub(crate) contexts: Vec<ContextView>,
 }
 
 impl View for ContextListView {

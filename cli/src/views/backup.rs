@@ -15,32 +15,32 @@ use super::{View, or_nothing};
 
 /// What a list says of one.
 #[derive(Serialize, Clone, Debug)]
-pub struct ListedBackupView {
+pub(crate) struct ListedBackupView {
     /// Where it is.
-    pub target: String,
+    pub(crate) target: String,
     /// What it is of.
-    pub volume: String,
+    pub(crate) volume: String,
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// The instant that it holds.
-    pub created_unix_s: u64,
+    pub(crate) created_unix_s: u64,
     /// The volume's size.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// When all of it was last read and found right.
-    pub verified_unix_s: Option<u64>,
+    pub(crate) verified_unix_s: Option<u64>,
     /// Whether it needs something that was found damaged.
-    pub damaged: bool,
+    pub(crate) damaged: bool,
     /// What it lacks, because its volume had lost that.
-    pub lost_bytes: u64,
+    pub(crate) lost_bytes: u64,
     /// The id of the volume's cluster; unknown if the manifest is damaged.
-    pub cluster: Option<String>,
+    pub(crate) cluster: Option<String>,
     /// The volume's id there.
-    pub volume_id: Option<u64>,
+    pub(crate) volume_id: Option<u64>,
 }
 
 impl ListedBackupView {
     /// Of a target.
-    pub fn new(
+    pub(crate) fn new(
         target: &str,
         Listed {
             id,
@@ -79,9 +79,9 @@ impl ListedBackupView {
 
 /// Many.
 #[derive(Serialize, Clone, Debug)]
-pub struct BackupListView {
+pub(crate) struct BackupListView {
     /// By target and volume, the oldest first.
-    pub backups: Vec<ListedBackupView>,
+    pub(crate) backups: Vec<ListedBackupView>,
 }
 
 impl View for BackupListView {
@@ -104,39 +104,39 @@ impl View for BackupListView {
 
 /// One.
 #[derive(Serialize, Clone, Debug)]
-pub struct BackupView {
+pub(crate) struct BackupView {
     /// As in a list.
     #[serde(flatten)]
-    pub listed: ListedBackupView,
+    pub(crate) listed: ListedBackupView,
     /// What a restore writes.
-    pub data_bytes: u64,
+    pub(crate) data_bytes: u64,
     /// What it cost.
     #[serde(flatten)]
-    pub figures: Figures,
+    pub(crate) figures: Figures,
     /// The same for backups of one repository with the same content.
-    pub digest: String,
+    pub(crate) digest: String,
     /// Before this nobody can delete it.
-    pub locked_until_unix_s: Option<u64>,
+    pub(crate) locked_until_unix_s: Option<u64>,
     /// The volumes of the same instant.
-    pub together: Vec<String>,
+    pub(crate) together: Vec<String>,
     /// The volume's, and a schedule's.
-    pub labels: BTreeMap<String, String>,
+    pub(crate) labels: BTreeMap<String, String>,
     /// The blocks that it lacks, by offset.
-    pub lost: Vec<LackingView>,
+    pub(crate) lost: Vec<LackingView>,
 }
 
 /// Consecutive blocks that a backup lacks.
 #[derive(Serialize, Clone, Debug)]
-pub struct LackingView {
+pub(crate) struct LackingView {
     /// From the start of the volume.
-    pub offset_bytes: u64,
+    pub(crate) offset_bytes: u64,
     /// A multiple of 4096.
-    pub length_bytes: u64,
+    pub(crate) length_bytes: u64,
 }
 
 impl LackingView {
     /// All of a backup.
-    pub fn all(lost: &Lost) -> Vec<Self> {
+    pub(crate) fn all(lost: &Lost) -> Vec<Self> {
         let view = |blocks: Range<u64>| Self {
             offset_bytes: blocks.start * BLOCK_BYTES,
             length_bytes: (blocks.end - blocks.start) * BLOCK_BYTES,
@@ -159,7 +159,7 @@ impl LackingView {
 
 impl BackupView {
     /// One of whose health nothing is known.
-    pub fn made(target: &str, id: &BackupId, manifest: &Manifest) -> Self {
+    pub(crate) fn made(target: &str, id: &BackupId, manifest: &Manifest) -> Self {
         Self {
             listed: ListedBackupView::new(
                 target,
@@ -211,9 +211,9 @@ impl View for BackupView {
 
 /// Those that one command has made.
 #[derive(Serialize, Clone, Debug)]
-pub struct BackupsMadeView {
+pub(crate) struct BackupsMadeView {
     /// By volume.
-    pub backups: Vec<BackupView>,
+    pub(crate) backups: Vec<BackupView>,
 }
 
 impl View for BackupsMadeView {
@@ -230,23 +230,23 @@ impl View for BackupsMadeView {
 
 /// One that was restored.
 #[derive(Serialize, Clone, Debug)]
-pub struct RestoredView {
+pub(crate) struct RestoredView {
     /// Which.
-    pub backup: String,
+    pub(crate) backup: String,
     /// The new volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// Its size.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// The backup's data.
-    pub data_bytes: u64,
+    pub(crate) data_bytes: u64,
     /// The id of the cluster that made the backup.
-    pub cluster: String,
+    pub(crate) cluster: String,
     /// Whether all of that is there.
-    pub whole: bool,
+    pub(crate) whole: bool,
     /// Whether a client had attached the volume before this command, and so may have changed it.
-    pub was_attached: bool,
+    pub(crate) was_attached: bool,
     /// The blocks that the backup lacks. Reads of them fail.
-    pub lost: Vec<LackingView>,
+    pub(crate) lost: Vec<LackingView>,
 }
 
 impl View for RestoredView {
@@ -265,11 +265,11 @@ impl View for RestoredView {
 
 /// Objects for `kubectl apply`, in either format.
 #[derive(Serialize, Clone, Debug)]
-pub struct ObjectListView(Value);
+pub(crate) struct ObjectListView(Value);
 
 impl ObjectListView {
     /// In this order.
-    pub fn new(items: Vec<Value>) -> Self {
+    pub(crate) fn new(items: Vec<Value>) -> Self {
         Self(json!({"apiVersion": "v1", "kind": "List", "items": Value::Array(items)}))
     }
 }

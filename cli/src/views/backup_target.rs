@@ -9,18 +9,18 @@ use super::table::Table;
 
 /// A target.
 #[derive(Serialize, Clone, Debug)]
-pub struct TargetView {
+pub(crate) struct TargetView {
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// Its URL or path.
-    pub location: String,
+    pub(crate) location: String,
     /// The id of what is there.
-    pub repository: String,
+    pub(crate) repository: String,
 }
 
 impl TargetView {
     /// Without its secrets.
-    pub fn new(name: &str, target: &Target) -> Self {
+    pub(crate) fn new(name: &str, target: &Target) -> Self {
         Self {
             name: name.to_owned(),
             location: target.location.to_string(),
@@ -31,14 +31,14 @@ impl TargetView {
 
 /// One that was added.
 #[derive(Serialize, Clone, Debug)]
-pub struct TargetAddedView {
+pub(crate) struct TargetAddedView {
     /// Which.
     #[serde(flatten)]
-    pub target: TargetView,
+    pub(crate) target: TargetView,
     /// Whether its repository is new.
-    pub created: bool,
+    pub(crate) created: bool,
     /// What opens it. None if a known target only got new credentials.
-    pub recovery_key_file: Option<String>,
+    pub(crate) recovery_key_file: Option<String>,
 }
 
 impl View for TargetAddedView {
@@ -57,9 +57,9 @@ impl View for TargetAddedView {
 
 /// All of them.
 #[derive(Serialize, Clone, Debug)]
-pub struct TargetListView {
+pub(crate) struct TargetListView {
     /// By name.
-    pub targets: Vec<TargetView>,
+    pub(crate) targets: Vec<TargetView>,
 }
 
 impl View for TargetListView {
@@ -77,14 +77,14 @@ impl View for TargetListView {
 
 /// What was deleted and freed.
 #[derive(Serialize, Clone, Default, Debug)]
-pub struct CollectedView {
+pub(crate) struct CollectedView {
     /// Backups.
-    pub deleted: Vec<String>,
+    pub(crate) deleted: Vec<String>,
     /// Backups of finished sleeps that stay only because a duplicate of the cluster may need them.
-    pub woken_backups: u64,
+    pub(crate) woken_backups: u64,
     /// Space.
     #[serde(flatten)]
-    pub collected: Collected,
+    pub(crate) collected: Collected,
 }
 
 impl View for CollectedView {

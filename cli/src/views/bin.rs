@@ -27,26 +27,26 @@ pub(crate) fn time_left(seconds: u64) -> String {
 
 /// A deleted volume or snapshot.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
-pub struct BinEntryView {
+pub(crate) struct BinEntryView {
     /// The id of the volume, or of the snapshot.
-    pub id: u64,
+    pub(crate) id: u64,
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// Absent for the volume itself.
-    pub snapshot: Option<String>,
+    pub(crate) snapshot: Option<String>,
     /// Its size.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// What its content takes, if that was measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub used_bytes: Option<u64>,
+    pub(crate) used_bytes: Option<u64>,
     /// When it was deleted.
-    pub deleted_unix_s: u64,
+    pub(crate) deleted_unix_s: u64,
     /// When it expires; 0 for the volume of a deleted PVC that has not reached the bin.
-    pub until_unix_s: u64,
+    pub(crate) until_unix_s: u64,
     /// NAMESPACE/NAME of its last PVC.
-    pub claim: Option<String>,
+    pub(crate) claim: Option<String>,
     /// What the operator has noted of that.
-    pub claim_manifest: Option<Value>,
+    pub(crate) claim_manifest: Option<Value>,
 }
 
 impl BinEntryView {
@@ -77,12 +77,12 @@ impl BinEntryView {
 
 /// Entries that are in the bin, or have just left it.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
-pub struct BinView {
+pub(crate) struct BinView {
     /// The oldest first.
-    pub entries: Vec<BinEntryView>,
+    pub(crate) entries: Vec<BinEntryView>,
     /// What was done with them.
     #[serde(skip)]
-    pub done: Option<String>,
+    pub(crate) done: Option<String>,
 }
 
 impl BinView {

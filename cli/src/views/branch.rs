@@ -6,13 +6,13 @@ use super::{View, printable};
 
 /// See the module.
 #[derive(Serialize, Debug)]
-pub struct BranchView {
+pub(crate) struct BranchView {
     /// Their namespace.
-    pub namespace: String,
+    pub(crate) namespace: String,
     /// Their names.
-    pub claims: Vec<String>,
+    pub(crate) claims: Vec<String>,
     /// The source's PVCs that were left out.
-    pub skipped: Vec<String>,
+    pub(crate) skipped: Vec<String>,
 }
 
 impl View for BranchView {

@@ -28,27 +28,27 @@ const INTERNAL: [&str; 11] = [
 
 /// A call that was to change something.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ChangeView {
+pub(crate) struct ChangeView {
     /// When, by the clock of the node that was asked.
-    pub time: String,
+    pub(crate) time: String,
     /// Milliseconds since.
-    pub ms_ago: u64,
+    pub(crate) ms_ago: u64,
     /// That node.
-    pub node: String,
+    pub(crate) node: String,
     /// The identity of the asker's certificate, else his address or his user's number.
-    pub who: String,
+    pub(crate) who: String,
     /// For whom he says that he asked. Nobody has checked that.
-    pub on_behalf_of: Option<String>,
+    pub(crate) on_behalf_of: Option<String>,
     /// The call of the control API.
-    pub call: String,
+    pub(crate) call: String,
     /// Its request.
-    pub asked: Value,
+    pub(crate) asked: Value,
     /// NAMESPACE/NAME of the claim whose volume it names, while that is there.
-    pub claim: Option<String>,
+    pub(crate) claim: Option<String>,
     /// `done`, `held back` with the reason, or the refusal.
-    pub result: String,
+    pub(crate) result: String,
     /// How often it was asked so in a row.
-    pub times: u32,
+    pub(crate) times: u32,
 }
 
 impl ChangeView {
@@ -164,16 +164,16 @@ fn assignments(key: &str, value: &Value) -> Vec<String> {
 
 /// The newest changes.
 #[derive(Serialize, Clone, PartialEq, Debug, Default)]
-pub struct ChangeListView {
+pub(crate) struct ChangeListView {
     /// The newest first.
-    pub changes: Vec<ChangeView>,
+    pub(crate) changes: Vec<ChangeView>,
     /// Nodes whose logs are missing.
-    pub silent: Vec<String>,
+    pub(crate) silent: Vec<String>,
 }
 
 impl ChangeListView {
     /// From the API's answer; `claim_of` tells the claim of a volume.
-    pub fn new(reply: control::ListChangesReply, claim_of: impl Fn(&str) -> Option<String>) -> Self {
+    pub(crate) fn new(reply: control::ListChangesReply, claim_of: impl Fn(&str) -> Option<String>) -> Self {
         Self {
             changes: reply
                 .changes

@@ -14,52 +14,52 @@ use super::{DiskView, View, count, non_empty, or_nothing, size};
 
 /// A cluster as the engine that answered sees it.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ClusterView {
+pub(crate) struct ClusterView {
     /// Its id.
-    pub cluster_id: String,
+    pub(crate) cluster_id: String,
     /// Its name.
-    pub cluster_name: String,
+    pub(crate) cluster_name: String,
     /// The node that leads the meta group, if one is known.
-    pub meta_leader: Option<String>,
+    pub(crate) meta_leader: Option<String>,
     /// Its nodes, sorted by name.
-    pub nodes: Vec<NodeView>,
+    pub(crate) nodes: Vec<NodeView>,
     /// Its volumes, sorted by name.
-    pub volumes: Vec<VolumeView>,
+    pub(crate) volumes: Vec<VolumeView>,
 }
 
 /// A node.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct NodeView {
+pub(crate) struct NodeView {
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// Its id.
-    pub node_id: String,
+    pub(crate) node_id: String,
     /// Whether it answered.
-    pub reachable: bool,
+    pub(crate) reachable: bool,
     /// Why not, if it did not.
-    pub problem: Option<String>,
+    pub(crate) problem: Option<String>,
     /// Whether its disks are given up.
-    pub gone: bool,
+    pub(crate) gone: bool,
     /// `uninitialised`, `recovering`, `ready`, `draining` or `unknown`.
-    pub state: String,
+    pub(crate) state: String,
     /// The engine's version, if it answered.
-    pub version: Option<String>,
+    pub(crate) version: Option<String>,
     /// Who may use its control API over the network, if it answered: `this machine`, `certificates` or `everybody`.
-    pub access: Option<String>,
+    pub(crate) access: Option<String>,
     /// Whether it takes part in the meta group.
-    pub meta_member: bool,
+    pub(crate) meta_member: bool,
     /// Where the control API listens.
-    pub control_address: String,
+    pub(crate) control_address: String,
     /// Where peers connect.
-    pub data_address: String,
+    pub(crate) data_address: String,
     /// Where NBD is served over TCP, if it is.
-    pub nbd_address: Option<String>,
+    pub(crate) nbd_address: Option<String>,
     /// Where NBD is served on a unix socket, if it is and the node answered.
-    pub nbd_socket: Option<String>,
+    pub(crate) nbd_socket: Option<String>,
     /// Whether NBD over TCP wants TLS, if the node answered: `required` or `offered`.
-    pub nbd_tls: Option<String>,
+    pub(crate) nbd_tls: Option<String>,
     /// Its disks.
-    pub disks: Vec<DiskView>,
+    pub(crate) disks: Vec<DiskView>,
 }
 
 /// The word for a node's state.
@@ -75,7 +75,7 @@ fn state_name(state: control::NodeState) -> &'static str {
 
 impl NodeView {
     /// From the catalogue's entry and, where it answered, the node's own word.
-    pub fn new(status: &control::NodeStatus, replacements: &[control::Replacement]) -> Self {
+    pub(crate) fn new(status: &control::NodeStatus, replacements: &[control::Replacement]) -> Self {
         let spec = status.spec.clone().unwrap_or_default();
         let info = status.info.as_ref();
         let disks = disks::of_node(status).into_iter().map(|(disk, known)| match known {
@@ -110,7 +110,7 @@ impl NodeView {
 
 impl ClusterView {
     /// From the API's answer.
-    pub fn new(status: &control::ClusterStatus) -> Self {
+    pub(crate) fn new(status: &control::ClusterStatus) -> Self {
         let mut nodes: Vec<NodeView> = status
             .nodes
             .iter()
@@ -187,12 +187,12 @@ impl View for ClusterView {
 
 /// A cluster that `cluster init` has made, or found made.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct InitView {
+pub(crate) struct InitView {
     /// Whether this command made it; false if it was there already.
-    pub created: bool,
+    pub(crate) created: bool,
     /// The cluster.
     #[serde(flatten)]
-    pub cluster: ClusterView,
+    pub(crate) cluster: ClusterView,
 }
 
 impl View for InitView {
@@ -210,12 +210,12 @@ impl View for InitView {
 
 /// Engines that `cluster add` has added, or found to be members.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct AddedView {
+pub(crate) struct AddedView {
     /// Their nodes' names.
-    pub added: Vec<String>,
+    pub(crate) added: Vec<String>,
     /// The cluster.
     #[serde(flatten)]
-    pub cluster: ClusterView,
+    pub(crate) cluster: ClusterView,
 }
 
 impl View for AddedView {

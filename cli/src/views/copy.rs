@@ -9,9 +9,9 @@ use super::{NOTHING, View, size, span};
 
 /// The state of some copies.
 #[derive(Serialize, Debug)]
-pub struct CopyListView {
+pub(crate) struct CopyListView {
     /// By name.
-    pub copies: Vec<Status>,
+    pub(crate) copies: Vec<Status>,
 }
 
 fn describe(copy: &Status) -> String {
@@ -69,11 +69,11 @@ impl View for CopyListView {
 
 /// Volumes that have left their copy.
 #[derive(Serialize, Debug)]
-pub struct ReleasedView {
+pub(crate) struct ReleasedView {
     /// Their names.
-    pub released: Vec<String>,
+    pub(crate) released: Vec<String>,
     /// On a standby, when the round that they hold arrived.
-    pub reset_to_unix_s: Option<u64>,
+    pub(crate) reset_to_unix_s: Option<u64>,
 }
 
 impl View for ReleasedView {

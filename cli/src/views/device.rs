@@ -9,34 +9,34 @@ use super::{DiskView, View, non_empty, or_nothing};
 
 /// A block device of a node.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct DeviceView {
+pub(crate) struct DeviceView {
     /// The node's name.
-    pub node: String,
+    pub(crate) node: String,
     /// A name that stays the same, where there is one.
-    pub path: String,
+    pub(crate) path: String,
     /// The kernel's name.
-    pub name: String,
+    pub(crate) name: String,
     /// What its maker calls it, if that is known.
-    pub model: Option<String>,
+    pub(crate) model: Option<String>,
     /// Its serial number, if that is known.
-    pub serial: Option<String>,
+    pub(crate) serial: Option<String>,
     /// Its size.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// Whether it has platters.
-    pub rotational: bool,
+    pub(crate) rotational: bool,
     /// Whether nothing is on it and nobody uses it.
-    pub usable: bool,
+    pub(crate) usable: bool,
     /// Why it is not usable.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// Its id, if it is a Cairn disk.
-    pub disk_id: Option<String>,
+    pub(crate) disk_id: Option<String>,
     /// Its other names.
-    pub links: Vec<String>,
+    pub(crate) links: Vec<String>,
 }
 
 impl DeviceView {
     /// From the API's answer.
-    pub fn new(device: control::Device, node: &str) -> Self {
+    pub(crate) fn new(device: control::Device, node: &str) -> Self {
         Self {
             node: node.to_owned(),
             model: non_empty(&device.model),
@@ -55,9 +55,9 @@ impl DeviceView {
 
 /// The devices of some nodes.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct DeviceListView {
+pub(crate) struct DeviceListView {
     /// By node, then name.
-    pub devices: Vec<DeviceView>,
+    pub(crate) devices: Vec<DeviceView>,
 }
 
 impl View for DeviceListView {
@@ -82,10 +82,10 @@ impl View for DeviceListView {
 
 /// A disk that `disk add` has added.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct AddedDiskView {
+pub(crate) struct AddedDiskView {
     /// The disk.
     #[serde(flatten)]
-    pub disk: DiskView,
+    pub(crate) disk: DiskView,
 }
 
 impl View for AddedDiskView {
@@ -105,19 +105,19 @@ impl View for AddedDiskView {
 
 /// A pool of disks.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct PoolView {
+pub(crate) struct PoolView {
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// Disks in it.
-    pub disks: u32,
+    pub(crate) disks: u32,
     /// Nodes that have a healthy one.
-    pub nodes: u32,
+    pub(crate) nodes: u32,
     /// Data that all its disks take at most; each replica counts.
-    pub capacity_bytes: u64,
+    pub(crate) capacity_bytes: u64,
     /// Data on its disks that is in use.
-    pub used_bytes: u64,
+    pub(crate) used_bytes: u64,
     /// The largest volume that has room now.
-    pub largest_volume_bytes: u64,
+    pub(crate) largest_volume_bytes: u64,
 }
 
 impl From<control::Pool> for PoolView {
@@ -135,9 +135,9 @@ impl From<control::Pool> for PoolView {
 
 /// All pools.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct PoolListView {
+pub(crate) struct PoolListView {
     /// By name.
-    pub pools: Vec<PoolView>,
+    pub(crate) pools: Vec<PoolView>,
 }
 
 impl View for PoolListView {

@@ -9,33 +9,33 @@ use super::table::Table;
 
 /// Bytes in a row that changed.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ChangedExtentView {
+pub(crate) struct ChangedExtentView {
     /// First byte.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// Bytes.
-    pub length: u64,
+    pub(crate) length: u64,
     /// `data`, to be read, or `zero`.
-    pub kind: &'static str,
+    pub(crate) kind: &'static str,
 }
 
 /// What changed from one snapshot to a later one, or what one holds.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct SnapshotDiffView {
+pub(crate) struct SnapshotDiffView {
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// The earlier snapshot; none for an empty volume.
-    pub from: Option<String>,
+    pub(crate) from: Option<String>,
     /// The later one.
-    pub to: String,
+    pub(crate) to: String,
     /// Its size.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// In order.
-    pub extents: Vec<ChangedExtentView>,
+    pub(crate) extents: Vec<ChangedExtentView>,
 }
 
 impl SnapshotDiffView {
     /// From the parts of the API's answer.
-    pub fn new(volume: &str, from: Option<&str>, to: &str, parts: &[control::DiffSnapshotsReply]) -> Self {
+    pub(crate) fn new(volume: &str, from: Option<&str>, to: &str, parts: &[control::DiffSnapshotsReply]) -> Self {
         let mut extents: Vec<ChangedExtentView> = Vec::new();
         for extent in parts.iter().flat_map(|part| &part.extents) {
             let kind = if extent.zero { "zero" } else { "data" };

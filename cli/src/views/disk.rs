@@ -11,66 +11,66 @@ use super::{View, non_empty, or_nothing, size};
 
 /// A disk of an engine.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct DiskView {
+pub(crate) struct DiskView {
     /// Its node's name.
-    pub node: String,
+    pub(crate) node: String,
     /// Where the node finds it.
-    pub path: String,
+    pub(crate) path: String,
     /// Its id.
-    pub disk_id: String,
+    pub(crate) disk_id: String,
     /// Its regions, if it has several.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub regions: Option<u32>,
+    pub(crate) regions: Option<u32>,
     /// Its size.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// Data that it can still take; absent while the node does not answer.
-    pub free_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
     /// Data on it that is in use; absent while the node does not answer.
-    pub used_bytes: Option<u64>,
+    pub(crate) used_bytes: Option<u64>,
     /// Data that it takes at most: less than its size, since collection needs room to work in.
-    pub capacity_bytes: Option<u64>,
+    pub(crate) capacity_bytes: Option<u64>,
     /// `ok`, `ok, filling up`, `ok, nearly full`, `ok, full`, `recovering`, `failed: <why>`, `missing` if its node does not have it now, `removed` once it is replaced, or
     /// `unknown` while the node does not answer.
-    pub state: String,
+    pub(crate) state: String,
     /// The same for decisions.
     #[serde(skip)]
-    pub status: DiskStatus,
+    pub(crate) status: DiskStatus,
     /// Replicas on it; absent while the node does not answer.
-    pub replicas: Option<u32>,
+    pub(crate) replicas: Option<u32>,
     /// The pool whose volumes are placed on it; absent if the engine does not know pools.
-    pub pool: Option<String>,
+    pub(crate) pool: Option<String>,
     /// What takes its place, if anything does or did.
-    pub given_up: Option<GivenUpView>,
+    pub(crate) given_up: Option<GivenUpView>,
     /// It is being emptied for its removal.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub leaving: bool,
+    pub(crate) leaving: bool,
     /// The size of its device, if that has grown since it was formatted.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub grown_to_bytes: Option<u64>,
+    pub(crate) grown_to_bytes: Option<u64>,
     /// Which of its regions are as full as its state says, if it has several.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub fullest_regions: Option<String>,
+    pub(crate) fullest_regions: Option<String>,
     /// Its health, while it serves.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub health: Option<DiskHealthView>,
+    pub(crate) health: Option<DiskHealthView>,
 }
 
 /// What takes a disk's place, and how far that is.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct GivenUpView {
+pub(crate) struct GivenUpView {
     /// The disk that takes its place; empty if what it had goes to several.
-    pub replaced_by: String,
+    pub(crate) replaced_by: String,
     /// Groups that had a replica on it.
-    pub groups: u32,
+    pub(crate) groups: u32,
     /// Those that have none there any more.
-    pub groups_done: u32,
+    pub(crate) groups_done: u32,
     /// Whether nothing is left on it.
-    pub done: bool,
+    pub(crate) done: bool,
 }
 
 impl DiskView {
     /// From the API's answer; `live` if the node itself said it.
-    pub fn new(disk: &control::Disk, node: &str, live: bool) -> Self {
+    pub(crate) fn new(disk: &control::Disk, node: &str, live: bool) -> Self {
         let condition: DiskCondition = disk.condition();
         Self {
             status: if live {
@@ -100,7 +100,7 @@ impl DiskView {
     }
 
     /// A disk that the cluster knows and its node, which answers, does not have now.
-    pub fn missing(disk: &control::Disk, node: &str) -> Self {
+    pub(crate) fn missing(disk: &control::Disk, node: &str) -> Self {
         Self {
             state: "missing".to_owned(),
             status: DiskStatus::Missing,
@@ -110,7 +110,7 @@ impl DiskView {
 
     /// With what the cluster knows of its replacement.
     #[must_use]
-    pub fn with_replacements(mut self, replacements: &[control::Replacement]) -> Self {
+    pub(crate) fn with_replacements(mut self, replacements: &[control::Replacement]) -> Self {
         let replacement = replacements
             .iter()
             .find(|replacement| replacement.old_disk_id == self.disk_id);
@@ -163,9 +163,9 @@ impl DiskView {
 
 /// The disks of a cluster.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct DiskListView {
+pub(crate) struct DiskListView {
     /// By node, then path.
-    pub disks: Vec<DiskView>,
+    pub(crate) disks: Vec<DiskView>,
 }
 
 impl View for DiskListView {
@@ -194,28 +194,28 @@ impl View for DiskListView {
 
 /// What is on a local disk.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct LocalDiskView {
+pub(crate) struct LocalDiskView {
     /// The device or file.
-    pub path: String,
+    pub(crate) path: String,
     /// `cairn`, `empty`, or what else was recognised.
-    pub content: String,
+    pub(crate) content: String,
     /// Its size, if it could be told.
-    pub size_bytes: Option<u64>,
+    pub(crate) size_bytes: Option<u64>,
     /// The disk's id, if it is Cairn's.
-    pub disk_id: Option<String>,
+    pub(crate) disk_id: Option<String>,
     /// The cluster it belongs to, if it is Cairn's and claimed.
-    pub cluster_id: Option<String>,
+    pub(crate) cluster_id: Option<String>,
     /// The node it belongs to, if it is Cairn's and claimed.
-    pub node_id: Option<String>,
+    pub(crate) node_id: Option<String>,
     /// Why it could not be read, if so.
-    pub problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }
 
 /// Local disks, in the order asked.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct LocalDiskListView {
+pub(crate) struct LocalDiskListView {
     /// The disks.
-    pub disks: Vec<LocalDiskView>,
+    pub(crate) disks: Vec<LocalDiskView>,
 }
 
 impl View for LocalDiskListView {
@@ -235,26 +235,26 @@ impl View for LocalDiskListView {
 
 /// A disk that `disk format` has prepared.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct FormattedView {
+pub(crate) struct FormattedView {
     /// The device or file.
-    pub path: String,
+    pub(crate) path: String,
     /// Each has a thread.
-    pub regions: u8,
+    pub(crate) regions: u8,
     /// The new disk's id.
-    pub disk_id: String,
+    pub(crate) disk_id: String,
     /// Its size.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
 }
 
 /// A block that `disk clear` has overwritten.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ClearedView {
+pub(crate) struct ClearedView {
     /// The device or file.
-    pub path: String,
+    pub(crate) path: String,
     /// The disk's id.
-    pub disk_id: String,
+    pub(crate) disk_id: String,
     /// Where the block begins, in bytes.
-    pub at: u64,
+    pub(crate) at: u64,
 }
 
 impl View for ClearedView {

@@ -6,15 +6,15 @@ use serde::Serialize;
 
 /// What is known of a disk's health.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct DiskHealthView {
+pub(crate) struct DiskHealthView {
     /// Whether it gets no new replicas, and is evacuated.
-    pub failing: bool,
+    pub(crate) failing: bool,
     /// Why: `unlinked`, `unstartable`, `bad-blocks`, `spare-low`, `unreliable`, `read-only`, `power-loss-protection`.
-    pub symptoms: Vec<String>,
+    pub(crate) symptoms: Vec<String>,
     /// Blocks that were found corrupt or unreadable in the last week.
-    pub bad_blocks: u64,
+    pub(crate) bad_blocks: u64,
     /// The drive's own health log, if it is an NVMe drive.
-    pub nvme: Option<NvmeView>,
+    pub(crate) nvme: Option<NvmeView>,
     /// The symptoms, for people.
     #[serde(skip)]
     reasons: String,
@@ -22,15 +22,15 @@ pub struct DiskHealthView {
 
 /// The health log of an NVMe drive.
 #[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NvmeView {
+pub(crate) struct NvmeView {
     /// The bits of its critical warning.
-    pub critical_warning: u32,
+    pub(crate) critical_warning: u32,
     /// The spare capacity that is left.
-    pub spare_percent: u32,
+    pub(crate) spare_percent: u32,
     /// The rated endurance that is used; it may exceed 100.
-    pub wear_percent: u32,
+    pub(crate) wear_percent: u32,
     /// Unrecovered media errors in its whole life.
-    pub media_errors: u64,
+    pub(crate) media_errors: u64,
 }
 
 impl DiskHealthView {

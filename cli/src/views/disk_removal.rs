@@ -7,24 +7,24 @@ use super::{View, count, non_empty};
 
 /// A disk that is taken out of the cluster.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct DiskRemovalView {
+pub(crate) struct DiskRemovalView {
     /// The disk.
-    pub disk_id: String,
+    pub(crate) disk_id: String,
     /// The removal was cancelled.
-    pub cancelled: bool,
+    pub(crate) cancelled: bool,
     /// It is empty, and never used again.
-    pub done: bool,
+    pub(crate) done: bool,
     /// No engine that answers has it open.
-    pub closed: bool,
+    pub(crate) closed: bool,
     /// Replicas that it still holds.
-    pub replicas: u32,
+    pub(crate) replicas: u32,
     /// Why one of them cannot move now.
-    pub waiting: Option<String>,
+    pub(crate) waiting: Option<String>,
 }
 
 impl DiskRemovalView {
     /// From the API's answer.
-    pub fn new(
+    pub(crate) fn new(
         asked: &control::RemoveDiskRequest,
         control::DiskRemoval {
             done,
@@ -44,7 +44,7 @@ impl DiskRemovalView {
     }
 
     /// What happens now, in one line.
-    pub fn progress(&self) -> String {
+    pub(crate) fn progress(&self) -> String {
         self.waiting
             .clone()
             .unwrap_or_else(|| format!("{} left", count(self.replicas as usize, "replica")))

@@ -7,14 +7,14 @@ use super::{ReplacementView, View};
 
 /// A volume that is gone, or going.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct DeletedView {
+pub(crate) struct DeletedView {
     /// The volume.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether every replica is dropped already.
-    pub complete: bool,
+    pub(crate) complete: bool,
     /// Until when it is in the bin, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub in_bin_until: Option<String>,
+    pub(crate) in_bin_until: Option<String>,
 }
 
 impl View for DeletedView {
@@ -35,17 +35,17 @@ impl View for DeletedView {
 
 /// A node that is gone for good.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct RemovedView {
+pub(crate) struct RemovedView {
     /// As it was asked for.
-    pub node: String,
+    pub(crate) node: String,
     /// The disks that it had.
-    pub disks: Vec<ReplacementView>,
+    pub(crate) disks: Vec<ReplacementView>,
     /// The volumes that have no quorum without it.
-    pub lost_volumes: Vec<super::FindingView>,
+    pub(crate) lost_volumes: Vec<super::FindingView>,
     /// How many of its replicas other nodes can take, if the engine says.
-    pub rebuilt: Option<u32>,
+    pub(crate) rebuilt: Option<u32>,
     /// Why the others are not rebuilt yet.
-    pub waiting: Vec<super::FindingView>,
+    pub(crate) waiting: Vec<super::FindingView>,
 }
 
 impl View for RemovedView {
@@ -73,11 +73,11 @@ impl View for RemovedView {
 
 /// A volume whose attachment has ended.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct DetachedView {
+pub(crate) struct DetachedView {
     /// The volume.
-    pub name: String,
+    pub(crate) name: String,
     /// The epoch that rules now: writes under older ones are refused.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
 }
 
 impl View for DetachedView {
@@ -94,11 +94,11 @@ impl View for DetachedView {
 
 /// A node's mount of a shared filesystem was fenced.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct FencedMountView {
+pub(crate) struct FencedMountView {
     /// The volume.
-    pub name: String,
+    pub(crate) name: String,
     /// The node.
-    pub node: String,
+    pub(crate) node: String,
 }
 
 impl View for FencedMountView {
@@ -112,15 +112,15 @@ impl View for FencedMountView {
 
 /// A volume was given to a client.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct AttachedView {
+pub(crate) struct AttachedView {
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// Who has it.
-    pub client: String,
+    pub(crate) client: String,
     /// In which of its generations.
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// The NBD export for its connections, at any engine.
-    pub export: String,
+    pub(crate) export: String,
 }
 
 impl View for AttachedView {
@@ -140,32 +140,32 @@ impl View for AttachedView {
 
 /// A development cluster that runs.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct DevView {
+pub(crate) struct DevView {
     /// Its directory.
-    pub dir: String,
+    pub(crate) dir: String,
     /// Its engines.
-    pub engines: Vec<DevEngineView>,
+    pub(crate) engines: Vec<DevEngineView>,
     /// The volume that was asked for, if any.
-    pub volume: Option<String>,
+    pub(crate) volume: Option<String>,
 }
 
 /// An engine of a development cluster.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct DevEngineView {
+pub(crate) struct DevEngineView {
     /// Its node's name.
-    pub name: String,
+    pub(crate) name: String,
     /// Its process.
-    pub pid: u32,
+    pub(crate) pid: u32,
     /// Where its control API listens.
-    pub control_address: String,
+    pub(crate) control_address: String,
     /// Where its metrics are served.
-    pub metrics_address: String,
+    pub(crate) metrics_address: String,
     /// Where NBD is served.
-    pub nbd_address: String,
+    pub(crate) nbd_address: String,
     /// Where NBD is served for local programs, if the path was short enough for a socket.
-    pub nbd_socket: Option<String>,
+    pub(crate) nbd_socket: Option<String>,
     /// Its log.
-    pub log: String,
+    pub(crate) log: String,
 }
 
 impl View for DevView {

@@ -11,14 +11,14 @@ const SHOWN_MAX: usize = 20;
 
 /// A sentence about a volume.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct FindingView {
+pub(crate) struct FindingView {
     /// The volume; absent for the meta group.
-    pub volume: Option<String>,
+    pub(crate) volume: Option<String>,
     /// Its claim, where that was looked up.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub claim: Option<String>,
+    pub(crate) claim: Option<String>,
     /// The sentence.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 impl FindingView {
@@ -56,18 +56,18 @@ impl FindingView {
 
 /// Why a volume is as it is.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct ExplanationView {
+pub(crate) struct ExplanationView {
     /// Its name.
-    pub volume: String,
+    pub(crate) volume: String,
     /// For each replica: where it is, how it is, and the best other place.
-    pub replicas: Vec<String>,
+    pub(crate) replicas: Vec<String>,
     /// What the cluster does about it, or why it cannot.
-    pub plan: String,
+    pub(crate) plan: String,
     /// What writes wait for.
-    pub writes: String,
+    pub(crate) writes: String,
     /// What keeps it awake despite its sleep policy.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub sleep: Option<String>,
+    pub(crate) sleep: Option<String>,
 }
 
 impl View for ExplanationView {
@@ -85,26 +85,26 @@ impl View for ExplanationView {
 
 /// What would be without some nodes.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct WhatIfView {
+pub(crate) struct WhatIfView {
     /// Those nodes.
-    pub without: Vec<String>,
+    pub(crate) without: Vec<String>,
     /// What would have no majority.
-    pub stopped: Vec<FindingView>,
+    pub(crate) stopped: Vec<FindingView>,
     /// What would serve with fewer replicas.
-    pub degraded: Vec<FindingView>,
+    pub(crate) degraded: Vec<FindingView>,
     /// Of that, what would find no place for new ones.
-    pub unrestorable: Vec<FindingView>,
+    pub(crate) unrestorable: Vec<FindingView>,
     /// What a drain would move off the node first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub moved: Vec<FindingView>,
+    pub(crate) moved: Vec<FindingView>,
     /// What a drain would have to move, and could not.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub blocked: Vec<FindingView>,
+    pub(crate) blocked: Vec<FindingView>,
 }
 
 impl WhatIfView {
     /// From the API's answer.
-    pub fn new(reply: control::WhatIfReply) -> Self {
+    pub(crate) fn new(reply: control::WhatIfReply) -> Self {
         Self {
             without: reply.nodes,
             stopped: FindingView::all(reply.stopped),

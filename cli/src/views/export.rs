@@ -16,38 +16,38 @@ const ENCRYPTED: &str = "nbds://";
 
 /// One engine's door to a volume.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ExportView {
+pub(crate) struct ExportView {
     /// The engine's node.
-    pub node: String,
+    pub(crate) node: String,
     /// Whether it answered.
-    pub reachable: bool,
+    pub(crate) reachable: bool,
     /// Whether its replica leads: the shortest way.
-    pub leader: bool,
+    pub(crate) leader: bool,
     /// Whether it holds a replica.
-    pub replica: bool,
+    pub(crate) replica: bool,
     /// NBD over TCP, if it serves that.
-    pub uri: Option<String>,
+    pub(crate) uri: Option<String>,
     /// NBD over a unix socket, if it serves that; for programs on the same machine.
-    pub socket_uri: Option<String>,
+    pub(crate) socket_uri: Option<String>,
 }
 
 /// Every engine's door to a volume, the best one first.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ExportListView {
+pub(crate) struct ExportListView {
     /// The volume: the NBD export's name.
-    pub volume: String,
+    pub(crate) volume: String,
     /// Its capacity.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// The logical sector size that its content is made for.
     #[serde(skip)]
-    pub sector_bytes: u32,
+    pub(crate) sector_bytes: u32,
     /// The doors: reachable ones first, the leader's before others.
-    pub exports: Vec<ExportView>,
+    pub(crate) exports: Vec<ExportView>,
 }
 
 impl ExportListView {
     /// From the API's answers.
-    pub fn new(volume: &control::Volume, nodes: &[NodeView]) -> Self {
+    pub(crate) fn new(volume: &control::Volume, nodes: &[NodeView]) -> Self {
         let mut exports: Vec<ExportView> = nodes
             .iter()
             .map(|node| ExportView {

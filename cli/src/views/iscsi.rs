@@ -9,21 +9,21 @@ use super::{View, non_empty};
 
 /// See the module.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct IscsiView {
+pub(crate) struct IscsiView {
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// The target's iSCSI name; absent once the export has ended.
-    pub target: Option<String>,
+    pub(crate) target: Option<String>,
     /// Where initiators connect.
-    pub portals: Vec<String>,
+    pub(crate) portals: Vec<String>,
     /// Who may log in; empty for all.
-    pub initiators: Vec<String>,
+    pub(crate) initiators: Vec<String>,
     /// The CHAP user of initiators.
-    pub chap_user: Option<String>,
+    pub(crate) chap_user: Option<String>,
     /// The CHAP user of the target.
-    pub mutual_chap_user: Option<String>,
+    pub(crate) mutual_chap_user: Option<String>,
     /// Whether every portal accepts sessions, instead of redirecting to one.
-    pub multipath: bool,
+    pub(crate) multipath: bool,
 }
 
 impl IscsiView {
@@ -71,13 +71,13 @@ impl View for IscsiView {
 
 /// A portal of a multipath export.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct PortalView {
+pub(crate) struct PortalView {
     /// Its node.
-    pub node: String,
+    pub(crate) node: String,
     /// Where initiators connect.
-    pub address: String,
+    pub(crate) address: String,
     /// `listening`, `unreachable` or `dead`; absent if its engine was not asked.
-    pub state: Option<&'static str>,
+    pub(crate) state: Option<&'static str>,
 }
 
 impl PortalView {
@@ -102,11 +102,11 @@ impl PortalView {
 
 /// An initiator that is logged in.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct SessionView {
+pub(crate) struct SessionView {
     /// Its iSCSI name.
-    pub initiator: String,
+    pub(crate) initiator: String,
     /// The node of its portal; absent without multipath.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
 }
 
 impl SessionView {

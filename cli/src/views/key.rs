@@ -9,22 +9,22 @@ use super::{View, non_empty, or_nothing};
 
 /// How a volume is encrypted.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct EncryptionView {
+pub(crate) struct EncryptionView {
     /// `aes-256-xts`.
-    pub cipher: String,
+    pub(crate) cipher: String,
     /// `file` or `vault`: what wrapped its data key.
-    pub service: String,
+    pub(crate) service: String,
     /// The master key.
-    pub key_name: String,
+    pub(crate) key_name: String,
     /// And its version.
-    pub key_version: u32,
+    pub(crate) key_version: u32,
     /// Its key is gone: the volume is being deleted, or a salvage has lost the key.
-    pub erased: bool,
+    pub(crate) erased: bool,
 }
 
 impl EncryptionView {
     /// From the API's answer.
-    pub fn new(encryption: &control::VolumeEncryption) -> Self {
+    pub(crate) fn new(encryption: &control::VolumeEncryption) -> Self {
         Self {
             cipher: encryption.cipher.clone(),
             service: encryption.service.clone(),
@@ -46,18 +46,18 @@ impl EncryptionView {
 
 /// A volume whose key was to be rewrapped.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct RewrappedView {
+pub(crate) struct RewrappedView {
     /// The volume.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether its key was wrapped anew; if not, it was under the current version already.
-    pub changed: bool,
+    pub(crate) changed: bool,
     /// How it is encrypted now.
-    pub encryption: Option<EncryptionView>,
+    pub(crate) encryption: Option<EncryptionView>,
 }
 
 impl RewrappedView {
     /// From the API's answer.
-    pub fn new(name: &str, reply: &control::RewrapVolumeReply) -> Self {
+    pub(crate) fn new(name: &str, reply: &control::RewrapVolumeReply) -> Self {
         Self {
             name: name.to_owned(),
             changed: reply.changed,
@@ -68,9 +68,9 @@ impl RewrappedView {
 
 /// What a rewrapping did.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct RewrappedListView {
+pub(crate) struct RewrappedListView {
     /// In the order in which they were done.
-    pub volumes: Vec<RewrappedView>,
+    pub(crate) volumes: Vec<RewrappedView>,
 }
 
 impl View for RewrappedListView {
@@ -90,48 +90,48 @@ impl View for RewrappedListView {
 
 /// The key services of an engine, and what volumes depend on.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct KeyStatusView {
+pub(crate) struct KeyStatusView {
     /// Who says this.
-    pub engine: String,
+    pub(crate) engine: String,
     /// The master key of volumes that name none; nothing if the engine has no key service.
-    pub default_key: Option<String>,
+    pub(crate) default_key: Option<String>,
     /// The one that wraps first.
-    pub services: Vec<KeyServiceView>,
+    pub(crate) services: Vec<KeyServiceView>,
     /// Versions of master keys.
-    pub keys: Vec<MasterKeyView>,
+    pub(crate) keys: Vec<MasterKeyView>,
 }
 
 /// A key service.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct KeyServiceView {
+pub(crate) struct KeyServiceView {
     /// `file` or `vault`.
-    pub kind: String,
+    pub(crate) kind: String,
     /// Where it is.
-    pub description: String,
+    pub(crate) description: String,
     /// It wraps; others only unwrap.
-    pub wraps: bool,
+    pub(crate) wraps: bool,
 }
 
 /// A version of a master key that is current, or that volumes are wrapped under.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct MasterKeyView {
+pub(crate) struct MasterKeyView {
     /// `file` or `vault`; empty for the keys that a salvage has lost.
-    pub service: String,
+    pub(crate) service: String,
     /// Its name.
-    pub key_name: String,
+    pub(crate) key_name: String,
     /// Its version; nothing if the service does not tell.
-    pub version: Option<u32>,
+    pub(crate) version: Option<u32>,
     /// Volumes that cannot be opened without it.
-    pub volumes: u32,
+    pub(crate) volumes: u32,
     /// What is wrapped now is wrapped under it.
-    pub current: bool,
+    pub(crate) current: bool,
     /// Why the engine cannot use the key now, if so.
-    pub problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }
 
 impl KeyStatusView {
     /// From the API's answer.
-    pub fn new(status: &control::KeyStatus) -> Self {
+    pub(crate) fn new(status: &control::KeyStatus) -> Self {
         Self {
             engine: status.engine.clone(),
             default_key: non_empty(&status.default_key),

@@ -14,28 +14,28 @@ const UNREAD: &str = "Only a scrub finds corrupt blocks that nothing has read ye
 
 /// Blocks that are corrupt, and that no replica could supply.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct LostView {
+pub(crate) struct LostView {
     /// In the volume and its snapshots together.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Of those, in the volume's present content.
-    pub volume_bytes: u64,
+    pub(crate) volume_bytes: u64,
     /// More are lost than the disk can list.
-    pub truncated: bool,
+    pub(crate) truncated: bool,
     /// By offset. A list of volumes has only the first ones.
-    pub ranges: Vec<LostRangeView>,
+    pub(crate) ranges: Vec<LostRangeView>,
 }
 
 /// Consecutive lost blocks.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct LostRangeView {
+pub(crate) struct LostRangeView {
     /// From the start of the volume.
-    pub offset_bytes: u64,
+    pub(crate) offset_bytes: u64,
     /// A multiple of 4096.
-    pub length_bytes: u64,
+    pub(crate) length_bytes: u64,
     /// Whether the volume's present content has them.
-    pub in_volume: bool,
+    pub(crate) in_volume: bool,
     /// The snapshots that have them, oldest first.
-    pub snapshots: Vec<String>,
+    pub(crate) snapshots: Vec<String>,
 }
 
 impl LostView {
@@ -111,15 +111,15 @@ impl LostRangeView {
 
 /// The result of `cairn volume repair`.
 #[derive(Serialize, Debug)]
-pub struct RepairView {
+pub(crate) struct RepairView {
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// `TARGET/VOLUME@NAME`.
-    pub backup: String,
+    pub(crate) backup: String,
     /// What the backup had intact, and the volume's leader has taken.
-    pub repaired_bytes: u64,
+    pub(crate) repaired_bytes: u64,
     /// What is still lost.
-    pub lost: Option<LostView>,
+    pub(crate) lost: Option<LostView>,
 }
 
 impl View for RepairView {

@@ -8,7 +8,7 @@ use super::{View, non_empty, or_nothing};
 /// What has become of a claim.
 #[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[serde(rename_all = "lowercase")]
-pub enum MigrationState {
+pub(crate) enum MigrationState {
     /// It would be moved.
     #[default]
     Planned,
@@ -20,24 +20,24 @@ pub enum MigrationState {
 
 /// One claim.
 #[derive(Serialize, Debug, Default)]
-pub struct MigrationView {
+pub(crate) struct MigrationView {
     /// Its name.
-    pub claim: String,
+    pub(crate) claim: String,
     /// What has become of it.
-    pub state: MigrationState,
+    pub(crate) state: MigrationState,
     /// The PersistentVolume that it had, and that is kept.
-    pub old_volume: Option<String>,
+    pub(crate) old_volume: Option<String>,
     /// Those that were evicted, or would be.
-    pub pods: Vec<String>,
+    pub(crate) pods: Vec<String>,
     /// For how long no pod could be created with it.
-    pub downtime_seconds: Option<u64>,
+    pub(crate) downtime_seconds: Option<u64>,
 }
 
 /// All claims.
 #[derive(Serialize, Debug)]
-pub struct MigrationListView {
+pub(crate) struct MigrationListView {
     /// In the order given.
-    pub claims: Vec<MigrationView>,
+    pub(crate) claims: Vec<MigrationView>,
 }
 
 impl View for MigrationListView {

@@ -1,5 +1,13 @@
 //! What commands print. Each view is a struct whose serde field names are the JSON that programs read (they never change
 //! meaning; new ones may appear), and which knows its table for people.
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(
+        dead_code,
+        unused_imports,
+        reason = "only Linux has `cairn dev` and the commands for local disks"
+    )
+)]
 
 mod access;
 mod backup;
@@ -39,47 +47,46 @@ mod verification;
 mod volume;
 mod watch;
 
-pub use access::{AuthorityView, ContextListView, ContextView, IssuedView, LoginView, TokenView};
-pub use backup::{
+pub(crate) use access::{AuthorityView, ContextListView, ContextView, IssuedView, LoginView, TokenView};
+pub(crate) use backup::{
     BackupListView, BackupView, BackupsMadeView, LackingView, ListedBackupView, ObjectListView, RestoredView,
 };
-pub use backup_target::{CollectedView, TargetAddedView, TargetListView, TargetView};
+pub(crate) use backup_target::{CollectedView, TargetAddedView, TargetListView, TargetView};
 pub(crate) use bin::time_left;
-pub use bin::{BinEntryView, BinView};
-pub use branch::BranchView;
-pub use cairn_client::diagnosis::Problem as ProblemView;
-pub use cairn_client::disks::DiskStatus;
+pub(crate) use bin::{BinEntryView, BinView};
+pub(crate) use branch::BranchView;
+pub(crate) use cairn_client::diagnosis::Problem as ProblemView;
+pub(crate) use cairn_client::disks::DiskStatus;
 pub(crate) use cairn_client::disks::is_gateway;
-pub use change::{ChangeListView, ChangeView};
-pub use cluster::{AddedView, ClusterView, InitView, NodeView};
-pub use copy::{CopyListView, ReleasedView};
-pub use device::{AddedDiskView, DeviceListView, DeviceView, PoolListView, PoolView};
-pub use diff::{ChangedExtentView, SnapshotDiffView};
-pub use disk::{ClearedView, DiskListView, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView};
-pub use disk_health::{DiskHealthView, NvmeView};
-pub use disk_removal::DiskRemovalView;
-pub use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, FencedMountView, RemovedView};
-pub use explanation::{ExplanationView, FindingView, WhatIfView};
-pub use export::{ExportListView, ExportView};
-pub use iscsi::IscsiView;
-pub use key::{EncryptionView, KeyServiceView, KeyStatusView, MasterKeyView, RewrappedListView, RewrappedView};
-pub use lost::{LostRangeView, LostView, RepairView};
-pub use migration::{MigrationListView, MigrationState, MigrationView};
-pub use node::{DrainView, HealthView, NodeHealthView, ReturnedView};
-pub use orphan::{OrphanListView, OrphanView};
-pub use preflight::{Check, PreflightView, Verdict};
-pub use problem::{AlertsView, ClusterStatusView, RunbookListView, StatusView};
-pub use rebuilds::{RebuildView, RebuildsView};
-pub use replacement::{CancelledReplacementView, ReplacementItemView, ReplacementView};
+pub(crate) use change::ChangeListView;
+pub(crate) use cluster::{AddedView, ClusterView, InitView, NodeView};
+pub(crate) use copy::{CopyListView, ReleasedView};
+pub(crate) use device::{AddedDiskView, DeviceListView, DeviceView, PoolListView};
+pub(crate) use diff::SnapshotDiffView;
+pub(crate) use disk::{ClearedView, DiskListView, DiskView, FormattedView, LocalDiskListView, LocalDiskView};
+pub(crate) use disk_removal::DiskRemovalView;
+pub(crate) use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, FencedMountView, RemovedView};
+pub(crate) use explanation::{ExplanationView, FindingView, WhatIfView};
+pub(crate) use export::ExportListView;
+pub(crate) use iscsi::IscsiView;
+pub(crate) use key::{KeyStatusView, RewrappedListView, RewrappedView};
+pub(crate) use lost::{LostView, RepairView};
+pub(crate) use migration::{MigrationListView, MigrationState, MigrationView};
+pub(crate) use node::{DrainView, HealthView, ReturnedView};
+pub(crate) use orphan::OrphanListView;
+pub(crate) use preflight::{Check, PreflightView, Verdict};
+pub(crate) use problem::{AlertsView, ClusterStatusView, RunbookListView, StatusView};
+pub(crate) use rebuilds::{RebuildView, RebuildsView};
+pub(crate) use replacement::{CancelledReplacementView, ReplacementView};
 pub(crate) use replica_state::ReplicaState;
-pub use revert::{PointListView, PointView, RevertView, RevisionView, RollbackView};
-pub use salvage::SalvageView;
-pub use scrub::{ScrubListView, ScrubPassView, ScrubView};
-pub use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};
-pub use tenant::{TenantListView, TenantView, TermsView};
-pub use verification::{RangeView, VerificationView, VerifiedReplicaView};
-pub use volume::{ClaimNames, NodeNames, ReplicaView, VolumeListView, VolumeView};
-pub use watch::{DashboardView, ReportView};
+pub(crate) use revert::{PointListView, PointView, RevertView, RollbackView};
+pub(crate) use salvage::SalvageView;
+pub(crate) use scrub::{ScrubListView, ScrubView};
+pub(crate) use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};
+pub(crate) use tenant::{TenantListView, TermsView};
+pub(crate) use verification::VerificationView;
+pub(crate) use volume::{ClaimNames, NodeNames, ReplicaView, VolumeListView, VolumeView};
+pub(crate) use watch::{DashboardView, ReportView};
 
 pub(crate) use cairn_api::units::counted as count;
 use cairn_client::words::printable;
@@ -87,7 +94,7 @@ pub(crate) use cairn_client::words::{claim_of, span};
 use serde::Serialize;
 
 /// A result that can be printed.
-pub trait View: Serialize {
+pub(crate) trait View: Serialize {
     /// For people.
     fn table(&self) -> String;
 }

@@ -9,54 +9,54 @@ use super::{FindingView, View, non_empty, or_nothing, span};
 
 /// All nodes, and what the cluster does by itself.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct HealthView {
+pub(crate) struct HealthView {
     /// By name.
-    pub nodes: Vec<NodeHealthView>,
+    pub(crate) nodes: Vec<NodeHealthView>,
     /// Why nothing is replaced although nodes are silent.
-    pub outage: Option<String>,
+    pub(crate) outage: Option<String>,
     /// What cannot be helped now.
-    pub waiting: Vec<FindingView>,
+    pub(crate) waiting: Vec<FindingView>,
     /// Replicas that are coming or going.
-    pub moves: u32,
+    pub(crate) moves: u32,
     /// Moves that the present meta leader has begun for the balance.
-    pub balance_moves: u64,
+    pub(crate) balance_moves: u64,
     /// Nothing moves, and the balance has found nothing to move.
-    pub at_rest: bool,
+    pub(crate) at_rest: bool,
     /// In how long the balance goes on with volumes that have moved too recently.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub balance_resumes_in_s: Option<u64>,
+    pub(crate) balance_resumes_in_s: Option<u64>,
     /// The names of nodes that were declared lost and hold nothing any more, until somebody removes them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub lost: Vec<String>,
+    pub(crate) lost: Vec<String>,
     /// Why no meta leader has answered: then this is what one engine knows.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub no_leader: Option<String>,
+    pub(crate) no_leader: Option<String>,
 }
 
 /// A node.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct NodeHealthView {
+pub(crate) struct NodeHealthView {
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// Its id.
-    pub node_id: String,
+    pub(crate) node_id: String,
     /// Its zone.
-    pub zone: Option<String>,
+    pub(crate) zone: Option<String>,
     /// Its rack.
-    pub rack: Option<String>,
+    pub(crate) rack: Option<String>,
     /// `serving`, `silent`, `lost`, `draining`, `drained`, `retiring` or `retired`.
-    pub state: &'static str,
+    pub(crate) state: &'static str,
     /// For how long most of its watchers have missed it.
-    pub silent_ms: u64,
+    pub(crate) silent_ms: u64,
     /// Replicas that it holds or is about to, that of the meta group included.
-    pub replicas: u32,
+    pub(crate) replicas: u32,
     /// Who drains it.
-    pub holders: Vec<String>,
+    pub(crate) holders: Vec<String>,
 }
 
 impl HealthView {
     /// From the API's answer.
-    pub fn new(health: control::Health) -> Self {
+    pub(crate) fn new(health: control::Health) -> Self {
         let mut nodes: Vec<NodeHealthView> = health.nodes.into_iter().map(NodeHealthView::new).collect();
         let lost = health
             .former_nodes
@@ -143,22 +143,22 @@ impl View for HealthView {
 
 /// How far a drain is.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct DrainView {
+pub(crate) struct DrainView {
     /// The node.
-    pub node: String,
+    pub(crate) node: String,
     /// It may stop now.
-    pub granted: bool,
+    pub(crate) granted: bool,
     /// Why not.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// Replicas that it still holds.
-    pub replicas: u32,
+    pub(crate) replicas: u32,
     /// For how long it may be away; absent if it retires.
-    pub valid_s: Option<u32>,
+    pub(crate) valid_s: Option<u32>,
 }
 
 impl DrainView {
     /// From the API's answer.
-    pub fn new(asked: &control::DrainNodeRequest, drain: &control::Drain) -> Self {
+    pub(crate) fn new(asked: &control::DrainNodeRequest, drain: &control::Drain) -> Self {
         Self {
             node: asked.node.clone(),
             granted: drain.granted,
@@ -185,11 +185,11 @@ impl View for DrainView {
 
 /// A node whose drain has ended.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct ReturnedView {
+pub(crate) struct ReturnedView {
     /// The node.
-    pub node: String,
+    pub(crate) node: String,
     /// Who else drains it still.
-    pub holders: Vec<String>,
+    pub(crate) holders: Vec<String>,
 }
 
 impl View for ReturnedView {

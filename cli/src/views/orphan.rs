@@ -9,24 +9,24 @@ use super::{View, VolumeView, or_nothing, size, span};
 
 /// All of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct OrphanListView {
+pub(crate) struct OrphanListView {
     /// The oldest first.
-    pub volumes: Vec<OrphanView>,
+    pub(crate) volumes: Vec<OrphanView>,
 }
 
 /// One of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct OrphanView {
+pub(crate) struct OrphanView {
     /// As in every list of volumes.
     #[serde(flatten)]
-    pub volume: VolumeView,
+    pub(crate) volume: VolumeView,
     /// For how long nobody has wanted it.
-    pub orphaned_s: u64,
+    pub(crate) orphaned_s: u64,
 }
 
 impl OrphanListView {
     /// The orphans among these volumes.
-    pub fn new(volumes: Vec<VolumeView>, now_unix_s: u64) -> Self {
+    pub(crate) fn new(volumes: Vec<VolumeView>, now_unix_s: u64) -> Self {
         let orphan = |volume: VolumeView| {
             let orphaned_s: u64 = now_unix_s.saturating_sub(u64::decode(ORPHANED.text(&volume.labels)?)?);
             Some(OrphanView { volume, orphaned_s })

@@ -10,7 +10,7 @@ use super::table::Table;
 /// How a check has ended.
 #[derive(Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// Nothing is in the way.
     Ok,
     /// Cairn runs, but not as well as it could.
@@ -21,17 +21,17 @@ pub enum Verdict {
 
 /// One check of one node.
 #[derive(Serialize, Deserialize, Debug, Clone)]
-pub struct Check {
+pub(crate) struct Check {
     /// The node; absent for this machine, and for a cluster as a whole.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// What was checked.
-    pub check: String,
+    pub(crate) check: String,
     /// How it has ended.
-    pub result: Verdict,
+    pub(crate) result: Verdict,
     /// What was found.
-    pub found: String,
+    pub(crate) found: String,
     /// What to do, unless all is well.
-    pub remedy: Option<String>,
+    pub(crate) remedy: Option<String>,
 }
 
 impl Check {
@@ -76,9 +76,9 @@ impl Check {
 
 /// All checks.
 #[derive(Serialize, Deserialize, Debug)]
-pub struct PreflightView {
+pub(crate) struct PreflightView {
     /// By node.
-    pub checks: Vec<Check>,
+    pub(crate) checks: Vec<Check>,
 }
 
 impl View for PreflightView {

@@ -21,14 +21,14 @@ fn lines(problems: &[ProblemView]) -> String {
 
 /// A cluster, with what is wrong with it.
 #[derive(Serialize, Debug)]
-pub struct ClusterStatusView {
+pub(crate) struct ClusterStatusView {
     /// The cluster.
     #[serde(flatten)]
-    pub cluster: ClusterView,
+    pub(crate) cluster: ClusterView,
     /// Their limit, and those that run.
-    pub rebuilds: RebuildsView,
+    pub(crate) rebuilds: RebuildsView,
     /// The most urgent first.
-    pub problems: Vec<ProblemView>,
+    pub(crate) problems: Vec<ProblemView>,
 }
 
 impl View for ClusterStatusView {
@@ -43,17 +43,17 @@ impl View for ClusterStatusView {
 
 /// Whether all is well.
 #[derive(Serialize, Debug)]
-pub struct StatusView {
+pub(crate) struct StatusView {
     /// The cluster's name.
-    pub cluster_name: String,
+    pub(crate) cluster_name: String,
     /// How many nodes it has.
-    pub nodes: usize,
+    pub(crate) nodes: usize,
     /// And volumes.
-    pub volumes: usize,
+    pub(crate) volumes: usize,
     /// Their limit, and those that run.
-    pub rebuilds: RebuildsView,
+    pub(crate) rebuilds: RebuildsView,
     /// The most urgent first.
-    pub problems: Vec<ProblemView>,
+    pub(crate) problems: Vec<ProblemView>,
 }
 
 impl View for StatusView {
@@ -87,9 +87,9 @@ impl View for Runbook {
 
 /// The whole catalogue.
 #[derive(Serialize, Debug)]
-pub struct RunbookListView {
+pub(crate) struct RunbookListView {
     /// Those of engines first.
-    pub runbooks: &'static [Runbook],
+    pub(crate) runbooks: &'static [Runbook],
 }
 
 impl View for RunbookListView {
@@ -104,7 +104,7 @@ impl View for RunbookListView {
 
 /// A file of rules, as Prometheus reads it.
 #[derive(Serialize, Debug)]
-pub struct AlertsView {
+pub(crate) struct AlertsView {
     groups: [RuleGroup; 1],
 }
 
@@ -116,7 +116,7 @@ struct RuleGroup {
 
 impl AlertsView {
     /// The alerts of these runbooks.
-    pub fn new(runbooks: &[Runbook]) -> Self {
+    pub(crate) fn new(runbooks: &[Runbook]) -> Self {
         let rule = |one: &Runbook| {
             let alert = one.alert.as_ref().filter(|alert| !alert.expr.is_empty())?;
             Some(serde_json::json!({

@@ -14,21 +14,21 @@ const LISTED_MAX: usize = 10;
 
 /// A replica that is being rebuilt or moved, or that catches up.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct RebuildView {
+pub(crate) struct RebuildView {
     /// Its volume's name.
-    pub volume: String,
+    pub(crate) volume: String,
     /// NAMESPACE/NAME of the volume's PVC.
-    pub claim: Option<String>,
+    pub(crate) claim: Option<String>,
     /// The node that receives it.
-    pub node: String,
+    pub(crate) node: String,
     /// What it is sent.
-    pub bytes_per_s: u64,
+    pub(crate) bytes_per_s: u64,
     /// An estimate of what it lacks.
-    pub left_bytes: u64,
+    pub(crate) left_bytes: u64,
     /// The time left at that rate; absent while nothing is sent.
-    pub left_s: Option<u64>,
+    pub(crate) left_s: Option<u64>,
     /// Whether the volume's writes are delayed so that it can finish.
-    pub writes_slowed: bool,
+    pub(crate) writes_slowed: bool,
 }
 
 impl RebuildView {
@@ -48,18 +48,18 @@ impl RebuildView {
 
 /// See the module.
 #[derive(Serialize, Debug)]
-pub struct RebuildsView {
+pub(crate) struct RebuildsView {
     /// Whether an administrator has paused them.
-    pub paused: bool,
+    pub(crate) paused: bool,
     /// What each disk or region receives at most.
-    pub bytes_per_s_max: Option<u64>,
+    pub(crate) bytes_per_s_max: Option<u64>,
     /// Those that slow writers first, then the largest.
-    pub running: Vec<RebuildView>,
+    pub(crate) running: Vec<RebuildView>,
 }
 
 impl RebuildsView {
     /// `settings` is `None` if no engine has reported the cluster's health.
-    pub fn new(settings: Option<control::RebuildSettings>, cluster: &ClusterView) -> Self {
+    pub(crate) fn new(settings: Option<control::RebuildSettings>, cluster: &ClusterView) -> Self {
         let settings: control::RebuildSettings = settings.unwrap_or_default();
         let mut running: Vec<RebuildView> = cluster
             .volumes

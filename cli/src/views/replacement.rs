@@ -8,48 +8,48 @@ use super::table::Table;
 
 /// A disk that another one replaces.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ReplacementView {
+pub(crate) struct ReplacementView {
     /// The disk that is given up.
-    pub old_disk_id: String,
+    pub(crate) old_disk_id: String,
     /// The disk that takes its place; empty if several do.
-    pub new_disk_id: String,
+    pub(crate) new_disk_id: String,
     /// The node of the first, or its id if the node is gone with it.
-    pub old_node: String,
+    pub(crate) old_node: String,
     /// The node of the second; empty likewise.
-    pub new_node: String,
+    pub(crate) new_node: String,
     /// Whether no member of a group is left on the old disk.
-    pub done: bool,
+    pub(crate) done: bool,
     /// Groups (volumes, and perhaps the meta group) that had a replica on it.
-    pub groups: u32,
+    pub(crate) groups: u32,
     /// Those that have none there any more.
-    pub groups_done: u32,
+    pub(crate) groups_done: u32,
     /// Those that still have.
-    pub items: Vec<ReplacementItemView>,
+    pub(crate) items: Vec<ReplacementItemView>,
     /// Why the old disk must be kept although the replacement is done, by volume.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub last_copies: Vec<String>,
+    pub(crate) last_copies: Vec<String>,
 }
 
 /// A group whose replica is being replaced.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ReplacementItemView {
+pub(crate) struct ReplacementItemView {
     /// The volume; none for the meta group.
-    pub volume: Option<String>,
+    pub(crate) volume: Option<String>,
     /// The replica that goes.
-    pub old_replica_id: u64,
+    pub(crate) old_replica_id: u64,
     /// The replica that comes.
-    pub new_replica_id: u64,
+    pub(crate) new_replica_id: u64,
     /// `make`, `join`, `catch-up` or `switch`.
-    pub step: String,
+    pub(crate) step: String,
     /// Log entries that the new replica has.
-    pub entries_held: u64,
+    pub(crate) entries_held: u64,
     /// Log entries that there are.
-    pub entries_last: u64,
+    pub(crate) entries_last: u64,
 }
 
 impl ReplacementView {
     /// From the API's answer.
-    pub fn new(replacement: &control::Replacement) -> Self {
+    pub(crate) fn new(replacement: &control::Replacement) -> Self {
         Self {
             old_disk_id: replacement.old_disk_id.clone(),
             new_disk_id: replacement.new_disk_id.clone(),
@@ -64,7 +64,7 @@ impl ReplacementView {
     }
 
     /// What happens now, in one line.
-    pub fn progress(&self) -> String {
+    pub(crate) fn progress(&self) -> String {
         // The one that is furthest on its way says most.
         let moving = self.items.iter().filter(|item| item.step == "catch-up");
         let item = moving
@@ -109,13 +109,13 @@ impl ReplacementItemView {
 
 /// A replacement that was cancelled.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct CancelledReplacementView {
+pub(crate) struct CancelledReplacementView {
     /// The disk that stays.
-    pub old_disk_id: String,
+    pub(crate) old_disk_id: String,
     /// Always true: it tells this answer from that of a replacement.
-    pub cancelled: bool,
+    pub(crate) cancelled: bool,
     /// Groups that had left the disk already, and stay where they are.
-    pub groups_done: u32,
+    pub(crate) groups_done: u32,
 }
 
 impl View for CancelledReplacementView {

@@ -10,30 +10,30 @@ use super::{View, printable};
 
 /// A recovery point.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct PointView {
+pub(crate) struct PointView {
     /// What `--to` takes.
-    pub name: String,
+    pub(crate) name: String,
     /// When it was taken.
-    pub time: String,
+    pub(crate) time: String,
     /// Whether it precedes the start of a pod.
-    pub before_pod: bool,
+    pub(crate) before_pod: bool,
     /// What was overwritten between it and the next one.
-    pub kept_bytes: u64,
+    pub(crate) kept_bytes: u64,
 }
 
 /// A volume's recovery points.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct PointListView {
+pub(crate) struct PointListView {
     /// Whether it gets new ones.
-    pub enabled: bool,
+    pub(crate) enabled: bool,
     /// The oldest first.
-    pub points: Vec<PointView>,
+    pub(crate) points: Vec<PointView>,
     /// The revision of the workload that uses it.
-    pub revision: Option<String>,
+    pub(crate) revision: Option<String>,
     /// The revision before that, if it is known.
-    pub previous_revision: Option<String>,
+    pub(crate) previous_revision: Option<String>,
     /// The point between the two.
-    pub rollout_point: Option<String>,
+    pub(crate) rollout_point: Option<String>,
 }
 
 impl View for PointListView {
@@ -65,19 +65,19 @@ impl View for PointListView {
 
 /// A revert that is planned or complete.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
-pub struct RevertView {
+pub(crate) struct RevertView {
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// The snapshot or recovery point.
-    pub to: String,
+    pub(crate) to: String,
     /// When that was taken.
-    pub time: String,
+    pub(crate) time: String,
     /// What is written back.
-    pub write_bytes: u64,
+    pub(crate) write_bytes: u64,
     /// What is discarded.
-    pub trim_bytes: u64,
+    pub(crate) trim_bytes: u64,
     /// The snapshot of the content before the revert, once that is complete.
-    pub undo_snapshot: Option<String>,
+    pub(crate) undo_snapshot: Option<String>,
 }
 
 impl RevertView {
@@ -111,30 +111,30 @@ impl View for RevertView {
 
 /// A workload's rollback that is planned or complete.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
-pub struct RollbackView {
+pub(crate) struct RollbackView {
     /// KIND/NAME.
-    pub workload: String,
+    pub(crate) workload: String,
     /// The revision that it goes back to; absent if only the data does.
-    pub revision: Option<String>,
+    pub(crate) revision: Option<String>,
     /// Its images before and after.
-    pub images: [Vec<String>; 2],
+    pub(crate) images: [Vec<String>; 2],
     /// Each PVC, with its revert unless it stays as it is.
-    pub claims: Vec<(String, Option<RevertView>)>,
+    pub(crate) claims: Vec<(String, Option<RevertView>)>,
     /// What `--to-revision` can choose, the newest first.
-    pub revisions: Vec<RevisionView>,
+    pub(crate) revisions: Vec<RevisionView>,
 }
 
 /// A revision whose data is known.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
-pub struct RevisionView {
+pub(crate) struct RevisionView {
     /// As in `kubectl rollout history`.
-    pub number: u64,
+    pub(crate) number: u64,
     /// What its pods are labelled with.
-    pub name: String,
+    pub(crate) name: String,
     /// Its images.
-    pub images: Vec<String>,
+    pub(crate) images: Vec<String>,
     /// When it was last left.
-    pub time: String,
+    pub(crate) time: String,
 }
 
 impl RollbackView {

@@ -7,13 +7,13 @@ use super::View;
 
 /// A volume or the meta group goes on from one node.
 #[derive(Serialize, Debug)]
-pub struct SalvageView {
+pub(crate) struct SalvageView {
     /// The volume; none for the meta group.
-    pub volume: Option<String>,
+    pub(crate) volume: Option<String>,
     /// That node.
-    pub node: String,
+    pub(crate) node: String,
     /// What may be lost.
-    pub consequences: Vec<String>,
+    pub(crate) consequences: Vec<String>,
 }
 
 impl SalvageView {

@@ -13,61 +13,61 @@ use super::{View, or_nothing};
 
 /// The scrubbing of a disk.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ScrubView {
+pub(crate) struct ScrubView {
     /// The disk.
-    pub disk_id: String,
+    pub(crate) disk_id: String,
     /// Its node's name.
-    pub node: String,
+    pub(crate) node: String,
     /// Where the node finds it.
-    pub path: String,
+    pub(crate) path: String,
     /// The pace now, or of the next pass; 0 if none begins by itself.
-    pub bytes_per_s: u64,
+    pub(crate) bytes_per_s: u64,
     /// About what the pass that goes on will have read.
-    pub expected_bytes: u64,
+    pub(crate) expected_bytes: u64,
     /// The pass that goes on.
-    pub running: Option<ScrubPassView>,
+    pub(crate) running: Option<ScrubPassView>,
     /// The last whole pass since the engine started.
-    pub last: Option<ScrubPassView>,
+    pub(crate) last: Option<ScrubPassView>,
     /// How long ago it ended.
-    pub last_ended_s_ago: Option<u64>,
+    pub(crate) last_ended_s_ago: Option<u64>,
     /// When the next pass begins by itself.
-    pub next_in_s: Option<u64>,
+    pub(crate) next_in_s: Option<u64>,
     /// The volumes whose replicas on this disk still have lost blocks after that pass.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub lost_volumes: Vec<String>,
+    pub(crate) lost_volumes: Vec<String>,
     /// The volumes on this disk whose replicas differ, each with the nodes that are set aside.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub differing_volumes: BTreeMap<String, Vec<String>>,
+    pub(crate) differing_volumes: BTreeMap<String, Vec<String>>,
     /// The volumes on this disk of which the last pass could not compare all replicas.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub uncompared_volumes: Vec<String>,
+    pub(crate) uncompared_volumes: Vec<String>,
 }
 
 /// A pass: what was read, and what was noticed on the disk meanwhile.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ScrubPassView {
+pub(crate) struct ScrubPassView {
     /// Bytes read.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Blocks that did not match their checksum or could not be read.
-    pub damaged: u64,
+    pub(crate) damaged: u64,
     /// Blocks that were fetched from another replica and written back.
-    pub repaired: u64,
+    pub(crate) repaired: u64,
     /// Blocks that no other replica could give.
-    pub unrepairable: u64,
+    pub(crate) unrepairable: u64,
     /// How long it took, or has taken.
-    pub took_ms: u64,
+    pub(crate) took_ms: u64,
 }
 
 /// Several of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ScrubListView {
+pub(crate) struct ScrubListView {
     /// One a disk.
-    pub disks: Vec<ScrubView>,
+    pub(crate) disks: Vec<ScrubView>,
 }
 
 impl ScrubView {
     /// From the API's answer.
-    pub fn new(scrub: &control::Scrub) -> Self {
+    pub(crate) fn new(scrub: &control::Scrub) -> Self {
         Self {
             disk_id: scrub.disk_id.clone(),
             node: scrub.node.clone(),
@@ -87,7 +87,7 @@ impl ScrubView {
     }
 
     /// What goes on, in a few words.
-    pub fn state(&self) -> String {
+    pub(crate) fn state(&self) -> String {
         match (&self.running, self.next_in_s) {
             (Some(pass), _) => {
                 let percent = (pass.bytes * 100).checked_div(self.expected_bytes).unwrap_or(100);

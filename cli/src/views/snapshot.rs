@@ -11,39 +11,39 @@ use super::{View, size};
 
 /// A snapshot of a volume.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct SnapshotView {
+pub(crate) struct SnapshotView {
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// Its claim, in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub claim: Option<String>,
+    pub(crate) claim: Option<String>,
     /// Its name, unique among the volume's.
-    pub name: String,
+    pub(crate) name: String,
     /// Its number, never used again.
-    pub snapshot_id: u64,
+    pub(crate) snapshot_id: u64,
     /// `creating`, `ready`, `deleting` or `unknown`.
-    pub state: String,
+    pub(crate) state: String,
     /// When it was asked for, in seconds since 1970; 0 if a salvage has found it on a disk.
-    pub created_unix_s: u64,
+    pub(crate) created_unix_s: u64,
     /// The volume's size then; 0 while it is not made.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// The entry of the volume's log that made it.
-    pub index: u64,
+    pub(crate) index: u64,
     /// What the volume has replaced since, and no newer snapshot shows, if the leader tells.
-    pub kept_bytes: Option<u64>,
+    pub(crate) kept_bytes: Option<u64>,
     /// Of that, what its deletion frees.
-    pub exclusive_bytes: Option<u64>,
+    pub(crate) exclusive_bytes: Option<u64>,
     /// The name of its export.
-    pub export: String,
+    pub(crate) export: String,
     /// Those that were made together, at one instant, have the same number here; none if it was made alone.
-    pub together_id: Option<u64>,
+    pub(crate) together_id: Option<u64>,
     /// Whether its filesystem was frozen while it was taken.
-    pub frozen: bool,
+    pub(crate) frozen: bool,
 }
 
 impl SnapshotView {
     /// From the API's answer.
-    pub fn new(snapshot: &control::Snapshot) -> Self {
+    pub(crate) fn new(snapshot: &control::Snapshot) -> Self {
         let state = match snapshot.state() {
             control::SnapshotState::Unspecified => "unknown",
             control::SnapshotState::Creating => "creating",
@@ -101,14 +101,14 @@ impl View for SnapshotView {
 
 /// Snapshots of one volume or of all.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct SnapshotListView {
+pub(crate) struct SnapshotListView {
     /// By volume, oldest first.
-    pub snapshots: Vec<SnapshotView>,
+    pub(crate) snapshots: Vec<SnapshotView>,
 }
 
 impl SnapshotListView {
     /// From the API's answer.
-    pub fn new(snapshots: &[control::Snapshot]) -> Self {
+    pub(crate) fn new(snapshots: &[control::Snapshot]) -> Self {
         let mut snapshots: Vec<SnapshotView> = snapshots.iter().map(SnapshotView::new).collect();
         snapshots.sort_by(|left, right| (&left.volume, left.snapshot_id).cmp(&(&right.volume, right.snapshot_id)));
         Self { snapshots }
@@ -135,16 +135,16 @@ impl View for SnapshotListView {
 
 /// A snapshot that is gone, or going.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct SnapshotDeletedView {
+pub(crate) struct SnapshotDeletedView {
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// The snapshot.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether it is gone already.
-    pub complete: bool,
+    pub(crate) complete: bool,
     /// Until when it is in the bin, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub in_bin_until: Option<String>,
+    pub(crate) in_bin_until: Option<String>,
 }
 
 impl View for SnapshotDeletedView {

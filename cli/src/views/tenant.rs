@@ -11,25 +11,25 @@ use super::{View, non_empty, or_nothing, span};
 
 /// A tenant. The maps are by resource.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub struct TenantView {
+pub(crate) struct TenantView {
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// What it uses.
-    pub used: BTreeMap<String, u64>,
+    pub(crate) used: BTreeMap<String, u64>,
     /// Its quota.
-    pub limits: BTreeMap<String, u64>,
+    pub(crate) limits: BTreeMap<String, u64>,
     /// The limits of volumes without their own.
-    pub defaults: BTreeMap<String, u64>,
+    pub(crate) defaults: BTreeMap<String, u64>,
     /// The only pools that it may use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub allowed_pools: Option<Vec<String>>,
+    pub(crate) allowed_pools: Option<Vec<String>>,
 }
 
 /// Tenants.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub struct TenantListView {
+pub(crate) struct TenantListView {
     /// By name.
-    pub tenants: Vec<TenantView>,
+    pub(crate) tenants: Vec<TenantView>,
 }
 
 impl TenantListView {
@@ -100,25 +100,25 @@ impl View for TenantListView {
 /// Whose a volume is, what it was promised, and where that has put it.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
-pub struct TermsView {
+pub(crate) struct TermsView {
     /// Its tenant.
-    pub tenant: Option<String>,
+    pub(crate) tenant: Option<String>,
     /// Where its replicas may be; anywhere if empty.
-    pub zones: Vec<String>,
+    pub(crate) zones: Vec<String>,
     /// Whether a replica moves to its user.
-    pub follows: bool,
+    pub(crate) follows: bool,
     /// Where it goes while it is idle.
-    pub cold_pool: Option<String>,
+    pub(crate) cold_pool: Option<String>,
     /// After how long.
-    pub cold_after_s: u64,
+    pub(crate) cold_after_s: u64,
     /// While it is cold: where it returns to.
-    pub warm_pool: Option<String>,
+    pub(crate) warm_pool: Option<String>,
     /// Where it sleeps while it is unused.
-    pub sleep_target: Option<String>,
+    pub(crate) sleep_target: Option<String>,
     /// After how long.
-    pub sleep_after_s: u64,
+    pub(crate) sleep_after_s: u64,
     /// Whether it sleeps now.
-    pub asleep: bool,
+    pub(crate) asleep: bool,
 }
 
 impl TermsView {

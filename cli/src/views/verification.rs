@@ -9,41 +9,41 @@ use super::{View, or_nothing};
 
 /// The result of `cairn volume verify`.
 #[derive(Serialize, Debug)]
-pub struct VerificationView {
+pub(crate) struct VerificationView {
     /// The volume.
-    pub volume: String,
+    pub(crate) volume: String,
     /// The log index at which its last part was compared.
-    pub index: u64,
+    pub(crate) index: u64,
     /// Its data replicas.
-    pub replicas: Vec<VerifiedReplicaView>,
+    pub(crate) replicas: Vec<VerifiedReplicaView>,
 }
 
 /// One of them.
 #[derive(Serialize, Debug)]
-pub struct VerifiedReplicaView {
+pub(crate) struct VerifiedReplicaView {
     /// Its node's name.
-    pub node: String,
+    pub(crate) node: String,
     /// Its disk.
-    pub disk_id: String,
+    pub(crate) disk_id: String,
     /// Equal for equal replicas; clients use version 1. Absent if it could not be compared.
-    pub version: Option<u32>,
+    pub(crate) version: Option<u32>,
     /// It differs, or has differed, and serves no client.
-    pub set_aside: bool,
+    pub(crate) set_aside: bool,
     /// It has applied other entries, or has another attachment, size, snapshots or members.
-    pub state_differs: bool,
+    pub(crate) state_differs: bool,
     /// The size of the ranges in which the volume or a snapshot differs.
-    pub different_bytes: u64,
+    pub(crate) different_bytes: u64,
     /// The first of those ranges.
-    pub ranges: Vec<RangeView>,
+    pub(crate) ranges: Vec<RangeView>,
 }
 
 /// A range of a volume.
 #[derive(Serialize, Debug)]
-pub struct RangeView {
+pub(crate) struct RangeView {
     /// Its first byte.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// Its bytes.
-    pub length: u64,
+    pub(crate) length: u64,
 }
 
 impl VerificationView {

@@ -19,136 +19,136 @@ use super::table::{Table, properties};
 use super::{LostView, NOTHING, RebuildView, View, claim_of, non_empty, or_nothing, size};
 
 /// Node names by node id.
-pub type NodeNames = BTreeMap<String, String>;
+pub(crate) type NodeNames = BTreeMap<String, String>;
 
 /// NAMESPACE/NAME of claims, by the names of their volumes.
-pub type ClaimNames = BTreeMap<String, String>;
+pub(crate) type ClaimNames = BTreeMap<String, String>;
 
 /// A volume, with its replicas.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct VolumeView {
+pub(crate) struct VolumeView {
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// NAMESPACE/NAME of the claim that has it on Kubernetes, or had it last.
-    pub claim: Option<String>,
+    pub(crate) claim: Option<String>,
     /// Its number, never used again.
-    pub volume_id: u64,
+    pub(crate) volume_id: u64,
     /// Capacity.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// What its leader serves: less than the capacity while it grows; absent while none answers.
-    pub served_bytes: Option<u64>,
+    pub(crate) served_bytes: Option<u64>,
     /// What it may be asked for.
-    pub limits: LimitsView,
+    pub(crate) limits: LimitsView,
     /// `creating`, `ready`, `locked`, `deleting` or `unknown`.
-    pub state: String,
+    pub(crate) state: String,
     /// `healthy`, `corrupt`, `degraded`, `unavailable`, `creating` or `deleting`.
-    pub health: String,
+    pub(crate) health: String,
     /// Its lost blocks, as its leader lists them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub lost: Option<LostView>,
+    pub(crate) lost: Option<LostView>,
     /// Writes wait, because one of its two replicas is missing and the witness is full.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub witness_full: bool,
+    pub(crate) witness_full: bool,
     /// It goes on without its second replica.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub one_copy: bool,
+    pub(crate) one_copy: bool,
     /// The nodes whose replicas differ from the version that clients use.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub set_aside: Vec<String>,
+    pub(crate) set_aside: Vec<String>,
     /// The snapshot that keeps the versions of replicas that differ.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub versions_snapshot: Option<String>,
+    pub(crate) versions_snapshot: Option<String>,
     /// The node whose replica leads, if one is known.
-    pub leader: Option<String>,
+    pub(crate) leader: Option<String>,
     /// The node that writes, if one does.
-    pub attached_to: Option<String>,
+    pub(crate) attached_to: Option<String>,
     /// The clients of a shared attachment, the writer first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub shared_with: Vec<String>,
+    pub(crate) shared_with: Vec<String>,
     /// The nodes that may have a writable NFS mount.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub mounted_by: Vec<String>,
+    pub(crate) mounted_by: Vec<String>,
     /// The nodes whose NFS mount is fenced, and that have not mounted it again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub fenced_mounts: Vec<String>,
+    pub(crate) fenced_mounts: Vec<String>,
     /// Those whose fence has only begun. They can write until the next failover, and must be fenced again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub incomplete_fences: Vec<String>,
+    pub(crate) incomplete_fences: Vec<String>,
     /// Its replicas that are being rebuilt or moved, or that catch up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub rebuilds: Vec<RebuildView>,
+    pub(crate) rebuilds: Vec<RebuildView>,
     /// Its iSCSI name, if it is exported.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub iscsi_target: Option<String>,
+    pub(crate) iscsi_target: Option<String>,
     /// The portals of a multipath export.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub iscsi_portals: Vec<PortalView>,
+    pub(crate) iscsi_portals: Vec<PortalView>,
     /// The export's sessions. A list of volumes has none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub iscsi_sessions: Vec<SessionView>,
+    pub(crate) iscsi_sessions: Vec<SessionView>,
     /// The attachment's epoch, if a replica told it.
-    pub epoch: Option<u64>,
+    pub(crate) epoch: Option<u64>,
     /// What its data takes on each replica's disk, as the leader counts it.
-    pub allocated_bytes: Option<u64>,
+    pub(crate) allocated_bytes: Option<u64>,
     /// Of that, what a snapshot shows, too.
-    pub shared_bytes: Option<u64>,
+    pub(crate) shared_bytes: Option<u64>,
     /// Of that, what no snapshot shows.
-    pub exclusive_bytes: Option<u64>,
+    pub(crate) exclusive_bytes: Option<u64>,
     /// What the volume has replaced and its snapshots keep.
-    pub snapshot_bytes: Option<u64>,
+    pub(crate) snapshot_bytes: Option<u64>,
     /// How many snapshots it has.
-    pub snapshots: Option<u64>,
+    pub(crate) snapshots: Option<u64>,
     /// Its replicas, and its witness if it has one.
-    pub replicas: Vec<ReplicaView>,
+    pub(crate) replicas: Vec<ReplicaView>,
     /// Replicas that are about to take the place of others.
-    pub joining: Vec<ReplicaView>,
+    pub(crate) joining: Vec<ReplicaView>,
     /// The pool of disks that its replicas are on; absent if the engine does not know pools.
-    pub pool: Option<String>,
+    pub(crate) pool: Option<String>,
     /// Not all its replicas are in that pool yet.
-    pub changing_pool: bool,
+    pub(crate) changing_pool: bool,
     /// `strict` or `best`.
-    pub spread: &'static str,
+    pub(crate) spread: &'static str,
     /// What programs have noted on it.
-    pub labels: BTreeMap<String, String>,
+    pub(crate) labels: BTreeMap<String, String>,
     /// How it is encrypted, if it is.
-    pub encryption: Option<EncryptionView>,
+    pub(crate) encryption: Option<EncryptionView>,
     /// What it was made of, if it is a clone.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub origin: Option<OriginView>,
+    pub(crate) origin: Option<OriginView>,
     /// Its own time in the bin, in seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub bin_s: Option<u64>,
+    pub(crate) bin_s: Option<u64>,
     /// Whether it gets recovery points.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub recovery_points: bool,
+    pub(crate) recovery_points: bool,
     /// Its copy in another cluster, and this cluster's role in it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub replication: Option<Replication>,
+    pub(crate) replication: Option<Replication>,
     /// Its tenant, zones and policies.
     #[serde(flatten)]
-    pub terms: super::TermsView,
+    pub(crate) terms: super::TermsView,
 }
 
 /// What a clone was made of.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub struct OriginView {
+pub(crate) struct OriginView {
     /// `VOLUME` or `VOLUME@SNAPSHOT`, as it was called then.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether that is a backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub backup: bool,
+    pub(crate) backup: bool,
     /// Whether it needs that no more.
-    pub whole: bool,
+    pub(crate) whole: bool,
     /// A salvage has lost what it still needs of that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lost: bool,
+    pub(crate) lost: bool,
     /// So much of it was its source's.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// How much of that is its own by now; absent while no leader answers.
-    pub filled_bytes: Option<u64>,
+    pub(crate) filled_bytes: Option<u64>,
     /// Nothing is restored until the volume is used.
     #[serde(skip)]
-    pub is_asleep: bool,
+    pub(crate) is_asleep: bool,
 }
 
 impl OriginView {
@@ -179,19 +179,19 @@ impl OriginView {
 
 /// What a volume may be asked for.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct LimitsView {
+pub(crate) struct LimitsView {
     /// Requests a second; absent if that is not limited.
-    pub iops: Option<u64>,
+    pub(crate) iops: Option<u64>,
     /// Bytes read and written a second; absent if that is not limited.
-    pub bytes_per_s: Option<u64>,
+    pub(crate) bytes_per_s: Option<u64>,
     /// Milliseconds' worth of both that may be saved up.
-    pub burst_ms: u32,
+    pub(crate) burst_ms: u32,
     /// The IOPS limit is the tenant's default, and changes with it. Only present if so.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub iops_follows_default: bool,
+    pub(crate) iops_follows_default: bool,
     /// The same for the bandwidth limit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub bandwidth_follows_default: bool,
+    pub(crate) bandwidth_follows_default: bool,
 }
 
 impl LimitsView {
@@ -235,50 +235,50 @@ impl LimitsView {
 
 /// A replica. What only the engine knows is absent while the engine does not answer.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct ReplicaView {
+pub(crate) struct ReplicaView {
     /// The Raft member id, unique within the group.
-    pub replica_id: u64,
+    pub(crate) replica_id: u64,
     /// The node's name, or its id if the name is not known.
-    pub node: String,
+    pub(crate) node: String,
     /// The disk.
-    pub disk_id: String,
+    pub(crate) disk_id: String,
     /// It is the witness of two replicas, and stores only what one of them lacks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub witness: bool,
+    pub(crate) witness: bool,
     /// Whether its engine has made it.
-    pub created: bool,
+    pub(crate) created: bool,
     /// Whether its engine told its state.
-    pub answering: bool,
+    pub(crate) answering: bool,
     /// `leader`, `follower` or `candidate`; `joining`, then `learner`, before it takes another's place; `removed` when it
     /// has lost it; `damaged` if it is gone from its disk.
-    pub role: Option<String>,
+    pub(crate) role: Option<String>,
     /// Raft's term.
-    pub term: Option<u64>,
+    pub(crate) term: Option<u64>,
     /// The last committed entry it knows of.
-    pub committed: Option<u64>,
+    pub(crate) committed: Option<u64>,
     /// The last entry it has applied.
-    pub applied: Option<u64>,
+    pub(crate) applied: Option<u64>,
     /// The last entry in its log.
-    pub last: Option<u64>,
+    pub(crate) last: Option<u64>,
     /// Entries in the leader's log that this replica has not applied.
-    pub lag: Option<u64>,
+    pub(crate) lag: Option<u64>,
     /// What the volume's data takes on its disk.
-    pub allocated_bytes: Option<u64>,
+    pub(crate) allocated_bytes: Option<u64>,
     /// How far it is, while it receives the leader's state because it is too far behind its log.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub catch_up: Option<CatchUpView>,
+    pub(crate) catch_up: Option<CatchUpView>,
     /// What it needs to keep up, and its disk has no room for.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub lacking_bytes: Option<u64>,
+    pub(crate) lacking_bytes: Option<u64>,
 }
 
 /// How far a replica is that receives the leader's state.
 #[derive(Serialize, Clone, Copy, PartialEq, Debug)]
-pub struct CatchUpView {
+pub(crate) struct CatchUpView {
     /// Data that came so far.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// How much of the state is in place, in per cent: an estimate, since writes go on.
-    pub percent: u64,
+    pub(crate) percent: u64,
 }
 
 /// A newcomer may lead before the catalogue has heard that it took its place. A witness that leads does not know what the volume stores.
@@ -298,7 +298,7 @@ fn fences_at(volume: &control::Volume, stage: control::FenceStage) -> Vec<String
 
 impl VolumeView {
     /// From the API's answer; `names` gives nodes their names.
-    pub fn new(volume: &control::Volume, names: &NodeNames) -> Self {
+    pub(crate) fn new(volume: &control::Volume, names: &NodeNames) -> Self {
         let leader: Option<&control::ReplicaStatus> = leader_of(volume);
         let state = match volume.state() {
             control::VolumeState::Unspecified => "unknown",
@@ -575,14 +575,14 @@ impl VolumeView {
 
 /// All volumes.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub struct VolumeListView {
+pub(crate) struct VolumeListView {
     /// Sorted by name.
-    pub volumes: Vec<VolumeView>,
+    pub(crate) volumes: Vec<VolumeView>,
 }
 
 impl VolumeListView {
     /// From the API's answer.
-    pub fn new(volumes: &[control::Volume], names: &NodeNames) -> Self {
+    pub(crate) fn new(volumes: &[control::Volume], names: &NodeNames) -> Self {
         let mut volumes: Vec<VolumeView> = volumes.iter().map(|volume| VolumeView::new(volume, names)).collect();
         volumes.sort_by(|left, right| left.name.cmp(&right.name));
         Self { volumes }

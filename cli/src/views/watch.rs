@@ -6,11 +6,11 @@ use super::{View, count};
 
 /// Where a dashboard lets the next browser in.
 #[derive(Serialize, Deserialize, Debug)]
-pub struct DashboardView {
+pub(crate) struct DashboardView {
     /// On 127.0.0.1.
-    pub port: u16,
+    pub(crate) port: u16,
     /// With a token that works once, unless nobody signs in.
-    pub path: String,
+    pub(crate) path: String,
 }
 
 impl View for DashboardView {
@@ -26,13 +26,13 @@ impl View for DashboardView {
 
 /// An archive for support.
 #[derive(Serialize, Debug, Default)]
-pub struct ReportView {
+pub(crate) struct ReportView {
     /// Where it is.
-    pub file: String,
+    pub(crate) file: String,
     /// What is in it.
-    pub files: Vec<String>,
+    pub(crate) files: Vec<String>,
     /// What could not be had, and why.
-    pub missing: Vec<String>,
+    pub(crate) missing: Vec<String>,
 }
 
 impl View for ReportView {
