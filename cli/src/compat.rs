@@ -1,5 +1,5 @@
-//! What the programs of 0.1.0 need during a rolling upgrade: the checks that its engines do not make, and a probe for the flags
-//! that its command lacks.
+//! Compatibility with release 0.1.0 during a rolling upgrade: the checks that its engines do not make, and a probe for
+//! the flags that its CLI lacks.
 
 use cairn_api::control::{ClusterStatus, Replacement, Volume, VolumeState};
 use cairn_client::regions;
@@ -11,7 +11,8 @@ pub(crate) fn knows_flag(help: &str, flag: &str) -> bool {
     help.contains(flag)
 }
 
-/// Refuses to delete a volume or snapshot that only has the name of the one that is meant. An engine of 0.1.0 ignores the request's ID.
+/// Refuses to delete a volume or snapshot whose ID differs from the requested one. An engine of 0.1.0 ignores the ID in
+/// the request.
 pub(crate) fn check_id(name: &str, id: u64, asked_id: u64) -> Result<(), CliError> {
     if id == asked_id {
         return Ok(());
@@ -20,7 +21,8 @@ pub(crate) fn check_id(name: &str, id: u64, asked_id: u64) -> Result<(), CliErro
     Err(CliError::new(Kind::Conflict, what, ""))
 }
 
-/// Refuses to bring a volume's replica to a node that has another. A meta leader of 0.1.0 allows that if no other node has a disk.
+/// Refuses a disk replacement that would put two replicas of a volume on one node. A meta leader of 0.1.0 allows that
+/// if no other node has a disk.
 pub(crate) fn refuse_crowding(cluster: &ClusterStatus, old: &str, new: &str) -> Result<(), CliError> {
     let is = |id: &str, disk: &str| regions::whole(id) == regions::whole(disk);
     let has_begun = |own: &Replacement| is(&own.old_disk_id, old) && is(&own.new_disk_id, new);

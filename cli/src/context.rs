@@ -1,4 +1,4 @@
-//! What the commands that ask engines have in common.
+//! The connection to the engines, and the requests that many commands share.
 
 use cairn_api::control;
 use cairn_api::features::Feature;
@@ -12,13 +12,11 @@ use crate::output::{Output, remark};
 use crate::progress;
 use crate::views::{ClaimNames, NodeNames, VolumeView, claim_of};
 
-/// What a command needs of the world.
+/// The engines that a command talks to, and its global options.
 pub(crate) struct Context {
-    /// The engines to ask.
     pub(crate) engines: Engines,
-    /// Where results go.
     pub(crate) output: Output,
-    /// The namespace whose claims are meant.
+    /// The namespace from `--claims-in`, in which volume names are taken as PVC names.
     pub(crate) claims_in: Option<String>,
 }
 
@@ -36,7 +34,7 @@ pub(crate) fn remember_engines(global: &GlobalArgs, engines: &[String]) {
     }
 }
 
-/// Every command warns, since one that runs from cron may be all that uses a login.
+/// Warns once if the login's certificate expires soon. Every command does, since a cron job may be its only user.
 fn warn_of_expiry(engines: &Engines) {
     static WARNING: std::sync::Once = std::sync::Once::new();
     if let Some(when) = engines.login_ends_in_s().map(cairn_client::words::expiry) {
@@ -49,7 +47,8 @@ fn warn_of_expiry(engines: &Engines) {
 }
 
 impl Context {
-    /// Of the context that is named, else of that to which the engines belong that are named, else of the current one.
+    /// Uses the saved context named by `--context`, else the one that has an engine named by `--engine`. Without either
+    /// flag, uses the current context.
     pub(crate) fn new(global: &GlobalArgs) -> Result<Self, CliError> {
         let contexts = Contexts::of_user()?;
         let named = global.engines_named();
@@ -72,7 +71,7 @@ impl Context {
         })
     }
 
-    /// The same, with the whole timeout again.
+    /// A copy of this context whose timeout starts again.
     pub(crate) fn renewed(&self) -> Self {
         Self {
             engines: self.engines.renewed(),
@@ -111,12 +110,12 @@ impl Context {
         Ok(cluster.engine_without(feature).map(str::to_owned))
     }
 
-    /// The nodes' names. They only make output readable, so a failure leaves ids instead of ending the command.
+    /// Node names by ID. They only make output readable, so after a failure the map is empty and IDs are shown.
     pub(crate) async fn node_names(&self) -> NodeNames {
         let get = async |client: &mut Client| client.get_catalogue(control::GetCatalogueRequest {}).await;
         let nodes: Vec<control::NodeSpec> = match self.engines.glance(get).await {
             Some(catalogue) => catalogue.into_inner().nodes,
-            // Without a meta leader, each engine still has its own copy.
+            // Without a meta leader, each engine still has its own copy of the node list.
             None => {
                 let status: control::ClusterStatus = joining::nodes(&self.engines).await.unwrap_or_default();
                 status.nodes.into_iter().filter_map(|node| node.spec).collect()
@@ -125,7 +124,8 @@ impl Context {
         nodes.into_iter().map(|node| (node.node_id, node.name)).collect()
     }
 
-    /// The claims of volumes; none after a failure, likewise. A list of volumes needs no majority, as the catalogue would.
+    /// PVC names by volume name; empty after a failure. This lists the volumes, which unlike reading the catalogue
+    /// needs no quorum.
     pub(crate) async fn claims(&self) -> ClaimNames {
         let volumes: Vec<control::Volume> = self.volumes().await.unwrap_or_default();
         volumes
@@ -134,13 +134,12 @@ impl Context {
             .collect()
     }
 
-    /// Whether a list is to show what belongs to this claim, or to none.
+    /// Whether `--claims-in` lets a list show an item with this NAMESPACE/PVC, or without a PVC.
     pub(crate) fn shows(&self, claim: Option<&str>) -> bool {
         let namespace: Option<&str> = claim.and_then(|claim| claim.split('/').next());
         self.claims_in.is_none() || self.claims_in.as_deref() == namespace
     }
 
-    /// All volumes.
     pub(crate) async fn volumes(&self) -> Result<Vec<control::Volume>, CliError> {
         let all = self.call("cannot list volumes", async |client| {
             client.list_volumes(control::ListVolumesRequest::default()).await
@@ -148,7 +147,6 @@ impl Context {
         Ok(all.await?.volumes)
     }
 
-    /// One volume.
     pub(crate) async fn volume(&self, name: &str) -> Result<control::Volume, CliError> {
         let request = control::GetVolumeRequest { name: name.to_owned() };
         let doing: String = format!("cannot show volume '{name}'");
@@ -163,7 +161,7 @@ pub(crate) async fn node_at(engines: &Engines, address: &str, doing: &str) -> Re
     Ok(engines.ask(address, doing, get).await?.into_inner())
 }
 
-/// Who names a volume that is not there wants to know which are.
+/// Adds to a "not found" error the command that lists the volumes.
 pub(crate) fn list_volumes_remedy(error: CliError) -> CliError {
     if error.kind == Kind::NotFound {
         error.with_remedy("`cairn volume list` shows the volumes there are")

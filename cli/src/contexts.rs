@@ -10,29 +10,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{CliError, Kind};
 
-/// One cluster.
+/// One cluster's engine addresses, and the user's credentials for it.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ContextRecord {
     /// Control addresses of its engines.
     pub(crate) engines: Vec<String>,
-    /// The folder with certificate, key and authority.
+    /// The directory with the user's certificate and key, and the CA's certificate.
     pub(crate) identity: PathBuf,
 }
 
-/// All of them.
+/// The content of the configuration file.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Contexts {
-    /// The one that counts unless another is named.
+    /// The context that commands use unless they name another.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) current: Option<String>,
-    /// By name.
     #[serde(default)]
     pub(crate) contexts: BTreeMap<String, ContextRecord>,
 }
 
-/// The file.
+/// The path of the user's configuration file.
 pub(crate) fn path() -> Result<PathBuf, CliError> {
     if let Some(path) = std::env::var_os("CAIRN_CONFIG") {
         return Ok(path.into());
@@ -46,7 +45,7 @@ pub(crate) fn path() -> Result<PathBuf, CliError> {
     Ok(folder.join("cairn").join("config.toml"))
 }
 
-/// What the files in a folder prove.
+/// Loads the certificate, key and CA certificate in `folder`.
 pub(crate) fn credentials(folder: &Path) -> Result<Credentials, CliError> {
     Credentials::load(Paths::in_folder(folder)).map_err(|error| {
         let remedy = "`cairn authority issue` makes the files, and `cairn login` takes them";
@@ -54,24 +53,23 @@ pub(crate) fn credentials(folder: &Path) -> Result<Credentials, CliError> {
     })
 }
 
-/// Writes a file that only its owner can read, which takes the place of what was there.
+/// Creates or replaces a file that only its owner can read.
 pub(crate) fn write_private(path: &Path, text: &str) -> Result<(), CliError> {
     pem::write_private(path, text).map_err(|error| CliError::failed(error.to_string(), ""))
 }
 
-/// Makes a folder, unless it is there.
 pub(crate) fn make_folder(folder: &Path) -> Result<(), CliError> {
     fs::create_dir_all(folder)
         .map_err(|error| CliError::failed(format!("cannot make {}: {error}", folder.display()), ""))
 }
 
 impl Contexts {
-    /// Those of this user. Whoever has no folder of his own has none.
+    /// Loads this user's contexts. A user without a home directory has none.
     pub(crate) fn of_user() -> Result<Self, CliError> {
         path().map_or_else(|_| Ok(Self::default()), |path| Self::load(&path))
     }
 
-    /// Reads the file at `path`; without one that this user can reach there are none.
+    /// Reads the file at `path`. A missing or inaccessible file means that there are no contexts.
     pub(crate) fn load(path: &Path) -> Result<Self, CliError> {
         use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
         let refuse = |reason: String| {
@@ -85,14 +83,14 @@ impl Contexts {
         }
     }
 
-    /// Writes the file.
     pub(crate) fn save(&self, path: &Path) -> Result<(), CliError> {
         let text = toml::to_string(self)
             .map_err(|error| CliError::failed(format!("the contexts cannot be written: {error}"), ""))?;
         write_private(path, &text)
     }
 
-    /// A user may have several roles in one cluster, so the current context comes first.
+    /// The context that has one of `engines`. A user may have several roles in one cluster, so the current context is
+    /// tried first.
     fn name_with_engine(&self, engines: &[String]) -> Option<&str> {
         let current = self.current.as_ref().and_then(|name| self.contexts.get_key_value(name));
         let mut contexts = current.into_iter().chain(&self.contexts);
@@ -100,7 +98,7 @@ impl Contexts {
         Some(name)
     }
 
-    /// The one that is named, else the one that has one of the named engines, else the current one.
+    /// The context called `name`, else the one that has one of `engines`. If neither is given, the current context.
     pub(crate) fn in_use(&self, name: Option<&str>, engines: &[String]) -> Result<Option<&ContextRecord>, CliError> {
         self.name_in_use(name, engines).map(|name| self.named(name)).transpose()
     }
@@ -112,7 +110,7 @@ impl Contexts {
         }
     }
 
-    /// Adds engines to the context that is [in use](Self::in_use). Says whether it lacked any.
+    /// Adds engines to the context that is [in use](Self::in_use). Returns whether any was new.
     pub(crate) fn learn(&mut self, name: Option<&str>, named: &[String], engines: &[String]) -> bool {
         let used: Option<String> = self.name_in_use(name, named).map(str::to_owned);
         let Some(context) = used.and_then(|used| self.contexts.get_mut(&used)) else {
@@ -123,7 +121,6 @@ impl Contexts {
         !new.is_empty()
     }
 
-    /// The one of this name.
     pub(crate) fn named(&self, name: &str) -> Result<&ContextRecord, CliError> {
         self.contexts.get(name).ok_or_else(|| {
             let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();

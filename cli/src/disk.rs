@@ -52,7 +52,7 @@ pub(crate) fn format(args: &FormatArgs) -> Result<FormattedView, CliError> {
     });
     drop(bar);
     let superblock = superblock.map_err(of_disk)?;
-    // Absolute, because that is what belongs into an engine's configuration.
+    // The path is shown as absolute, ready for an engine's configuration.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     Ok(FormattedView {
         path: path.display().to_string(),
@@ -62,7 +62,7 @@ pub(crate) fn format(args: &FormatArgs) -> Result<FormattedView, CliError> {
     })
 }
 
-/// What to tell of a formatted disk whose writes may need space from what it lies on.
+/// A warning if writes to the disk may need free space in the storage beneath it, as on a copy-on-write filesystem.
 pub(crate) fn space_warning(path: &Path) -> Option<String> {
     let what: String = cairn_reactor::backing::needs_space(path)?;
     Some(format!(
@@ -72,7 +72,7 @@ pub(crate) fn space_warning(path: &Path) -> Option<String> {
     ))
 }
 
-/// Clears one block of a disk's log that cannot be read.
+/// Overwrites one unreadable block of a disk's log.
 pub(crate) fn clear(path: &Path, at: u64) -> Result<ClearedView, CliError> {
     let superblock = disk::clear(path, at).map_err(of_disk)?;
     Ok(ClearedView {
@@ -82,13 +82,12 @@ pub(crate) fn clear(path: &Path, at: u64) -> Result<ClearedView, CliError> {
     })
 }
 
-/// Whether nothing is at `path` yet, or a file of zeros: what an interrupted format leaves. Anything else is for the engine
-/// to judge.
+/// Whether `path` is missing or contains only zeros, as after an interrupted format. The engine judges anything else.
 pub(crate) fn is_blank(path: &Path) -> bool {
     !path.exists() || matches!(disk::recognise(path), Ok(None))
 }
 
-/// A disk must be large enough for a log.
+/// Refuses a size that is too small for a disk's log.
 pub(crate) fn refuse_if_too_small(path: &Path, size: ByteSize) -> Result<(), CliError> {
     if size.0 >= DEVICE_BYTES_MIN {
         return Ok(());
@@ -103,7 +102,7 @@ pub(crate) fn refuse_if_too_small(path: &Path, size: ByteSize) -> Result<(), Cli
     ))
 }
 
-/// The file system of `directory` must have room to make each of `paths`, which lie there, `size` long.
+/// Fails unless the filesystem of `directory` has the free space to extend each of its files `paths` to `size`.
 pub(crate) fn refuse_if_too_full(directory: &Path, paths: &[PathBuf], size: ByteSize) -> Result<(), CliError> {
     let Some(first) = paths.first() else { return Ok(()) };
     let space = statvfs(directory).map_err(|error| {
@@ -138,7 +137,7 @@ pub(crate) fn refuse_if_too_full(directory: &Path, paths: &[PathBuf], size: Byte
     ))
 }
 
-/// What is on a local disk; a disk that cannot be read is a line of its own, not the end of the list.
+/// Identifies a local disk's content. A read error is recorded in the result, so that a list can continue.
 pub(crate) fn look(path: &PathBuf) -> LocalDiskView {
     let mut view = LocalDiskView {
         path: path.display().to_string(),
@@ -170,7 +169,7 @@ pub(crate) fn look(path: &PathBuf) -> LocalDiskView {
     view
 }
 
-/// The reactor's errors carry their remedy with them, so only the exit code is decided here.
+/// Converts a disk error, and chooses its exit code. Most of these errors include their remedy already.
 fn of_disk(error: DiskError) -> CliError {
     let kind = match &error {
         DiskError::Occupied { .. } | DiskError::Readable { .. } => Kind::Refused,

@@ -1,4 +1,5 @@
-//! `cairn disk export`: this process becomes `cairn-engine`, which has the catalogue's database and the key services.
+//! `cairn disk export`: replaces this process with `cairn-engine`, which can read the catalogue and use the key
+//! services.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;

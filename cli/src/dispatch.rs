@@ -1,4 +1,5 @@
-//! From a parsed command line to the code that runs it. It stands above [`crate::commands`], which the dashboard and `cairn dev` use too.
+//! Dispatches a parsed command line to its implementation. This is separate from [`crate::commands`], which the
+//! dashboard and `cairn dev` also use.
 
 use crate::args::{
     AuthorityCommand, Cli, ClusterCommand, Command, ContextCommand, CopyArgs, DiskCommand, GlobalArgs, KeyCommand,
@@ -16,14 +17,11 @@ use crate::{dashboard, preflight, report};
 #[cfg(target_os = "linux")]
 use crate::{dev, disk as local, views::LocalDiskListView};
 
-/// Runs one command to its end.
-///
-/// # Errors
-/// What to tell the user, and the exit code.
+/// Runs the command. An error carries the message for the user and determines the exit code.
 pub async fn run(mut cli: Cli) -> Result<(), CliError> {
     claims::resolve(&mut cli).await?;
     let output = Output(cli.global.output);
-    // Only where engines are asked: who is who, and who somebody is, can be mended without.
+    // The context is loaded lazily, so that the commands that repair certificates and logins work without a valid one.
     let context = || Context::new(&cli.global);
     match &cli.command {
         Command::Usage(args) => usage::run(&context()?, args).await,

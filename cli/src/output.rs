@@ -8,12 +8,10 @@ use crate::args::OutputFormat;
 use crate::error::CliError;
 use crate::views::View;
 
-/// The chosen format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output(pub(crate) OutputFormat);
 
 impl Output {
-    /// Prints a result.
     pub(crate) fn show(self, view: &impl View) -> Result<(), CliError> {
         let text = match self.0 {
             OutputFormat::Table => printable_lines(&view.table()),
@@ -23,7 +21,8 @@ impl Output {
         to_stdout(&text)
     }
 
-    /// Prints a result while the command goes on; JSON on one line, so that a reader knows when it is complete.
+    /// Prints a result while the command keeps running. JSON is on one line, so that a reader knows when it is
+    /// complete.
     pub(crate) fn show_line(self, view: &impl View) -> Result<(), CliError> {
         match self.0 {
             OutputFormat::Table | OutputFormat::Csv => self.show(view),
@@ -31,7 +30,6 @@ impl Output {
         }
     }
 
-    /// Whether a program reads.
     pub(crate) fn is_json(self) -> bool {
         self.0 == OutputFormat::Json
     }
@@ -41,7 +39,7 @@ fn not_json(error: &serde_json::Error) -> CliError {
     CliError::failed(format!("the result could not be written as JSON: {error}"), "")
 }
 
-/// Writes a line to stderr. A closed stderr is nobody's loss.
+/// Writes a line to stderr, and ignores a failure to do so.
 pub(crate) fn remark(line: &str) {
     let _ = writeln!(io::stderr(), "{}", printable_lines(line));
 }
@@ -49,7 +47,7 @@ pub(crate) fn remark(line: &str) {
 pub(crate) fn to_stdout(text: &str) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     match writeln!(stdout, "{}", text.trim_end()).and_then(|()| stdout.flush()) {
-        // `cairn volume list | head -1` is no failure.
+        // A closed pipe, as in `cairn volume list | head -1`, is not a failure.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) => Err(CliError::failed(
             format!("the result could not be printed: {error}"),
@@ -59,12 +57,12 @@ pub(crate) fn to_stdout(text: &str) -> Result<(), CliError> {
     }
 }
 
-/// Asks the user, if there is one.
+/// Asks the user to type `yes`. Returns false if stdin is not a terminal.
 pub(crate) fn confirms(warning: &str) -> bool {
     let mut answer: String = String::new();
     if io::stdin().is_terminal() {
         remark(&format!("{warning} Type 'yes' to continue:"));
-        // What cannot be read confirms nothing.
+        // A read error counts as "no".
         let _ = io::stdin().read_line(&mut answer);
     }
     answer.trim() == "yes"

@@ -11,7 +11,7 @@ use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 
 use crate::error::{CliError, Kind};
 
-/// What can have a price.
+/// The resources that a price list can name.
 pub(crate) const RESOURCES: [&str; 6] = [
     "provisioned",
     "stored",
@@ -26,7 +26,7 @@ const REMEDY: &str = "save it as CSV in UTF-8, with the columns resource, price 
 const NO_TABLE: &str = "it needs a row that has the titles resource and price once each, and prices below it. \
     A workbook (xlsx, xls or ods), UTF-32, and UTF-16 without a byte order mark cannot be read";
 
-/// By resource and pool; the empty pool stands for all others.
+/// Prices by resource and pool. The empty pool name stands for all other pools.
 #[derive(PartialEq, Debug)]
 pub(crate) struct Prices(BTreeMap<(&'static str, String), f64>);
 
@@ -38,20 +38,20 @@ pub(crate) fn open(path: &Path) -> Result<File, CliError> {
     File::open(path).map_err(|error| refusal(path, error))
 }
 
-/// A byte order mark overrides both encodings. Replacement characters could not stand in for Windows-1252: `€`, `£`, `¢`, a dash and
-/// the no-break space between thousands would all look the same.
+/// Decodes UTF-8, or else Windows-1252; a byte order mark overrides both. Lossy UTF-8 would not do: `€`, `£`, `¢`, a
+/// dash and the no-break space between thousands would all look the same.
 fn decode(bytes: &[u8]) -> Cow<'_, str> {
     let encoding: &'static Encoding = str::from_utf8(bytes).map_or(WINDOWS_1252, |_| UTF_8);
     encoding.decode(bytes).0
 }
 
-/// The number, and the currency around it.
+/// Parses a price into its number and its currency symbol or code.
 fn amount(cell: &str, separator: u8) -> Result<(f64, String), &'static str> {
     let text: String = cell.replace(|letter: char| letter.is_whitespace() || "'’".contains(letter), "");
     let number: &str = text.trim_matches(|letter: char| letter.is_alphabetic() || SYMBOLS.contains(letter));
     let unit: String = text.replace(number, "");
     let code: String = unit.replace(|letter: char| SYMBOLS.contains(letter), "");
-    // EUR, $ or US$, but neither "k" nor "ct".
+    // Accepts currencies such as EUR, $ or US$, but no scale such as "k" or "ct".
     let is_code: bool = code.bytes().all(|letter| letter.is_ascii_uppercase())
         && (matches!(code.len(), 0 | 3) || text.starts_with(&format!("{code}$")));
     if !is_code && !["kr", "zł", "Kč", "Ft"].contains(&unit.as_str()) {
@@ -79,7 +79,7 @@ fn amount(cell: &str, separator: u8) -> Result<(f64, String), &'static str> {
     Ok((value.ok_or("is not a price: write a number such as 0.08")?, unit))
 }
 
-/// A first column may be called `#`, and hold `#1`.
+/// Whether a row is a `#` comment. A row-number column with the title `#` and cells like `#1` does not make it one.
 fn is_comment(row: &StringRecord) -> bool {
     let is_key = |cell: &str| {
         RESOURCES
@@ -91,7 +91,7 @@ fn is_comment(row: &StringRecord) -> bool {
     row.as_slice().starts_with('#') && !(is_number && row.iter().any(is_key))
 }
 
-/// Whether what follows "price" in its title is only a currency, or the unit that prices have anyway.
+/// Whether the rest of the price column's title names only a currency, or the default unit of GiB-months.
 fn has_usual_unit(title: &str) -> bool {
     const WORDS: [&str; 12] = [
         "per", "in", "a", "and", "gib", "month", "mo", "unit", "net", "gross", "euro", "dollars",
@@ -124,14 +124,15 @@ fn rows(text: &str, separator: u8) -> Vec<StringRecord> {
         .collect()
 }
 
-/// The line on which a row begins. The reader's own number counts only line feeds, and not the empty lines just before the row.
+/// The line on which a row begins. The CSV reader's line number counts only line feeds, and omits the empty lines just
+/// before the row.
 fn line(text: &str, row: &StringRecord) -> usize {
     let start: usize = row.position().map_or(0, Position::byte).try_into().unwrap_or_default();
     let before: &str = &text[..text.len() - text[start..].trim_start_matches(['\r', '\n']).len()];
     1 + before.matches(['\r', '\n']).count() - before.matches("\r\n").count()
 }
 
-/// A title may go on, as in "Price (EUR)".
+/// The index of the only column whose title begins with the word `name`, as in "Price (EUR)".
 fn column(header: &StringRecord, name: &str) -> Option<usize> {
     let is_meant = |title: &str| {
         title
@@ -242,7 +243,8 @@ impl Prices {
             .collect()
     }
 
-    /// A resource without any price is free. One that has prices only for other pools has none.
+    /// The price of `resource` in `pool`. A resource without any price is free. `None` if it has prices only for other
+    /// pools.
     pub(crate) fn of(&self, resource: &'static str, pool: &str) -> Option<f64> {
         let own: Option<f64> = [pool, ""]
             .into_iter()

@@ -10,11 +10,10 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 /// How often a spinner turns.
 const TICK: Duration = Duration::from_millis(120);
 
-/// A spinner that says what is being waited for; gone when dropped.
+/// A spinner with a message about what the command waits for.
 pub(crate) struct Waiting(ProgressBar);
 
 impl Waiting {
-    /// Starts to turn.
     pub(crate) fn start() -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
         bar.set_style(style(
@@ -25,7 +24,7 @@ impl Waiting {
         Self(bar)
     }
 
-    /// What is being waited for now.
+    /// Sets the spinner's message.
     pub(crate) fn say(&self, what: impl Into<String>) {
         self.0.set_message(what.into());
     }
@@ -37,16 +36,16 @@ impl cairn_client::Waiting for Waiting {
     }
 }
 
-/// The engines at `addresses`, asked for at most `timeout` from now; a spinner says what is being waited for.
+/// A client for the engines at `addresses`, with a deadline `timeout` from now. It shows a spinner while it retries.
 pub(crate) fn engines(addresses: Vec<String>, timeout: Duration) -> Engines {
     Engines::new(addresses, timeout).shown_by(|| Box::new(Waiting::start()))
 }
 
-/// A bar over a known number of bytes; gone when dropped.
+/// A progress bar that counts bytes.
 pub(crate) struct ByteBar(ProgressBar);
 
 impl ByteBar {
-    /// A bar of `bytes` for work that `what` names.
+    /// Starts a bar with a total of `bytes`, and the label `what`.
     pub(crate) fn start(bytes: u64, what: impl Into<String>) -> Self {
         let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr());
         bar.set_style(
@@ -60,24 +59,22 @@ impl ByteBar {
         Self(bar)
     }
 
-    /// So many of so many bytes are done, of this work.
+    /// Sets the label, the bytes done and the total.
     pub(crate) fn say(&self, what: &str, done: u64, all: u64) {
         self.0.set_length(all);
         self.0.set_position(done);
         self.0.set_message(what.to_owned());
     }
 
-    /// So many bytes more are done.
     pub(crate) fn advance(&self, bytes: u64) {
         self.0.inc(bytes);
     }
 }
 
-/// A bar over a known number of things, with what is being done now; gone when dropped.
+/// A progress bar that counts steps, with a message about the current one.
 pub(crate) struct StepBar(ProgressBar);
 
 impl StepBar {
-    /// A bar that stands at its beginning.
     pub(crate) fn start() -> Self {
         let bar = ProgressBar::with_draw_target(Some(0), ProgressDrawTarget::stderr());
         bar.set_style(style(STEPS, ProgressStyle::default_bar()).progress_chars("=> "));
@@ -85,7 +82,7 @@ impl StepBar {
         Self(bar)
     }
 
-    /// So many of so many are done, and this is what is done now.
+    /// Sets the steps done, the total and the message.
     pub(crate) fn say(&self, done: u64, all: u64, what: impl Into<String>) {
         self.0.set_length(all);
         self.0.set_position(done);
@@ -93,10 +90,10 @@ impl StepBar {
     }
 }
 
-/// The look of [`StepBar`].
+/// The template of [`StepBar`].
 const STEPS: &str = "{spinner} [{bar:20}] {pos}/{len} {wide_msg} {elapsed}";
 
-/// The templates are constants; should one be wrong, the default look is better than no command.
+/// Falls back to a default style, since an invalid template should not fail the command.
 fn style(template: &str, fallback: ProgressStyle) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or(fallback)
 }

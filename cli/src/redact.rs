@@ -1,7 +1,7 @@
 //! Removes from a support bundle the secrets that users have written into ordinary settings.
 //!
-//! Nothing says which variable or annotation has one, so all their values go. A program may have logged such a value, or a URL with a
-//! password or a signature, so those go from every file.
+//! Any environment variable or annotation may contain one, so all their values are removed. A program may have logged
+//! such a value, or a URL with a password or a signature, so those are removed from every file.
 
 use serde_json::Value;
 
@@ -9,12 +9,13 @@ const REMOVED: &str = "REDACTED";
 /// A shorter value, such as `true` or `debug`, is too common in logs to be removed there.
 const SECRET_BYTES_MIN: usize = 8;
 
-/// The values of variables that were found in resources.
+/// Collects the values of environment variables from resources, to remove them from other files too.
 #[derive(Default)]
 pub(crate) struct Redactor(Vec<String>);
 
 impl Redactor {
-    /// Removes the values of environment variables, and of annotations other than Cairn's. kubectl's repeats the whole spec.
+    /// Removes the values of environment variables, and of annotations other than Cairn's. kubectl's last-applied
+    /// annotation repeats the whole spec.
     pub(crate) fn resources(&mut self, value: &mut Value) {
         match value {
             Value::Array(all) => all.iter_mut().for_each(|one| self.resources(one)),
@@ -45,7 +46,7 @@ impl Redactor {
         }
     }
 
-    /// `text` without those variables' values, and without the credentials and queries of its URLs.
+    /// Returns `text` without the collected values, and without the credentials and queries of its URLs.
     pub(crate) fn text(&self, text: &str) -> String {
         let lines = self.0.iter().flat_map(|value| value.lines()).map(str::trim);
         // Logs and JSON escape quotes and backslashes.
@@ -53,7 +54,7 @@ impl Redactor {
             .filter(|secret| secret.len() >= SECRET_BYTES_MIN)
             .flat_map(|secret| [secret.to_owned(), secret.replace('\\', r"\\").replace('"', "\\\"")])
             .collect();
-        // One may be part of another.
+        // The longest goes first, since one secret may contain another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         let text: String = secrets
             .iter()

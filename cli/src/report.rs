@@ -23,7 +23,7 @@ use crate::progress::StepBar;
 use crate::redact::Redactor;
 use crate::views::ReportView;
 
-/// Each file, and the words behind `cairn` that print it.
+/// The report's files from the engines, each with the `cairn` arguments that print it.
 const OF_ENGINES: [(&str, &str); 8] = [
     ("version.txt", "--version"),
     ("status.txt", "cluster status"),
@@ -34,7 +34,8 @@ const OF_ENGINES: [(&str, &str); 8] = [
     ("keys.json", "key status -o json"),
     ("changes.json", "audit --limit 1000 -o json"),
 ];
-/// The same behind `kubectl`, in Cairn's namespace. Resources are fetched as JSON, redacted, and stored as YAML.
+/// The report's files from Kubernetes, each with the `kubectl` arguments that print it in Cairn's namespace. Resources
+/// are fetched as JSON, redacted, and stored as YAML.
 const OF_KUBERNETES: [(&str, &str); 7] = [
     ("version.txt", "version"),
     ("nodes.txt", "get nodes -o wide"),
@@ -53,7 +54,7 @@ const OF_KUBERNETES: [(&str, &str); 7] = [
         "get events --all-namespaces --field-selector=type=Warning,involvedObject.apiVersion=cairn.storage/v1alpha1",
     ),
 ];
-/// Of each container, within a time that a dead node cannot stretch.
+/// The flags of `kubectl logs`: all containers, with a timeout so that a dead node cannot stall the report.
 const LOGS: [&str; 6] = [
     "--all-containers",
     "--prefix",

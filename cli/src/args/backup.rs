@@ -41,7 +41,7 @@ pub enum BackupCommand {
         /// A target, or a volume in a target [default: all targets]
         #[arg(value_name = "TARGET[/VOLUME[@NAME]]")]
         path: Option<BackupPath>,
-        /// Which of them.
+        /// Filters that choose among backups with the same volume name.
         #[command(flatten)]
         choice: ChoiceArgs,
     },
@@ -52,7 +52,7 @@ pub enum BackupCommand {
         /// The backup; without @NAME, the volume's newest
         #[arg(value_name = "TARGET/VOLUME[@NAME]")]
         path: BackupPath,
-        /// Which of them.
+        /// Filters that choose among backups with the same volume name.
         #[command(flatten)]
         choice: ChoiceArgs,
     },
@@ -72,7 +72,7 @@ pub enum BackupCommand {
         /// Whether the scratch volume is encrypted [default: like the original volume]
         #[arg(long, value_name = "BOOL", requires = "restore")]
         encrypted: Option<bool>,
-        /// Which of them.
+        /// Filters that choose among backups with the same volume name.
         #[command(flatten)]
         choice: ChoiceArgs,
     },
@@ -98,7 +98,7 @@ pub enum BackupCommand {
         /// another cluster's volumes
         #[arg(long)]
         asleep: bool,
-        /// Which of them.
+        /// Filters that choose among backups with the same volume name.
         #[command(flatten)]
         choice: ChoiceArgs,
     },
@@ -121,7 +121,7 @@ pub enum BackupCommand {
         /// never finish
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_period)]
         give_up_after: Duration,
-        /// Backups of woken volumes
+        /// When the backups of woken volumes are deleted.
         #[command(flatten)]
         woken: WokenArgs,
         /// Treat every backup that is missing from the target as deleted, and free its data; check `cairn backup list`
@@ -156,7 +156,7 @@ pub struct ChoiceArgs {
 }
 
 impl ChoiceArgs {
-    /// For backups of any name.
+    /// A filter by cluster and time that admits any backup name.
     pub fn filter(&self) -> Filter {
         Filter {
             cluster: self.cluster.as_deref().map(str::to_lowercase),
@@ -330,7 +330,7 @@ pub struct RestoreArgs {
     /// With --claims: leave this volume out, and restore its group without it; can be repeated
     #[arg(long, value_name = "VOLUME", conflicts_with = "path")]
     pub without: Vec<String>,
-    /// Which backups.
+    /// Filters that choose among backups with the same volume name.
     #[command(flatten)]
     pub choice: ChoiceArgs,
     /// The settings in which the new volume differs from the original.

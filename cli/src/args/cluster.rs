@@ -116,7 +116,7 @@ pub struct ClusterSalvageArgs {
     pub yes: bool,
 }
 
-/// The cluster checks the minimum, but would take 0 for no limit.
+/// Refuses 0, which the cluster would read as "no limit". The cluster checks the minimum rate.
 fn parse_rate(text: &str) -> Result<ByteSize, String> {
     match text.trim_end_matches("/s").parse::<ByteSize>() {
         Ok(ByteSize(0)) => Err("the rate cannot be 0: use --pause or --unlimited".to_owned()),

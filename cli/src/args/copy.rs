@@ -12,7 +12,7 @@ use super::values::parse_period;
 #[derive(Args, Debug)]
 #[command(arg_required_else_help = true)]
 pub struct CopyArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Option<CopyCommand>,
     /// A directory or a device.
@@ -38,14 +38,14 @@ pub struct CopyArgs {
     pub ignore_system_attributes: bool,
 }
 
-/// A mistyped subcommand must not be taken for a path.
+/// Accepts only an existing file or a path with a slash, so that a mistyped subcommand is not taken for a path.
 fn parse_file(text: &str) -> Result<PathBuf, &'static str> {
     Some(PathBuf::from(text))
         .filter(|path| text.contains('/') || path.exists())
         .ok_or("there is no such subcommand")
 }
 
-/// `TARGET/NAME`.
+/// The `TARGET/NAME` argument that identifies a copy (a replication group).
 #[derive(Clone, Debug)]
 pub struct CopyPath {
     /// The backup target.
@@ -74,7 +74,7 @@ pub enum CopyCommand {
     #[command(after_help = "Examples:
   cairn copy create vault/shop data wal")]
     Create {
-        /// Its settings.
+        /// The copy's name, volumes and timing.
         #[command(flatten)]
         settings: CopySettingsArgs,
         /// Succeed if this cluster is already the primary of a copy with the same name, volumes, interval and fencing
@@ -87,7 +87,7 @@ pub enum CopyCommand {
   cairn copy set vault/shop --fence-after 5m
   cairn copy set vault/shop --add logs --remove wal")]
     Set {
-        /// Its new settings.
+        /// The copy's name, and its new volumes and timing.
         #[command(flatten)]
         settings: CopySettingsArgs,
         /// Add this volume to the copy; can be repeated
@@ -101,7 +101,7 @@ pub enum CopyCommand {
     #[command(after_help = "Examples:
   cairn copy run vault/shop")]
     Run {
-        /// Which copy.
+        /// The copy's name, and the placement of new standby volumes.
         #[command(flatten)]
         worker: CopyWorkerArgs,
         /// Stop after one sync cycle
@@ -135,7 +135,7 @@ pub enum CopyCommand {
   cairn copy promote vault/shop
   cairn copy promote vault/shop --force      the primary is lost")]
     Promote {
-        /// Which copy.
+        /// The copy's name, and the placement of new standby volumes.
         #[command(flatten)]
         worker: CopyWorkerArgs,
         /// Promote even if the primary was not demoted; its writes since the last sync cycle are not carried over

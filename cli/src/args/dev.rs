@@ -8,11 +8,11 @@ use clap::Args;
 
 use super::parse_size;
 
-/// Engines of a new directory.
+/// The number of engines in a new `cairn dev` directory.
 pub const ENGINES_DEFAULT: u8 = 3;
-/// The first engine's control port in a new directory.
+/// The first engine's control port in a new `cairn dev` directory.
 pub const BASE_PORT_DEFAULT: u16 = 7400;
-/// Each engine's disk in a new directory.
+/// The size of each engine's disk file in a new `cairn dev` directory.
 pub const DISK_SIZE_DEFAULT: ByteSize = ByteSize(2 << 30);
 
 /// Arguments of `cairn dev`.

@@ -1,4 +1,4 @@
-//! The command line: one file a noun, and the values they share.
+//! The command line's definition: one file for each group of commands, and the value parsers that they share.
 
 mod access;
 mod backup;
@@ -56,7 +56,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
-/// Where an engine listens by default, and so where the command looks for one.
+/// An engine's default control address, which the CLI uses if no engine is named.
 pub const ENGINE_DEFAULT: &str = "127.0.0.1:7400";
 
 /// Cairn: replicated block volumes on the local disks of your nodes
@@ -77,10 +77,10 @@ pub const ENGINE_DEFAULT: &str = "127.0.0.1:7400";
   cairn -o json volume list                          machine-readable output"
 )]
 pub struct Cli {
-    /// What applies to every command.
+    /// The options that every command accepts.
     #[command(flatten)]
     pub global: GlobalArgs,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -124,13 +124,13 @@ pub struct GlobalArgs {
     /// The user on whose behalf the command runs; the audit log records the name as unverified
     #[arg(long, global = true, value_name = "USER", help_heading = "Global options")]
     pub on_behalf_of: Option<String>,
-    /// Those that `kubectl cairn` was given for kubectl.
+    /// The flags that `kubectl cairn` received and passes on to kubectl, such as `--kubeconfig`.
     #[arg(skip)]
     pub kubectl_flags: Vec<String>,
 }
 
 impl GlobalArgs {
-    /// The same for these engines, and with another time.
+    /// Copies these options, with other engine addresses and another timeout.
     pub(crate) fn with_engines(&self, addresses: &[String], timeout: Duration) -> Self {
         Self {
             addresses: addresses.to_vec(),
@@ -139,7 +139,7 @@ impl GlobalArgs {
         }
     }
 
-    /// What makes another process of this program ask the same engines, as the same user.
+    /// The flags that make a child `cairn` process use the same engines, user and timeout.
     pub(crate) fn flags(&self) -> Vec<String> {
         let named = [("context", &self.context), ("on-behalf-of", &self.on_behalf_of)].into_iter();
         let named = named.filter_map(|(flag, value)| Some(format!("--{flag}={}", value.as_ref()?)));

@@ -1,4 +1,4 @@
-//! The flags for a volume's settings, made from their table.
+//! Generates the flags for volume settings from the table [`SETTINGS`].
 
 use std::fmt::Debug;
 use std::marker::PhantomData;
@@ -9,15 +9,15 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 const LABEL: &str = "label";
 
-/// A command that takes settings.
+/// A command that accepts volume settings as flags.
 pub trait Scope: Clone + Debug {
-    /// Whether it takes labels.
+    /// Whether the command accepts `--label`.
     const HAS_LABELS: bool = true;
 
-    /// Whether it takes a setting.
+    /// Whether the command has a flag for `setting`.
     fn offers(setting: &Setting) -> bool;
 
-    /// What it does differently with that flag.
+    /// Adapts a setting's generated flag to this command.
     fn adjust(_setting: &Setting, flag: Arg) -> Arg {
         flag
     }
@@ -38,7 +38,8 @@ impl Scope for Create {
             ("key-name", _) => flag.requires("encrypted"),
             (_, None) => flag.required(true),
             (_, Some("" | "0s" | "none" | "default" | "false")) => flag,
-            // No default of clap's, which would count as named when the command is repeated.
+            // The default is only shown in the help. With `--keep-existing`, a clap default would count as a setting
+            // that the user has named.
             (_, Some(default)) => flag.help(format!("{} [default: {default}]", help(setting))),
         }
     }
@@ -102,7 +103,7 @@ impl Scope for Protect {
     }
 }
 
-/// The settings that a command line names.
+/// The volume settings that were given on the command line.
 #[derive(Clone, Debug)]
 pub struct SettingFlags<S>(pub VolumeSpec, PhantomData<S>);
 
@@ -161,7 +162,8 @@ impl<S: Scope> FromArgMatches for SettingFlags<S> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let given = offered::<S>().filter_map(|setting| matches.get_one::<VolumeSpec>(setting.name));
         let spec: VolumeSpec = given.fold(VolumeSpec::default(), VolumeSpec::or);
-        // `--cold-after 0` alone ends a policy, pool and all.
+        // `--cold-after 0` alone turns the policy off, so it also resets the settings that go with it, such as the
+        // pool.
         let is_off = |other: &Setting| (other.get)(&spec).as_deref() == other.default;
         let is_implied = |setting: &Setting| {
             S::offers(setting) && offered::<S>().any(|other| setting.needs.contains(&other.name) && is_off(other))

@@ -62,7 +62,7 @@ pub struct SnapshotArgs {
 }
 
 impl SnapshotArgs {
-    /// The volume and the snapshot.
+    /// Returns the names of the volume and of the snapshot.
     pub fn named(&self) -> Result<(&str, &str), CliError> {
         match (volume_and_snapshot(&self.volume)?, self.name.as_deref()) {
             ((volume, Some(name)), None) | ((volume, None), Some(name)) => Ok((volume, name)),
@@ -72,7 +72,7 @@ impl SnapshotArgs {
     }
 }
 
-/// The parts of VOLUME or VOLUME@SNAPSHOT.
+/// Splits VOLUME or VOLUME@SNAPSHOT into its names.
 pub fn volume_and_snapshot(word: &str) -> Result<(&str, Option<&str>), CliError> {
     match word.split_once('@') {
         None => Ok((word, None)),
@@ -138,19 +138,19 @@ pub struct SnapshotDiffArgs {
     pub names: Vec<String>,
 }
 
-/// What `cairn snapshot diff` compares.
+/// The volume and the snapshots that `cairn snapshot diff` compares.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Compared<'a> {
     /// The volume.
     pub volume: &'a str,
-    /// The earlier snapshot; `None` for all that the later one holds.
+    /// The earlier snapshot; `None` to list all allocated blocks of the later one.
     pub from: Option<&'a str>,
     /// The later snapshot.
     pub to: &'a str,
 }
 
 impl SnapshotDiffArgs {
-    /// What is to be compared.
+    /// Works out the volume and the snapshots from the positional arguments.
     pub fn compared(&self) -> Result<Compared<'_>, CliError> {
         let (volume, first) = volume_and_snapshot(&self.volume)?;
         let mut snapshots: Vec<&str> = first.into_iter().collect();

@@ -74,7 +74,7 @@ pub struct QuotaArgs {
     pub all_pools: bool,
 }
 
-/// What a usage report has a row for.
+/// How the rows of a usage report are grouped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Grouping {
     /// Each tenant.

@@ -49,7 +49,7 @@ pub struct UndeleteArgs {
 pub struct ProtectArgs {
     /// The volume
     pub name: String,
-    /// Its settings.
+    /// The flags for volume settings that this command accepts.
     #[command(flatten)]
     pub settings: SettingFlags<Protect>,
 }

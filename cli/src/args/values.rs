@@ -1,4 +1,4 @@
-//! Values of flags: sizes, times, addresses. A value that cannot be read is refused by name, never guessed.
+//! Parsers for the values of flags: sizes, times and addresses. An invalid value is refused, never guessed at.
 
 use std::time::Duration;
 
@@ -9,17 +9,14 @@ use cairn_api::units::{ByteSize, parse_time};
 
 use super::ENGINE_DEFAULT;
 
-/// The longest `--timeout`: an hour. Beyond it a typing mistake is likelier than a wish.
+/// The longest `--timeout`. A longer one is more likely a typing mistake than intended.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
-/// For how long engines let a drain approval count at most.
+/// The longest validity that engines accept for a drain approval.
 const ABSENCE_MAX: Duration = Duration::from_secs(86_400);
-/// For how long engines let a token count at most.
+/// The longest validity that engines accept for a join token.
 const VALIDITY_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// Reads a positive size in whole blocks. One with a unit is rounded up.
-///
-/// # Errors
-/// A sentence for the user.
+/// Parses a positive size that is a multiple of the block size. A size with a unit is rounded up.
 pub fn parse_size(text: &str) -> Result<ByteSize, String> {
     Size::parse(text).map(ByteSize)
 }
@@ -32,10 +29,7 @@ pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// Reads how long a token counts: `90s`, `2h`, `1d`.
-///
-/// # Errors
-/// A sentence for the user.
+/// Parses the validity of a join token: `90s`, `2h`, `1d`.
 pub fn parse_validity(text: &str) -> Result<Duration, String> {
     let refuse = || format!("'{text}' is not a time: write a whole number and a unit, such as 30m, 2h or 1d");
     let valid = parse_time(text).ok_or_else(refuse)?;
@@ -45,7 +39,7 @@ pub fn parse_validity(text: &str) -> Result<Duration, String> {
     Ok(valid)
 }
 
-/// Reads for how long a node may be away.
+/// Parses how long a drained node may be offline.
 pub(super) fn parse_absence(text: &str) -> Result<Duration, String> {
     let time: Duration = parse_time(text)
         .ok_or_else(|| format!("'{text}' is not a time: write a whole number and a unit, such as 30m or 2h"))?;
@@ -57,10 +51,7 @@ pub(super) fn parse_absence(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
-/// Reads `500ms`, `30s`, `2m`, `1h`, or a bare number of seconds.
-///
-/// # Errors
-/// A sentence for the user.
+/// Parses `500ms`, `30s`, `2m`, `1h`, or a bare number of seconds.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let refuse = || format!("'{text}' is not a time: write a whole number and a unit, such as 500ms, 30s or 2m");
     let timeout = parse_time(text).ok_or_else(refuse)?;
@@ -73,10 +64,7 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     Ok(timeout)
 }
 
-/// Reads the control address of an engine and adds the default port where there is none.
-///
-/// # Errors
-/// A sentence for the user.
+/// Parses the control address of an engine, and adds the default port if there is none.
 pub fn parse_engine(text: &str) -> Result<String, String> {
     let refuse = || format!("'{text}' is not an address: write HOST or HOST:PORT, such as {ENGINE_DEFAULT}");
     if let Some(path) = text.trim().strip_prefix("unix:") {
@@ -107,12 +95,13 @@ pub fn parse_engine(text: &str) -> Result<String, String> {
     }
 }
 
-/// The name for something that no engine checks.
+/// Validates a new name that no engine will check, such as that of a backup.
 pub(super) fn parse_new_name(text: &str) -> Result<String, &'static str> {
     names::is_valid_new(text).then(|| text.to_owned()).ok_or(names::RULE)
 }
 
-/// The name for a user's snapshot. Under one that is reserved, a worker would take the snapshot for its own.
+/// Refuses snapshot names that are reserved for backup and replication workers, which would treat such a snapshot as
+/// their own.
 pub(super) fn parse_snapshot_name(text: &str) -> Result<String, String> {
     match Owner::of(text) {
         Owner::User => Ok(text.to_owned()),

@@ -213,7 +213,7 @@ pub struct NameArgs {
 pub struct CreateArgs {
     /// Name of the volume: 1 to 128 characters from a-z, 0-9, '-', '.' and '_', beginning with a letter or digit
     pub name: String,
-    /// Its settings.
+    /// The flags for volume settings that this command accepts.
     #[command(flatten)]
     pub settings: SettingFlags<Create>,
     /// Place one replica on this node (data locality); if several are named, on the first with enough free space
@@ -258,7 +258,7 @@ pub struct CloneArgs {
     pub source: String,
     /// Name of the clone: 1 to 128 characters from a-z, 0-9, '-', '.' and '_', beginning with a letter or digit
     pub name: String,
-    /// Its settings.
+    /// The flags for volume settings that this command accepts.
     #[command(flatten)]
     pub settings: SettingFlags<CloneVolume>,
     /// Clone a standby that has no complete sync cycle, although it may contain part of one
@@ -280,12 +280,12 @@ pub struct CloneArgs {
 pub struct SetArgs {
     /// The volume
     pub name: String,
-    /// Its settings.
+    /// The flags for volume settings that this command accepts.
     #[command(flatten)]
     pub settings: SettingFlags<Set>,
 }
 
-/// A limit, or that there is none.
+/// A quota limit; `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ceiling(pub Option<u64>);
 
@@ -294,7 +294,7 @@ pub struct Ceiling(pub Option<u64>);
 pub struct LimitArgs {
     /// The volume
     pub name: String,
-    /// Its settings.
+    /// The flags for volume settings that this command accepts.
     #[command(flatten)]
     pub settings: SettingFlags<Limit>,
 }
@@ -333,7 +333,7 @@ pub struct VolumeRepairArgs {
     /// The backup, as TARGET/VOLUME[@NAME]; without a name, the newest
     #[arg(long, value_name = "BACKUP")]
     pub from: BackupPath,
-    /// Which backups are meant.
+    /// Filters that choose among backups with the same volume name.
     #[command(flatten)]
     pub choice: ChoiceArgs,
 }

@@ -17,7 +17,7 @@ use crate::output::Output;
 use crate::progress;
 use crate::views::{AuthorityView, ContextListView, ContextView, IssuedView, LoginView, TokenView};
 
-/// The authority's certificate, and its private key.
+/// The file names of the CA's certificate and private key.
 const AUTHORITY_FILE: &str = "authority.pem";
 const AUTHORITY_KEY_FILE: &str = "authority.key";
 
@@ -27,7 +27,7 @@ fn refuse(error: &AuthorityError) -> CliError {
 
 /// `cairn authority create`.
 pub(crate) fn create(output: Output, args: &AuthorityCreateArgs) -> Result<(), CliError> {
-    // The name must do for everybody's certificate.
+    // Checks that the cluster's name is valid in a certificate's identity.
     named(&args.cluster, "engine/a")?;
     let (key_file, file): (PathBuf, PathBuf) = (args.folder.join(AUTHORITY_KEY_FILE), args.folder.join(AUTHORITY_FILE));
     if let Some(existing) = [&key_file, &file].into_iter().find(|own| own.exists()) {
@@ -49,7 +49,7 @@ fn named(cluster: &str, who: &str) -> Result<Identity, CliError> {
     identity.map_err(|error: cairn_tls::IdentityError| CliError::new(Kind::Usage, error.to_string(), ""))
 }
 
-/// The cluster of the certificate that is there, even if that has expired.
+/// The cluster that the certificate in `paths` names, even if the certificate has expired.
 fn cluster_in(paths: &Paths) -> Option<String> {
     let identity: Identity = Identity::of(pem::certificates(&paths.certificate).ok()?.first()?).ok()?;
     Some(identity.cluster)
@@ -89,7 +89,7 @@ pub(crate) fn issue(output: Output, args: &AuthorityIssueArgs) -> Result<(), Cli
             "choose another folder, or delete that one",
         ));
     }
-    // During a rotation, peers still show certificates of the other CA.
+    // During a CA rotation, peers still present certificates of the other CA, so it stays trusted.
     let trusted: String = match paths.authority.exists() {
         true => pem::text(&paths.authority).map_err(|error| CliError::failed(error.to_string(), ""))?,
         false => String::new(),
@@ -121,7 +121,7 @@ pub(crate) async fn token(context: &Context, args: &AuthorityTokenArgs) -> Resul
     })
 }
 
-/// Gets a certificate with a token, into `folder`. Says which engine gave it.
+/// Redeems a join token for a certificate, and writes it to `folder`. Returns the issuing engine's address.
 async fn redeem(token: &str, folder: &Path, timeout: Duration) -> Result<String, CliError> {
     let token: JoinToken = token
         .parse()
@@ -134,7 +134,7 @@ async fn redeem(token: &str, folder: &Path, timeout: Duration) -> Result<String,
     Ok(token.address)
 }
 
-/// Every engine of the cluster, so that any of them can be lost; those that are known if there is no cluster yet.
+/// Extends `known` by the addresses of all the cluster's engines, so that the context survives the loss of any one.
 async fn all_engines(asked: &Engines, known: Vec<String>) -> Vec<String> {
     let cluster = asked
         .call("the cluster's engines are not known", async |client| {
@@ -184,7 +184,7 @@ fn is_for_another_cluster(known: &Paths, args: &LoginArgs) -> bool {
     })
 }
 
-/// `cairn login`: asks an engine first, so that what does not work is found now.
+/// `cairn login`: tests the credentials against an engine before it saves the context.
 pub(crate) async fn login(global: &GlobalArgs, args: &LoginArgs) -> Result<(), CliError> {
     let mut engines = global.engines_named();
     if engines.is_empty() && args.token.is_none() {
@@ -231,7 +231,7 @@ pub(crate) async fn login(global: &GlobalArgs, args: &LoginArgs) -> Result<(), C
     if args.token.is_some() && global.engines_named().is_empty() {
         engines = all_engines(&asked, engines).await;
     }
-    // What a token brought is there already.
+    // A redeemed token has written its files to `folder` already.
     if let Some(identity) = &args.identity {
         copy(&Paths::in_folder(identity), &Paths::in_folder(&folder))?;
     }

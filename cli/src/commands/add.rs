@@ -13,7 +13,8 @@ use crate::views::{AddedView, ClusterView};
 pub(crate) async fn add(context: &Context, global: &GlobalArgs, args: &AddArgs) -> Result<(), CliError> {
     let cluster = context.cluster().await?;
     if cluster.meta_leader.is_empty() {
-        // A newcomer cannot tell an election from a lost quorum. A member can, for any request that needs the leader.
+        // A joining engine cannot tell an election from a lost quorum. A member can, so send one a request that needs
+        // the leader.
         let request: ListTenantsRequest = ListTenantsRequest {
             without_space: true,
             ..ListTenantsRequest::default()

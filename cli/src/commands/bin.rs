@@ -9,10 +9,10 @@ use crate::error::{CliError, Kind};
 use crate::output::{confirms, remark};
 use crate::views::{BinEntryView, BinView, View as _};
 
-/// Entries that one request purges.
+/// The most bin entries that one request deletes.
 const PURGED_MAX: usize = 50;
 
-/// With the name of a volume or of its PVC: the volume and its snapshots.
+/// Lists the bin. With the `name` of a volume or of its PVC, lists only that volume and its snapshots.
 async fn entries(context: &Context, name: Option<&str>) -> Result<Vec<BinEntry>, CliError> {
     let list = async |client: &mut Client| client.list_bin(ListBinRequest::default()).await;
     let mut entries: Vec<BinEntry> = context.call("cannot list the bin", list).await?.entries;
@@ -41,10 +41,11 @@ fn not_there(name: &str) -> CliError {
     )
 }
 
-/// For a deletion that finds gone what it saw a moment before: its own attempt, whose reply was lost, has deleted it. Returns until when
-/// the bin has it, or 0. A volume's `snapshot_id` is 0.
+/// Handles "not found" from the deletion of something that existed a moment before: an earlier attempt, whose reply was
+/// lost, has deleted it. Returns when it expires from the bin, or 0. For a volume, `snapshot_id` is 0.
 ///
-/// If the deletion was to be permanent and the bin has it, somebody else has deleted it, and `not_found` stands.
+/// If the deletion was to be permanent but the bin has the entry, somebody else has deleted it, and `not_found` is
+/// returned.
 pub(super) async fn after_lost_reply(
     context: &Context,
     (volume_id, snapshot_id): (u64, u64),

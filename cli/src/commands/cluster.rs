@@ -63,7 +63,7 @@ pub(crate) async fn status(context: &Context) -> Result<(), CliError> {
     })
 }
 
-/// `cairn cluster init`. A cluster is for ever, so its members are never guessed: they must be named.
+/// `cairn cluster init`. Forming a cluster cannot be undone, so the members must be named explicitly.
 pub(crate) async fn init(context: &Context, global: &GlobalArgs, args: &InitArgs) -> Result<(), CliError> {
     if global.engines_named().is_empty() {
         return Err(CliError::new(

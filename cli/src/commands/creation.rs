@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 
-/// The `request_id` for all attempts to create a volume of this name.
+/// The idempotency key (`request_id`) for all attempts to create a volume of this name.
 pub(super) async fn volume_request(context: &Context, name: &str, keep_existing: bool) -> Result<String, CliError> {
     let request: GetVolumeRequest = GetVolumeRequest { name: name.to_owned() };
     let exists = async |client: &mut Client| {
@@ -20,7 +20,7 @@ pub(super) async fn volume_request(context: &Context, name: &str, keep_existing:
     request_id(context, &format!("volume '{name}'"), keep_existing, exists).await
 }
 
-/// The same for a snapshot of a volume. A group snapshot is all or nothing, so its first volume stands for it.
+/// The idempotency key for creating a snapshot. A group snapshot is atomic, so checking its first volume is enough.
 pub(super) async fn snapshot_request(
     context: &Context,
     volume: &str,
@@ -43,8 +43,10 @@ pub(super) async fn snapshot_request(
     .await
 }
 
-/// The engines decide on a conflict, unless some ignore the id. Then the name has to be free before the first attempt, and only an
-/// engine's answer shows that: an upgrade is full of elections.
+/// Returns a new request ID, or an empty one with `keep_existing`.
+///
+/// Engines detect a name conflict by the ID. If some are too old for that, the name must be free before the first
+/// attempt. That check waits for an engine's answer, because elections are frequent during an upgrade.
 async fn request_id(
     context: &Context,
     what: &str,
@@ -78,7 +80,7 @@ async fn request_id(
 
 const REMEDY: &str = "choose another name, or accept the existing one with --keep-existing";
 
-/// Adds the remedy to a conflict of a request that has an id.
+/// Suggests `--keep-existing` after a name conflict, unless the request was made with it.
 pub(super) fn explained(error: CliError, request_id: &str) -> CliError {
     if error.kind == Kind::Conflict && !request_id.is_empty() {
         error.with_remedy(REMEDY)
@@ -87,8 +89,8 @@ pub(super) fn explained(error: CliError, request_id: &str) -> CliError {
     }
 }
 
-/// Refuses an existing volume that has a limit of its own where `named` asks for none. The engines take a request without limits
-/// for one that accepts any.
+/// Refuses an existing volume that has its own I/O limit where `named` asks for none. The engines cannot check this: to
+/// them, a request without limits accepts any.
 pub(super) async fn refuse_own_limits(context: &Context, name: &str, named: &VolumeSpec) -> Result<(), CliError> {
     let unlimited: VolumeSpec = VolumeSpec {
         iops: named.iops.filter(Option::is_none),
@@ -113,7 +115,7 @@ pub(super) async fn refuse_own_limits(context: &Context, name: &str, named: &Vol
     ))
 }
 
-/// Whether a client has had the right to write to a volume.
+/// Whether the volume has ever been attached for writing.
 pub(super) fn was_attached(volume: &Volume) -> bool {
     let mut replicas = volume.replicas.iter().flat_map(|replica| &replica.status);
     replicas.any(|status| status.epoch > 0)

@@ -9,7 +9,7 @@ use crate::error::{CliError, Kind, report};
 use crate::output::remark;
 use crate::views::{AddedDiskView, DeviceListView, DeviceView, DiskView, PoolListView};
 
-/// A node's name, and the address at which its requests are made.
+/// A node's name, and the control address to which its requests are sent.
 struct Engine {
     node: String,
     address: String,
@@ -131,11 +131,12 @@ pub(crate) async fn pools(context: &Context, args: &PoolsArgs) -> Result<(), Cli
     })
 }
 
-/// The engines of the cluster; before there is one, those that were named.
+/// The engines of the cluster, or those named with `--engine` if no cluster exists yet.
 async fn engines(context: &Context) -> Result<Vec<Engine>, CliError> {
     match context.cluster().await {
         Ok(cluster) => {
-            // Whoever uses an engine's socket, as in its pod, may have no certificate for the others. That engine forwards.
+            // A user of an engine's Unix socket, as in its pod, may have no certificate for the other engines. That
+            // engine then forwards the requests.
             let socket: Option<&String> = match context.engines.addresses() {
                 [only] if only.starts_with("unix:") => Some(only),
                 _ => None,

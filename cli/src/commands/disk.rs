@@ -9,10 +9,10 @@ use cairn_api::control;
 use cairn_api::ids::DiskId;
 use cairn_client::{Pauses, regions};
 
-/// The least that names a disk by the beginning of its id.
+/// The shortest prefix of an ID that may identify a disk.
 const PREFIX_MIN: usize = 4;
 
-/// `cairn disk list`, of the cluster.
+/// `cairn disk list` without paths: lists the cluster's disks.
 pub(crate) async fn list(context: &Context) -> Result<(), CliError> {
     let disks = match context.cluster().await {
         Ok(cluster) => ClusterView::new(&cluster)
@@ -27,7 +27,7 @@ pub(crate) async fn list(context: &Context) -> Result<(), CliError> {
     context.output.show(&DiskListView { disks })
 }
 
-/// The disks of the engines that answer; what the others say goes to stderr, unless none answers.
+/// The disks of all reachable engines. Errors from the others are printed to stderr; this fails only if all fail.
 async fn disks_of_each_engine(context: &Context) -> Result<Vec<DiskView>, CliError> {
     let mut disks = Vec::new();
     let mut failures = Vec::new();
@@ -49,7 +49,7 @@ async fn disks_of_each_engine(context: &Context) -> Result<Vec<DiskView>, CliErr
     Ok(disks)
 }
 
-/// A disk's id, from what the user calls it.
+/// Resolves an ID, a prefix of an ID, or NODE:PATH to a disk's full ID.
 pub(super) async fn resolve(context: &Context, name: &str) -> Result<String, CliError> {
     if let Ok(id) = name.parse::<DiskId>() {
         return Ok(id.to_string());
@@ -71,7 +71,7 @@ pub(super) async fn resolve(context: &Context, name: &str) -> Result<String, Cli
             picked => picked,
         };
         match picked {
-            // Without a leader nobody knows what was added a moment before.
+            // During an election, a disk that was just added may not be known yet, so retry.
             Err(error) if error.kind == Kind::NotFound && is_electing(&cluster) => missing = Some(error),
             found => return found,
         }

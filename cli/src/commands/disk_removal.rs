@@ -12,7 +12,7 @@ use crate::output::remark;
 use crate::progress::Waiting;
 use crate::views::{DiskRemovalView, DiskView};
 
-/// The pause between two looks.
+/// The pause between two polls of the removal's progress.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long the engine gets to close the disk, once the cluster is done with it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -74,7 +74,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveDiskArgs) -> Result<(
     context.output.show(&view)
 }
 
-/// Asking again would begin a removal anew that somebody else has cancelled.
+/// Whether somebody has cancelled the removal. Polling repeats the request, which would then restart it.
 async fn is_cancelled(context: &Context, id: &str) -> bool {
     context.cluster().await.is_ok_and(|status| {
         !status.meta_leader.is_empty()

@@ -23,7 +23,7 @@ struct ChapFile {
     mutual_secret: Option<String>,
 }
 
-/// The initiators' credential, and the target's. An error never quotes the file.
+/// Reads the initiators' CHAP credential, and the target's for mutual CHAP. Errors never quote the file's secrets.
 fn read_chap(path: &Path) -> Result<(ChapCredential, Option<ChapCredential>), CliError> {
     let refuse = |reason: &dyn std::fmt::Display| {
         CliError::failed(

@@ -25,7 +25,8 @@ async fn keys(context: &Context, what: &str, everywhere: bool) -> Result<control
     asked.await
 }
 
-/// What is wrapped under a version that an engine does not know cannot be opened there.
+/// Fails unless all engines have the same current version of each master key. An engine cannot unwrap a data key that
+/// was wrapped with a version that it lacks.
 fn check_equal(status: &control::KeyStatus) -> Result<(), CliError> {
     let engines = status.others.iter().map(|other| (&other.engine, &other.keys));
     let current = engines
@@ -52,7 +53,7 @@ fn check_equal(status: &control::KeyStatus) -> Result<(), CliError> {
     Ok(())
 }
 
-/// `cairn volume rewrap`. What is done stays done: the same command again goes on where this one ended.
+/// `cairn volume rewrap`. It is idempotent, so repeating the command resumes an interrupted run.
 pub(crate) async fn rewrap(context: &Context, args: &RewrapArgs) -> Result<(), CliError> {
     let status = keys(context, "cannot look at the keys", true).await?;
     check_equal(&status)?;
@@ -81,7 +82,8 @@ pub(crate) async fn rewrap(context: &Context, args: &RewrapArgs) -> Result<(), C
     context.output.show(&RewrappedListView { volumes })
 }
 
-/// The volumes whose keys can be rewrapped: not those that are being deleted, whose keys are gone, but those that were deleted while their snapshots stay.
+/// The volumes whose keys can be rewrapped. That excludes those being deleted, whose keys are erased, and includes
+/// `kept`: deleted volumes whose snapshots remain.
 async fn encrypted_volumes(context: &Context, kept: Vec<String>) -> Result<Vec<String>, CliError> {
     let is_open = |volume: &control::Volume| volume.encryption.as_ref().is_some_and(|shown| !shown.erased);
     let volumes = context.volumes().await?.into_iter().filter(is_open);

@@ -18,7 +18,7 @@ pub(crate) fn completions(shell: Shell) -> Result<(), CliError> {
         .map_err(|error| failed("the script was not printed", &error))
 }
 
-/// `cairn manual`: a page for the command, and one for each below it.
+/// `cairn manual`: writes a man page for `cairn` and for each subcommand.
 pub(crate) fn write(dir: &Path) -> Result<(), CliError> {
     clap_mangen::generate_to(Cli::command(), dir)
         .map_err(|error| failed(&format!("{}: no pages were written", dir.display()), &error))

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::views::FencedMountView;
 
-/// A mistaken name must not pass for a fence.
+/// Checks the volume's attachment and the node's name first, so that a mistyped name is not reported as fenced.
 pub(crate) async fn fence(context: &Context, args: &DetachArgs, node: &str) -> Result<(), CliError> {
     let name: &str = &args.name;
     let doing: String = format!("cannot fence the mount of volume '{name}' on {node}");

@@ -52,7 +52,7 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
     context.show_volume(&volume).await
 }
 
-/// A cancellation does not wait for the replicas that go back.
+/// What a cancelled move still waits for: only the removal of replicas, not those that move back.
 fn leaving(volume: &control::Volume) -> Option<String> {
     let is_leaving: bool = !volume.departing_replica_ids.is_empty() && volume.health != VolumeHealth::Unavailable;
     is_leaving.then(|| "a replica is being removed".to_owned())

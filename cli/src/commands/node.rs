@@ -11,12 +11,12 @@ use crate::error::CliError;
 use crate::progress::Waiting;
 use crate::views::{DrainView, HealthView, ReturnedView, WhatIfView};
 
-/// Under this name people hold permits.
+/// The holder's name under which the CLI requests drain approvals.
 const HOLDER: &str = "cli";
-/// The pause between two requests for a permit: each asks every engine.
+/// The pause between two requests for a drain approval, each of which queries every engine.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What the meta leader knows of nodes and moves, or without one any engine.
+/// The state of nodes and replica moves, from the meta leader, or from any engine if there is no leader.
 pub(super) async fn health(context: &Context, doing: &str) -> Result<control::Health, CliError> {
     let request = control::GetHealthRequest { without_leader: true };
     context
@@ -98,7 +98,7 @@ pub(crate) async fn what_if(context: &Context, args: &WhatIfArgs) -> Result<(), 
     context.output.show(&told.with_claims(&context.claims().await))
 }
 
-/// What would be without these nodes, zones and racks.
+/// Evaluates the loss of the given nodes, zones and racks.
 pub(crate) async fn without(engines: &Engines, without: Vec<String>) -> Result<WhatIfView, CliError> {
     let request = control::WhatIfRequest {
         without,

@@ -68,7 +68,7 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
     ))
 }
 
-/// Waits until no member is left on the old disk.
+/// Waits until no replica is left on the old disk.
 async fn wait(context: &Context, begun: ReplacementView) -> Result<ReplacementView, CliError> {
     let mut view = begun;
     let bar = StepBar::start();
@@ -84,7 +84,7 @@ async fn wait(context: &Context, begun: ReplacementView) -> Result<ReplacementVi
             ));
         }
         pauses.next().await;
-        // An engine may be away, or behind the others: what counts is what is seen in the end.
+        // Other errors are ignored, since an engine may be briefly unreachable or out of date.
         match get(context, &view.old_disk_id).await {
             Ok(look) => view = ReplacementView::new(&look),
             Err(error) if error.kind == Kind::NotFound => {

@@ -28,7 +28,7 @@ pub(crate) async fn set(context: &Context, args: &ReplicasArgs) -> Result<(), Cl
     context.show_volume(&volume).await
 }
 
-/// Waits until nobody comes or goes any more.
+/// Waits until the volume has the requested number of replicas, and none is being added or removed.
 async fn wait_until_reached(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let unfinished = format!(
         "the number of replicas of volume '{}' is accepted but not reached",

@@ -50,7 +50,8 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
 
     let undo: String = args.undo_snapshot.clone().unwrap_or_else(moments::undo_name);
     if args.undo_snapshot.is_some() && revert::progress(&context.engines, name, &undo).await.is_ok() {
-        // The target of that revert was kept, so it was another. The engines would say so only once this one is kept, too.
+        // The earlier revert turned its recovery point into a snapshot, so it had a different target. The engines would
+        // notice that only after this point has become a snapshot, too.
         if plan.is_point && Point::named(&plan.to).is_some() {
             return Err(CliError::new(
                 Kind::Conflict,
@@ -76,7 +77,8 @@ pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliE
     context.output.show(&RevertView::new(name, &plan, Some(undo)))
 }
 
-/// The engines compare the source of a moment that is kept already, which may have two names.
+/// Whether the existing volume `there` cannot be the preview. For a target that is a snapshot already, which may have
+/// two names, the engines compare the source instead.
 fn is_other_volume(there: &control::Volume, source: &str, plan: &RevertPlan) -> bool {
     let is_clone: bool = there
         .origin
@@ -85,7 +87,7 @@ fn is_other_volume(there: &control::Volume, source: &str, plan: &RevertPlan) -> 
     creation::was_attached(there) || (plan.is_point && !is_clone)
 }
 
-/// A revert carries what its target has lost.
+/// Warns if the volume has lost blocks, which a revert inherits from the snapshot that it returns to.
 async fn warn_of_losses(context: &Context, name: &str) {
     let lost: Option<control::LostBlocks> = context.volume(name).await.ok().and_then(|volume| volume.lost);
     if let Some(lost) = lost.filter(|lost| lost.volume_bytes > 0) {
@@ -128,7 +130,7 @@ fn remark_kept(name: &str, plan: &RevertPlan) {
 
 async fn preview(context: &Context, args: &RevertArgs, plan: &RevertPlan, new: &str) -> Result<(), CliError> {
     let (context, source): (&Context, &str) = (&context.renewed(), &args.name);
-    // Only an untouched clone of the moment is its preview.
+    // An existing volume is accepted only if it is an unmodified clone of that point in time.
     if let Ok(there) = context.volume(new).await
         && is_other_volume(&there, source, plan)
     {
@@ -159,7 +161,7 @@ async fn preview(context: &Context, args: &RevertArgs, plan: &RevertPlan, new: &
     context.show_volume(&wait_until_ready(context, volume).await?).await
 }
 
-/// For a reservation that no operator is left to end.
+/// Releases a volume that the operator has reserved for a revert, for when no operator is left to do so.
 async fn end_reservation(context: &Context, name: &str, record: &control::RevertRecord) -> Result<(), CliError> {
     let request: control::ProtectVolumeRequest = control::ProtectVolumeRequest {
         name: name.to_owned(),

@@ -22,7 +22,7 @@ pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), Cli
         let all: ScrubListView = list(context).await?;
         context.output.show(&all)?;
         refuse_differences(&all)?;
-        // What was repaired or overwritten since the last pass is no reason to fail for days.
+        // Losses that were repaired or overwritten since the last pass must not fail this command for days.
         return refuse_losses(all.disks.iter().filter(|view| !view.lost_volumes.is_empty()));
     };
     let request = control::ScrubDiskRequest {
@@ -116,14 +116,14 @@ fn refuse_losses<'a>(disks: impl Iterator<Item = &'a ScrubView>) -> Result<(), C
     ))
 }
 
-/// How far every disk is; what is said of those that do not answer goes to stderr.
+/// The scrub progress of every disk. Disks that cannot be queried are reported on stderr.
 async fn list(context: &Context) -> Result<ScrubListView, CliError> {
     let cluster = ClusterView::new(&context.cluster().await?);
     let mut disks = Vec::new();
     let mut skipped = 0;
     for node in &cluster.nodes {
         for disk in &node.disks {
-            // One whose node does not answer is not waited for: the others are what was asked for.
+            // Disks of unreachable nodes are skipped, so that they do not delay the list.
             let seen = match node.reachable {
                 true => look(context, &disk.disk_id).await.map_err(|error| report(&error)),
                 false => Err(format!(
@@ -150,7 +150,7 @@ async fn list(context: &Context) -> Result<ScrubListView, CliError> {
     Ok(ScrubListView { disks })
 }
 
-/// How far one is now: its node is not waited for.
+/// Fetches one disk's scrub progress, without retries.
 async fn look(context: &Context, disk: &str) -> Result<ScrubView, CliError> {
     let request = control::ScrubDiskRequest {
         disk_id: disk.to_owned(),
@@ -175,7 +175,7 @@ async fn ask(context: &Context, request: &control::ScrubDiskRequest) -> Result<S
     Ok(ScrubView::new(&scrub))
 }
 
-/// Waits until no pass goes on.
+/// Waits until the running scrub pass has ended.
 async fn wait(context: &Context, begun: ScrubView) -> Result<ScrubView, CliError> {
     let mut view = begun;
     if let Some(pass) = view.running.as_ref().filter(|pass| pass.took_ms >= 1000) {
@@ -200,7 +200,7 @@ async fn wait(context: &Context, begun: ScrubView) -> Result<ScrubView, CliError
             ));
         }
         pauses.next().await;
-        // An engine may be away for a while: what counts is what is seen in the end.
+        // Errors are ignored, since an engine may be briefly unreachable.
         if let Ok(seen) = look(context, &view.disk_id).await {
             view = seen;
         }

@@ -11,7 +11,7 @@ use crate::error::{CliError, Kind};
 use crate::progress::Waiting;
 use crate::views::{SnapshotDeletedView, SnapshotDiffView, SnapshotListView, SnapshotView};
 
-/// Who names a snapshot or a volume that is not there wants to know which are.
+/// Adds to a "not found" error the commands that list snapshots and volumes.
 fn list_remedy(error: CliError) -> CliError {
     if error.kind == Kind::NotFound {
         error.with_remedy("`cairn snapshot list` shows the snapshots there are, `cairn volume list` the volumes")
@@ -75,7 +75,7 @@ const fn freeze(args: &SnapshotCreateArgs) -> control::Freeze {
     }
 }
 
-/// Of several volumes: the cluster answers when all are made, or none.
+/// Creates a group snapshot of several volumes. The cluster answers when all snapshots exist, or none does.
 async fn create_together(context: &Context, args: &SnapshotCreateArgs) -> Result<(), CliError> {
     let request = control::CreateSnapshotsTogetherRequest {
         volumes: args.volumes.clone(),
@@ -139,7 +139,7 @@ pub(crate) async fn diff(context: &Context, args: &SnapshotDiffArgs) -> Result<(
     };
     let told: RefCell<Vec<control::DiffSnapshotsReply>> = RefCell::default();
     let all = context.engines.call(&what, async |client| {
-        // What an engine told before it went silent is true: the next one goes on after it.
+        // The parts received before an engine failed are valid, so a retry resumes after them.
         let first_byte = told.borrow().last().map_or(0, |part| part.next_byte);
         let request = control::DiffSnapshotsRequest {
             volume: volume.to_owned(),
@@ -197,7 +197,7 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
     })
 }
 
-/// The IDs of the volume and the snapshot that have these names, if an engine says so at once.
+/// The IDs of the volume and of its snapshot, if an engine answers without retries.
 async fn present_ids(context: &Context, volume: &str, name: &str) -> Option<(u64, u64)> {
     let request: control::GetSnapshotRequest = control::GetSnapshotRequest {
         volume: volume.to_owned(),

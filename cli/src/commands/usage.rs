@@ -11,7 +11,7 @@ use crate::output::{remark, to_stdout};
 use crate::prices::Prices;
 use crate::views::usage::{NOT_METERED, UsageView, month_text};
 
-/// All pages of a month, as of one sample.
+/// Fetches all pages of a month's usage. It starts over if a new sample is taken between two pages.
 pub(crate) async fn report(engines: &Engines, month: Option<u32>) -> Result<api::UsageReport, CliError> {
     let current: u32 = Timestamp::now().strftime("%Y%m").to_string().parse().unwrap_or(0);
     let month: u32 = month.unwrap_or(current);

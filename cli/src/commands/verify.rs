@@ -10,7 +10,7 @@ use crate::views::VerificationView;
 
 const CHOOSE: &str = "the majority is not necessarily right: `cairn runbook ReplicasDiffer` says how to export each version and choose one";
 
-/// `cairn volume verify`. The timeout holds for each answer, since a large volume may take minutes.
+/// `cairn volume verify`. The timeout applies to each poll, since a large volume may take minutes.
 pub(crate) async fn verify(context: &Context, name: &str) -> Result<(), CliError> {
     refuse_unserved(&context.volume(name).await?)?;
     let request = control::VerifyVolumeRequest {
@@ -52,7 +52,7 @@ pub(crate) async fn verify(context: &Context, name: &str) -> Result<(), CliError
     ))
 }
 
-/// Fails if all replicas are set aside. None of them then leads a comparison.
+/// Fails if all data replicas are set aside (excluded because they differ), since none can then lead a comparison.
 fn refuse_unserved(volume: &control::Volume) -> Result<(), CliError> {
     let nodes: &[String] = &volume.set_aside_nodes;
     let may_serve = |own: &control::Replica| !own.witness && !nodes.contains(&own.node);
@@ -67,7 +67,8 @@ fn refuse_unserved(volume: &control::Volume) -> Result<(), CliError> {
     Err(CliError::failed(problem, CHOOSE))
 }
 
-/// Fails if any of these volumes has nodes whose replicas are set aside.
+/// Fails if any of these volumes has replicas that are set aside because they differ. Each item is a volume and the
+/// list of those nodes.
 pub(super) fn refuse_differences<'a>(volumes: impl Iterator<Item = (&'a str, String)>) -> Result<(), CliError> {
     let sentence = |(volume, nodes): (&str, String)| {
         (!nodes.is_empty()).then(|| format!("volume '{volume}' differs on {nodes} and serves no client from there"))

@@ -62,7 +62,7 @@ pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), Cli
     context.show_volume(&volume).await
 }
 
-/// Waits until a clone needs its source no more.
+/// Waits until a clone is flattened, which makes it independent of its source.
 async fn wait_until_whole(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let unfinished = format!("volume '{}' is ready but not flattened", volume.name);
     let remedy = "check `cairn volume show`; to keep waiting, run the command with --keep-existing";
@@ -75,7 +75,7 @@ fn missing_for_whole(volume: &control::Volume) -> Option<String> {
     Some(format!("{filled} of {size} are copied"))
 }
 
-/// Asks for a volume. Without a `request_id`, an existing one that matches will do.
+/// Sends the request to create a volume. Without a `request_id`, an existing volume that matches is accepted.
 pub(crate) async fn request_volume(
     context: &Context,
     request: &control::CreateVolumeRequest,
@@ -96,7 +96,7 @@ pub(crate) async fn request_volume(
     Ok(volume)
 }
 
-/// Waits until every replica of `volume` is made and one of them leads.
+/// Waits until every replica of `volume` is created and one of them is the leader.
 pub(crate) async fn wait_until_ready(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let unfinished = format!("volume '{}' is accepted but not ready", volume.name);
     let remedy = "check `cairn cluster status`; to keep waiting, run the command with --keep-existing";
@@ -180,7 +180,7 @@ pub(crate) async fn resize(context: &Context, args: &ResizeArgs) -> Result<(), C
     context.show_volume(&volume).await
 }
 
-/// Waits until the leader of `volume` serves all of it.
+/// Waits until the leader of `volume` serves the new size.
 async fn wait_until_grown(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let wanted = volume.size_bytes;
     let missing = |volume: &control::Volume| {
@@ -197,7 +197,7 @@ async fn wait_until_grown(context: &Context, volume: control::Volume) -> Result<
     wait::until(context, volume, missing, &unfinished, remedy).await
 }
 
-/// Waits until every engine that answers has told its gateways of the catalogue's revision.
+/// Waits until every reachable engine has applied this revision of the catalogue to its I/O path.
 async fn wait_until_heard(context: &Context, name: &str, revision: u64) -> Result<(), CliError> {
     let waiting = Waiting::start();
     let mut pauses = Pauses::start();
@@ -227,7 +227,7 @@ async fn wait_until_heard(context: &Context, name: &str, revision: u64) -> Resul
 /// `cairn volume list`.
 pub(crate) async fn list(context: &Context, only_orphans: bool) -> Result<(), CliError> {
     let volumes = context.volumes().await?;
-    // Node names only appear in the JSON's replicas, so people need not wait for them.
+    // Only the JSON output has the replicas' node names, so the table skips that request.
     let names = if context.output.is_json() {
         context.node_names().await
     } else {
@@ -259,7 +259,8 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         true => Vec::new(),
         false => kept_for_backups(context, name).await,
     };
-    // A standby is whole only in the snapshot of its last round, so that goes to the bin with it, and comes back with it.
+    // A standby volume is consistent only in the snapshot of its last sync cycle. So that snapshot goes to the bin with
+    // the volume, and is undeleted with it.
     let has_round: bool = of_backups.iter().any(|own| cairn_backup::replication::is_for_copy(own));
     if has_round {
         of_backups.clear();
@@ -314,7 +315,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
     })
 }
 
-/// The ID of the volume that has this name, if an engine says so at once.
+/// The ID of the volume with this name, if an engine answers without retries.
 async fn present_id(context: &Context, name: &str) -> Option<u64> {
     let request: control::GetVolumeRequest = control::GetVolumeRequest { name: name.to_owned() };
     let get = async |client: &mut Client| client.get_volume(request.clone()).await;
@@ -342,7 +343,7 @@ async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>
     Ok(())
 }
 
-/// A volume's snapshots, if all of them are only kept for its next backups or rounds: nobody has asked for those.
+/// The volume's snapshots, if all are internal bases for its next backup or sync cycle. Empty if any is a user's.
 async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
     let request = control::ListSnapshotsRequest {
         volume: volume.to_owned(),
@@ -361,8 +362,8 @@ async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
     names.collect::<Option<Vec<String>>>().unwrap_or_default()
 }
 
-/// Says of a refused deletion or detachment whether force would help: if the volume is there, it is the volume's state that
-/// the engine minds, and that is what `--force` is for.
+/// Adds `remedy`, which suggests `--force`, to a refused deletion or detachment. If the volume exists, the engine
+/// objects to its state, which is what `--force` overrides.
 async fn explain(context: &Context, error: CliError, name: &str, forced: bool, remedy: &str) -> CliError {
     if error.kind != Kind::Precondition || forced || context.volume(name).await.is_err() {
         return list_volumes_remedy(error);

@@ -7,8 +7,8 @@ use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::progress::Waiting;
 
-/// Looks at the volume again and again until nothing is missing, and says meanwhile what is. When time is over, `unfinished` says how far it
-/// came and `remedy` what to do.
+/// Polls the volume until `missing` returns `None`, and shows its text beside a spinner meanwhile. `unfinished` and
+/// `remedy` make up the error after the timeout.
 pub(super) async fn until(
     context: &Context,
     mut volume: control::Volume,

@@ -57,7 +57,7 @@ pub(crate) fn alerts(output: Output) -> Result<(), CliError> {
     output.show(&AlertsView::new(problems::all()))
 }
 
-/// What the audit logs have.
+/// Fetches entries from the engines' audit logs.
 pub(crate) async fn changes(
     engines: &Engines,
     request: control::ListChangesRequest,

@@ -13,21 +13,21 @@ use crate::error::CliError;
 const COOKIE: &str = "cairn-session";
 
 pub(super) struct Access {
-    /// None where whoever reaches the port has signed in elsewhere.
+    /// `None` with `--no-sign-in`, where users are authenticated before they reach the port.
     session: Option<Session>,
 }
 
 struct Session {
-    /// Begins and ends with a slash.
+    /// The secret path prefix of all pages. It begins and ends with a slash.
     home: String,
     secret: String,
-    /// None if no further one could be drawn.
+    /// The one-time token of the next sign-in link; `None` if no random number was available for it.
     token: Mutex<Option<String>>,
 }
 
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Verdict<'a> {
-    /// To this page.
+    /// The request may proceed to this page.
     Admitted(&'a str),
     SignedIn {
         home: String,
@@ -43,12 +43,12 @@ pub(super) fn secret() -> Result<String, CliError> {
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
 }
 
-/// In a time that does not tell where they differ.
+/// Compares in constant time, so that timing does not reveal where the strings differ.
 fn is_equal(one: &str, other: &str) -> bool {
     one.len() == other.len() && one.bytes().zip(other.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
 }
 
-/// With any port: one that is forwarded has another number.
+/// Whether a `Host` header names the loopback interface. Any port is accepted, since forwarding changes it.
 fn is_loopback(host: &str) -> bool {
     let name: &str = host
         .rsplit_once(':')
@@ -71,7 +71,7 @@ impl Access {
         })
     }
 
-    /// The path and query that let the next browser in.
+    /// The path and query of the next sign-in link.
     pub(super) fn entry(&self) -> String {
         let token = self
             .session

@@ -1,4 +1,4 @@
-//! The commands that pages offer. Each is run with the words that its page shows, so that the two cannot differ.
+//! The CLI commands that the dashboard offers as actions. Each runs with exactly the arguments that its form shows.
 
 use std::error::Error as _;
 
@@ -10,25 +10,25 @@ use super::subject::{self, Examine, Subject};
 use crate::args::Cli;
 use crate::error::Kind;
 
-/// Longer than any name.
+/// The limit on a form value, which is longer than any valid name.
 const VALUE_BYTES_MAX: usize = 512;
 
-/// Something that a person fills in.
+/// An input field of a form.
 pub(super) struct Input {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
     pub(super) hint: &'static str,
     pub(super) kind: InputKind,
-    /// Says what is wrong with a value.
+    /// Validates a value, and returns what is wrong with it.
     check: fn(&str) -> Result<(), String>,
 }
 
 pub(super) enum InputKind {
-    /// With what it is at first, unless the subject has a value for it.
+    /// A text field with this initial value, unless the action's subject supplies one.
     Text(&'static str),
-    /// One of the subject's settings. The command names it only if it was changed.
+    /// A current setting of the action's subject. The command includes its flag only if the user has changed it.
     Setting,
-    /// Values and their labels. It is offered only if the subject has a value for it.
+    /// Radio buttons, as values with their labels. They are shown only if the action's subject has a value for them.
     Choice(&'static [(&'static str, &'static str)]),
 }
 
@@ -53,17 +53,17 @@ const fn setting<S: Syntax>(name: &'static str, label: &'static str, hint: &'sta
 pub(super) struct Action {
     pub(super) id: &'static str,
     pub(super) title: &'static str,
-    /// What it does, and what it does not.
+    /// The description above the form: what the action does, and what it does not.
     pub(super) about: &'static str,
-    /// The words behind `cairn`. A `{field}` is an input, or comes with the link.
+    /// The arguments of `cairn`. Each `{field}` is filled from a form input or from the link's query.
     template: &'static str,
     pub(super) inputs: &'static [Input],
-    /// The call of the control API that a role needs for it.
+    /// The control API call that the user's role must be allowed to make.
     pub(super) call: &'static str,
     pub(super) examine: Examine,
-    /// Its usual refusal, in words that name no flags.
+    /// The action's usual kind of error, with a message for the page that mentions no CLI flags.
     pub(super) refusal: Option<(Kind, &'static str)>,
-    /// Whether its subject's name has to be typed first.
+    /// Whether the action is destructive, so that the user must type its subject's name to confirm.
     pub(super) destroys: bool,
 }
 
@@ -290,7 +290,7 @@ pub(super) fn named(id: &str) -> Option<&'static Action> {
     ALL.iter().find(|action| action.id == id)
 }
 
-/// As a shell takes it for one word.
+/// Quotes `word` for a shell, if it needs that.
 fn quoted(word: &str) -> String {
     match word
         .chars()
@@ -310,13 +310,13 @@ impl Action {
         self.inputs.iter().find(|input| input.name == name)
     }
 
-    /// The fields that come with the link.
+    /// The template's fields that come from the link's query instead of a form input.
     pub(super) fn given(&self) -> impl Iterator<Item = &'static str> {
         fields_of(self.template).filter(|name| self.input(name).is_none())
     }
 }
 
-/// A form as far as it is filled in.
+/// A form with the values entered so far.
 pub(super) struct Draft<'a> {
     action: &'a Action,
     subject: &'a Subject,
@@ -340,7 +340,7 @@ impl<'a> Draft<'a> {
         draft
     }
 
-    /// Those that this subject has.
+    /// The action's inputs that apply to this subject.
     pub(super) fn inputs(&self) -> Vec<&'static Input> {
         let is_offered =
             |own: &&Input| !matches!(own.kind, InputKind::Choice(_)) || self.subject.present.contains_key(own.name);
@@ -364,7 +364,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether it has settings, and all are as they were.
+    /// Whether the form has setting inputs, none of which was changed.
     fn changes_nothing(&self) -> bool {
         let settings = || {
             self.action
@@ -375,7 +375,7 @@ impl<'a> Draft<'a> {
         settings().next().is_some() && settings().all(|own| !self.fields.0.contains_key(own.name))
     }
 
-    /// What is missing stands in capitals.
+    /// The command's arguments. A missing value appears as its field's name in capitals.
     fn words(&self) -> Vec<String> {
         let part = |(index, part): (usize, &str)| match (index % 2, self.value(part)) {
             (0, _) => part.to_owned(),
@@ -386,7 +386,7 @@ impl<'a> Draft<'a> {
         for word in self.action.template.split(' ') {
             let input: Option<&Input> = fields_of(word).find_map(|name| self.action.input(name));
             match input.map(|own| (&own.kind, own.name)) {
-                // Its flag is the word before.
+                // An unchanged setting is left out, and so is its flag, the preceding word.
                 Some((InputKind::Setting, name)) if !self.fields.0.contains_key(name) && !self.changes_nothing() => {
                     words.pop();
                 }
@@ -405,7 +405,7 @@ impl<'a> Draft<'a> {
             .fold("cairn".to_owned(), |line, word| format!("{line} {}", quoted(word)))
     }
 
-    /// The words to run, or what the person has to correct.
+    /// Validates the form. Returns the command's arguments, or what the user has to correct.
     pub(super) fn check(&self, confirmation: &str) -> Result<Vec<String>, String> {
         if let Some(obstacle) = &self.subject.obstacle {
             return Err(obstacle.clone());
@@ -431,7 +431,7 @@ impl<'a> Draft<'a> {
         let words: Vec<String> = self.words();
         match Cli::try_parse_from(["cairn".to_owned()].iter().chain(&words)) {
             Ok(_) => Ok(words),
-            // The error's own text is about flags.
+            // clap's own message names flags, which the form does not show, so its cause is preferred.
             Err(error) => Err(error
                 .source()
                 .map_or_else(|| error.kind().to_string(), ToString::to_string)),
@@ -441,7 +441,7 @@ impl<'a> Draft<'a> {
 
 fn check_word(value: &str) -> Result<(), String> {
     match value {
-        // It would be taken for a flag.
+        // The command would parse such a value as a flag.
         _ if value.starts_with('-') => Err("it cannot begin with a hyphen".to_owned()),
         _ if value.contains(char::is_control) => Err("it cannot contain control characters".to_owned()),
         _ if value.len() > VALUE_BYTES_MAX => Err(format!("it has more than {VALUE_BYTES_MAX} bytes")),

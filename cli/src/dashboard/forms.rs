@@ -1,7 +1,8 @@
-//! One-time forms. Each form that is shown is kept under a random token, with its subject as it was then.
+//! One-time forms. Each form that is shown is stored under a random token, with the state of its subject (the volume,
+//! snapshot, node or disk) at that time.
 //!
-//! Only the first request with a token runs the command. Any other waits for that outcome, and is led to the same page. A token that is
-//! not known, because it is old or from an earlier process, runs nothing.
+//! Only the first request with a token runs the command. Any other waits for that outcome, and is redirected to the
+//! same page. An unknown token, whether expired or from an earlier process, runs nothing.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -13,13 +14,13 @@ use super::subject::Subject;
 use super::{Fields, access};
 use crate::error::{CliError, Kind};
 
-/// Far more than people have open.
+/// How many forms are remembered; far more than users have open at once.
 const FORMS_MAX: usize = 512;
 
 pub(super) struct Form {
     pub(super) token: String,
     pub(super) action: &'static Action,
-    /// The fields that name its subject, with that one's id.
+    /// The query fields that identify the form's subject, including its ID.
     pub(super) link: Fields,
     pub(super) subject: Subject,
     pub(super) sent: OnceLock<Sent>,
@@ -31,7 +32,7 @@ pub(super) struct Sent {
     pub(super) outcome: Outcome,
 }
 
-/// Fails if the link's id is not that of what has its name now.
+/// Looks up the action's subject. Fails if the link has the ID of an earlier object with the same name.
 fn examine(source: &Arc<Source>, action: &Action, link: &Fields) -> Result<Subject, CliError> {
     let subject: Subject = (action.examine)(source, link)?;
     if [subject.id.as_str(), ""].contains(&link.get("id")) {
@@ -45,12 +46,12 @@ fn examine(source: &Arc<Source>, action: &Action, link: &Fields) -> Result<Subje
 }
 
 impl Form {
-    /// With what somebody has typed, of which only the inputs count.
+    /// Fills in the form with `typed`. Fields other than the action's inputs are ignored.
     pub(super) fn draft(&self, typed: &Fields) -> Draft<'_> {
         Draft::new(self.action, &self.subject, &self.link, typed)
     }
 
-    /// Says whether it was sent for the first time.
+    /// Runs the form's command, at most once. Returns whether this was the first submission.
     pub(super) fn send(&self, source: &Arc<Source>, runner: &Runner, typed: &Fields) -> bool {
         let mut is_first: bool = false;
         self.sent.get_or_init(|| {
@@ -81,7 +82,7 @@ impl Form {
     }
 }
 
-/// The newest last.
+/// The most recently opened forms, the newest last.
 #[derive(Default)]
 pub(super) struct Forms(Mutex<VecDeque<Arc<Form>>>);
 
@@ -110,7 +111,7 @@ impl Forms {
         Ok(form)
     }
 
-    /// The one whose token is among these fields.
+    /// The form whose token is in the field `form`.
     pub(super) fn find(&self, fields: &Fields) -> Option<Arc<Form>> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.iter().find(|form| form.token == fields.get("form")).cloned()

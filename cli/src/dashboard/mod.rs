@@ -44,7 +44,7 @@ use forms::{Form, Forms};
 use runner::Runner;
 use source::Source;
 
-/// More than any form has.
+/// The limit on a request's body, which is more than any form needs.
 const BODY_BYTES_MAX: usize = 16 << 10;
 const HEADERS: [(header::HeaderName, &str); 4] = [
     (
@@ -57,7 +57,7 @@ const HEADERS: [(header::HeaderName, &str); 4] = [
     (header::REFERRER_POLICY, "same-origin"),
     (header::CACHE_CONTROL, "no-store"),
 ];
-/// Name, type and content.
+/// The static files: name, MIME type and content.
 const ASSETS: [(&str, &str, &str); 3] = [
     ("style.css", "text/css", include_str!("assets/style.css")),
     ("live.js", "text/javascript", include_str!("assets/live.js")),
@@ -73,7 +73,7 @@ impl Fields {
         Self(url::form_urlencoded::parse(encoded).into_owned().collect())
     }
 
-    /// Empty if there is none.
+    /// The field's trimmed value; empty if the field is missing.
     fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", |value| value.trim())
     }
@@ -82,12 +82,12 @@ impl Fields {
 struct Dashboard {
     access: Access,
     source: Arc<Source>,
-    /// None if it may only look.
+    /// `None` if the dashboard is read-only.
     runner: Option<Runner>,
     forms: Forms,
-    /// What pages call the cluster, in place of its own name.
+    /// The display name from `--name`, which replaces the cluster's own.
     name: Option<String>,
-    /// What its user types for `cairn`.
+    /// The program name in the commands that pages show: `cairn` or `kubectl cairn`.
     program: &'static str,
     output: Output,
     port: u16,
@@ -104,7 +104,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DashboardArgs) -> Result<(),
     let listener: TcpListener = TcpListener::bind((Ipv4Addr::LOCALHOST, wanted))
         .await
         .map_err(cannot_listen)?;
-    // It stays with these engines, whichever context its user chooses later.
+    // Pins the engines, so that a later `cairn context use` does not redirect the dashboard.
     let global: GlobalArgs = global.with_engines(context.engines.addresses(), global.timeout);
     let is_unattended: bool = args.unattended || args.no_sign_in;
     let dashboard = Arc::new(Dashboard {
@@ -123,7 +123,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DashboardArgs) -> Result<(),
     });
     dashboard.tell_link()?;
     if args.forwarded {
-        // It shares the memory of an engine's pod, where it is the one to be killed. Only Linux has that file.
+        // The dashboard shares the memory limit of an engine's pod, so the OOM killer should choose it first. Only
+        // Linux has this file.
         let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
         std::thread::spawn(|| {
             let _ = io::copy(&mut io::stdin(), &mut io::sink());
@@ -137,7 +138,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DashboardArgs) -> Result<(),
     axum::serve(listener, router).await.map_err(cannot_listen)
 }
 
-/// Pages wait for engines and for commands, each on a thread of its own.
+/// Handles each request on a blocking thread, since pages wait for engines and for commands.
 async fn handle(
     State(dashboard): State<Arc<Dashboard>>,
     method: Method,
@@ -172,7 +173,7 @@ impl Dashboard {
         }
     }
 
-    /// Takes a form, and leads to its outcome, which can be reloaded.
+    /// Handles a submitted form, and redirects to its outcome, which is safe to reload.
     fn take(&self, fields: &Fields) -> Response {
         let form: Option<Arc<Form>> = self.forms.find(fields);
         let Some((form, runner)) = form.zip(self.runner.as_ref()) else {
@@ -193,7 +194,7 @@ impl Dashboard {
             Verdict::Admitted(page) => page,
             Verdict::Refused(why) => return (StatusCode::FORBIDDEN, why).into_response(),
             Verdict::SignedIn { home, cookie } => {
-                // For another browser. Who has closed the terminal loses nothing by it.
+                // Prints a fresh link for another browser. That may fail harmlessly if the terminal is closed.
                 let _ = self.tell_link();
                 return (
                     StatusCode::SEE_OTHER,

@@ -1,24 +1,24 @@
-//! Runs a form's command as a process, and tells its result in words for a page.
+//! Runs a form's command as a child process, and turns its result into messages for a page.
 
 use std::process::{Command, Output, Stdio};
 
 use crate::args::GlobalArgs;
 use crate::error::{Kind, exit_code};
 
-/// What became of a form.
+/// The result of a submitted form.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
-    /// With what the command has printed.
+    /// The command has succeeded, with this output.
     Done(String),
     Refused(Complaint),
-    /// The command has stopped waiting, and may still take effect.
+    /// The command timed out or was cut short, and may still take effect.
     Unconfirmed(Complaint),
 }
 
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Complaint {
     pub(super) sentence: String,
-    /// What helps only at the command line.
+    /// Details from the command's error that only help at the command line.
     pub(super) advice: Vec<String>,
 }
 
@@ -34,9 +34,9 @@ impl Complaint {
         }
     }
 
-    /// From what a command has written to stderr. With `own` words for it, all of that is advice.
+    /// Parses a command's stderr. If the page has its `own` message for the error, the command's text becomes advice.
     fn of_command(stderr: &str, own: Option<&str>) -> Self {
-        // These are the lines of `report`. Warnings may stand before them.
+        // These prefixes are written by `error::report`. Warnings may precede them.
         let line = |start: &str| stderr.lines().rev().find_map(|line| line.strip_prefix(start));
         let what: &str = line("error: ").unwrap_or(stderr);
         let advice = own.map(|_| what).into_iter().chain(line("  try: "));
@@ -55,7 +55,7 @@ impl Runner {
         Self(global.flags())
     }
 
-    /// `refusal` has the page's own words for one kind of failure.
+    /// Runs `cairn` with `words`. `refusal` replaces the message for one kind of failure.
     pub(super) fn run(&self, words: &[String], refusal: Option<(Kind, &str)>) -> Outcome {
         let ran = std::env::current_exe().and_then(|program| {
             Command::new(program)

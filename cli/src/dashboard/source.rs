@@ -18,27 +18,27 @@ use crate::contexts::{self, Contexts};
 use crate::error::CliError;
 use crate::health::look::ClusterState;
 
-/// A look that is older is taken anew.
+/// The cached state is refreshed once it is older than this.
 const FRESH: Duration = Duration::from_secs(4);
-/// How long a page waits for that.
+/// How long a page waits for a refresh before it shows the previous state.
 const PAGE_TIMEOUT: Duration = Duration::from_millis(120);
-/// How long engines may take.
+/// The timeout of requests to the engines.
 const TIMEOUT: Duration = Duration::from_secs(12);
-/// The changes of the start page are read less often: engines go through a day of their logs for them.
+/// The overview's audit entries are refreshed less often, because engines scan a day of their logs for them.
 const CHANGES_FRESH: Duration = Duration::from_secs(30);
 
-/// A look, and when it was taken.
+/// The cached cluster state, and when it was fetched.
 #[derive(Clone)]
 pub(super) struct Seen {
     pub(super) look: Arc<ClusterState>,
     pub(super) at: Instant,
-    /// The newest changes of the last day.
+    /// The newest audit entries of the last day.
     changes: Arc<api::ListChangesReply>,
     changes_at: Instant,
 }
 
 impl Seen {
-    /// With the ages that they have now.
+    /// The cached audit entries, with their ages advanced to the present.
     pub(super) fn changes(&self) -> api::ListChangesReply {
         let (mut reply, since_ms): (api::ListChangesReply, u64) =
             ((*self.changes).clone(), self.changes_at.elapsed().as_secs() * 1000);
@@ -50,9 +50,9 @@ impl Seen {
 #[derive(Default)]
 struct State {
     seen: Option<Seen>,
-    /// Why the last attempt failed.
+    /// Why the last refresh failed.
     error: Option<CliError>,
-    /// When that ended; none if the next is due at once.
+    /// When the last refresh ended; `None` before the first.
     tried: Option<Instant>,
     is_looking: bool,
 }
@@ -65,7 +65,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// With a first look. That may fail only for a dashboard that runs unattended.
+    /// Creates the cache and fills it. A failure to fill it is ignored only if the dashboard runs unattended.
     pub(super) async fn open(global: &GlobalArgs, is_unattended: bool) -> Result<Arc<Self>, CliError> {
         let source = Arc::new(Self {
             global: global.with_engines(&global.engines_named(), TIMEOUT),
@@ -82,14 +82,14 @@ impl Source {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The certificate is read each time, for it is renewed while this runs.
+    /// Reloads the certificate on each call, because it may be renewed while the dashboard runs.
     fn engines(&self) -> Result<Engines, CliError> {
         Ok(Context::new(&self.global)?
             .engines
             .shown_by(|| Box::new(cairn_client::Silence)))
     }
 
-    /// Whom that certificate names. Whoever is admitted without one is not restricted.
+    /// The identity in the user's certificate. Without a certificate, the dashboard restricts no action.
     pub(super) fn identity(&self) -> Option<Identity> {
         let contexts: Contexts = Contexts::of_user().ok()?;
         let context = contexts
@@ -99,7 +99,7 @@ impl Source {
         Some(credentials.current().identity.clone())
     }
 
-    /// What only one page needs.
+    /// Queries the engines directly, for data that only one page needs and that is not cached.
     pub(super) fn ask<T>(&self, question: impl AsyncFnOnce(&Engines) -> Result<T, CliError>) -> Result<T, CliError> {
         self.runtime.block_on(question(&self.engines()?))
     }
@@ -138,14 +138,14 @@ impl Source {
         let taken: Result<Seen, CliError> = taken.await;
         let mut state = self.state();
         (state.error, state.tried, state.is_looking) = (taken.as_ref().err().cloned(), Some(Instant::now()), false);
-        // Freeing thousands of volumes takes a while.
+        // The old state is dropped outside the lock, since freeing thousands of volumes takes a while.
         let before: Option<Seen> = taken.ok().and_then(|seen| state.seen.replace(seen));
         drop(state);
         self.looked.notify_all();
         drop(before);
     }
 
-    /// The last look, and why there is no newer one.
+    /// Returns the cached state, and the error of the last refresh. Starts a refresh if one is due.
     pub(super) fn seen(self: &Arc<Self>) -> (Option<Seen>, Option<CliError>) {
         let mut state = self.state();
         if !state.is_looking && state.tried.is_none_or(|at| at.elapsed() >= FRESH) {
@@ -164,7 +164,7 @@ impl Source {
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
-    /// After an action, so that the next page shows what it has done.
+    /// Refreshes the cache after an action, so that the next page shows its effect.
     pub(super) fn look_anew(&self) {
         let mut state = self.wait(self.state(), TIMEOUT);
         state.is_looking = true;

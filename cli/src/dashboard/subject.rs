@@ -1,7 +1,9 @@
-//! What a form acts on, as the engines tell it now. The cached state of the pages may be minutes old.
+//! A form's subject: the volume, snapshot, node or disk that it acts on, fetched from the engines. The pages' cached
+//! state may be minutes old.
 //!
-//! It is asked for twice: when the form is shown, and when it is sent. The command runs only if both [agree](Subject::agrees_with), so
-//! it meets no later volume of the same name, and replaces no value that the form did not show.
+//! The subject is fetched twice: when the form is shown, and when it is submitted. The command runs only if both
+//! [agree](Subject::agrees_with), so it never hits a later volume of the same name, or replaces a value that the form
+//! did not show.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,22 +22,22 @@ use super::source::Source;
 use crate::error::{CliError, Kind};
 use crate::views::{BinEntryView, NodeNames, VolumeView, count, size, time_left};
 
-/// Snapshots that a deletion lists by name.
+/// The most snapshots that the form for deleting a volume lists by name.
 const NAMED_MAX: usize = 10;
 
 #[derive(Default)]
 pub(super) struct Subject {
-    /// What people know it by.
+    /// The display name, which the user types to confirm a destructive action.
     pub(super) name: String,
-    /// Unlike its name, this is never used again. Empty if there is nothing yet.
+    /// The unique ID, which unlike the name is never reused. Empty for something that is yet to be created.
     pub(super) id: String,
-    /// The values with which inputs begin.
+    /// The current values, with which the form's inputs are prefilled.
     pub(super) present: BTreeMap<&'static str, String>,
     /// What the user agrees to by sending the form.
     pub(super) terms: Vec<String>,
-    /// The flags that those terms need.
+    /// Extra flags that make the command do what `terms` say.
     pub(super) flags: Vec<&'static str>,
-    /// What else is worth knowing, and may change meanwhile.
+    /// Further information for the user, which may change without invalidating the form.
     pub(super) remarks: Vec<String>,
     /// Why the dashboard does not offer the action.
     pub(super) obstacle: Option<String>,
@@ -58,7 +60,8 @@ impl Subject {
         }
     }
 
-    /// Asks the meta leader whether it would go to the bin, since only that knows its own default.
+    /// Adds a term that says whether a deletion goes to the bin. The meta leader is asked, since only it knows its
+    /// default retention.
     fn add_fate(&mut self, source: &Source, volume: &str, snapshot: &str) -> Result<(), CliError> {
         let request = api::PlanDeletionRequest {
             volume: volume.to_owned(),
@@ -66,7 +69,7 @@ impl Subject {
         };
         let term: String = match ask(source, async |client| client.plan_deletion(request.clone()).await) {
             Ok(api::DeletionPlan { bin_s: 0 }) => {
-                // For a worker's snapshot, this flag would also override the protection of a standby's last round.
+                // On an internal snapshot, `--now` would also override the protection of a standby's last sync cycle.
                 self.flags.extend((!Owner::of(snapshot).is_worker()).then_some("--now"));
                 "It does not go to the bin: this cannot be undone.".to_owned()
             }
@@ -105,7 +108,7 @@ fn is_bound(volume: &VolumeView) -> bool {
     volume.claim.is_some() && !ORPHANED.is_set(&volume.labels)
 }
 
-/// With a unit, unless that would round it.
+/// Formats a size with a unit, or in bytes if a unit would round it.
 fn exact(bytes: u64) -> String {
     let text: String = ByteSize(bytes).to_string().replace(' ', "");
     if text.parse() == Ok(ByteSize(bytes)) {
@@ -153,7 +156,7 @@ pub(super) fn volume_limits(source: &Arc<Source>, fields: &Fields) -> Result<Sub
     })
 }
 
-/// A volume that sleeps or is being restored has more data than it has allocated.
+/// Describes a volume's data. One that is asleep (archived) or being restored has more than it has allocated.
 fn content(volume: &VolumeView) -> Option<String> {
     match volume.origin.as_ref().filter(|origin| origin.backup && !origin.whole) {
         Some(origin) if origin.is_asleep => {
@@ -192,7 +195,8 @@ pub(super) fn volume_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<
         ..Default::default()
     };
     let all: Vec<api::Snapshot> = ask(source, async |client| client.list_snapshots(request.clone()).await)?.snapshots;
-    // Those of backups and copies are renewed all the time, and the command deals with them if there are no others.
+    // Internal snapshots of backups and copies change all the time, so they are not listed. The command deletes them if
+    // there are no others.
     let names: Vec<&str> = all
         .iter()
         .map(|own| own.name.as_str())
@@ -236,7 +240,7 @@ pub(super) fn snapshot(source: &Arc<Source>, fields: &Fields) -> Result<Subject,
 pub(super) fn snapshot_to_delete(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
     let mut subject: Subject = snapshot(source, fields)?;
     subject.add_fate(source, fields.get("volume"), fields.get("snapshot"))?;
-    // The volume may be deleted.
+    // An error is ignored, since the snapshot's volume may be deleted.
     if volume_of(source, fields).is_ok_and(|own| own.versions_snapshot.as_deref() == Some(fields.get("snapshot"))) {
         let term: &str = "The volume's replicas differ. Without this snapshot, you can neither compare their versions nor return to one.";
         subject.terms.push(term.to_owned());
@@ -260,7 +264,8 @@ pub(super) fn bin_entry(source: &Arc<Source>, fields: &Fields) -> Result<Subject
     Ok(Subject {
         name: entry.name(),
         id: entry.id.to_string(),
-        // It keeps its ID if it is undeleted, used and deleted again.
+        // The deletion time is part of the terms, because an entry keeps its ID if it is undeleted, used and deleted
+        // again.
         terms: vec![format!(
             "It has the ID {} and a size of {bytes}, and was deleted at {deleted}.",
             entry.id
@@ -292,7 +297,7 @@ pub(super) fn node(source: &Arc<Source>, fields: &Fields) -> Result<Subject, Cli
     })
 }
 
-/// Its command has the disk's id, so the cached state will do.
+/// Looks a disk up in the cached state. That is safe, because the command names the disk by its unique ID.
 pub(super) fn disk(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
     let (seen, _) = source.seen();
     let mut disks = seen

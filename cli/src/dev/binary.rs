@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use crate::error::CliError;
 
-/// The program's file name.
 const NAME: &str = "cairn-engine";
 
-/// The program named, or the one beside this program (what a build leaves), or the one in PATH (what a package leaves).
+/// Finds the engine at the `named` path, else beside this program (as after a build), else in PATH.
 pub(crate) fn find(named: Option<&Path>) -> Result<PathBuf, CliError> {
     if let Some(path) = named {
         return if is_program(path) {

@@ -21,18 +21,18 @@ use super::{Signals, pidfile};
 use crate::error::{CliError, report};
 use crate::output::remark;
 
-/// How long engines get to hand over and stop; they promise to need less than 10 s.
+/// How long engines get to hand over leadership and stop. They are designed to need less than 10 s.
 const STOP_TIME: Duration = Duration::from_secs(12);
 /// The pause before an engine that died is started again.
 const REVIVAL_PAUSE: Duration = Duration::from_secs(1);
-/// An engine that dies sooner than this after its start never worked.
+/// An engine that exits sooner than this after its start counts as a failed start.
 const LIFE_MIN: Duration = Duration::from_secs(5);
-/// So many lives without work in a row, and it is not started again.
+/// After this many failed starts in a row, an engine is not restarted.
 const FUTILE_LIVES_MAX: u32 = 5;
-/// Bytes from the end of a log that are searched for an engine's last words.
+/// How much of the end of an engine's log is searched for its last line.
 const LOG_TAIL_BYTES: u64 = 4096;
 
-/// The end of an engine's process.
+/// Describes how an engine's process has ended.
 pub(super) struct Death {
     index: usize,
     pub(super) name: String,
@@ -43,15 +43,15 @@ pub(super) struct Death {
 
 struct Member {
     plan: EnginePlan,
-    /// Its process, while there is one.
+    /// The engine's process ID, while it runs.
     pid: Option<u32>,
     started: Instant,
-    /// When to start it again.
+    /// When the engine is due to be restarted.
     revival: Option<Instant>,
     futile_lives: u32,
 }
 
-/// All engines.
+/// The engine processes of a development cluster.
 pub(super) struct Fleet {
     program: PathBuf,
     members: Vec<Member>,
@@ -59,7 +59,6 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts every engine.
     pub(super) fn start(program: &Path, plans: &[EnginePlan]) -> Result<Self, CliError> {
         let member = |plan: &EnginePlan| Member {
             plan: plan.clone(),
@@ -74,7 +73,7 @@ impl Fleet {
             ends: JoinSet::new(),
         };
         for index in 0..fleet.members.len() {
-            // The children of a fleet that is dropped half-way are killed with it: see `kill_on_drop`.
+            // If a later engine fails to start, dropping the fleet kills the earlier ones (`kill_on_drop`).
             fleet.spawn(index)?;
         }
         Ok(fleet)
@@ -127,7 +126,7 @@ impl Fleet {
         let (index, status) = loop {
             match self.ends.join_next().await {
                 Some(Ok(end)) => break end,
-                // A watcher that failed has lost its child; the others still watch theirs.
+                // One task that waits for a child has failed. The other tasks still watch their children.
                 Some(Err(_)) => {}
                 None => std::future::pending().await,
             }
@@ -144,7 +143,7 @@ impl Fleet {
         }
     }
 
-    /// Says that an engine died, and decides whether it gets another life.
+    /// Reports an engine's exit, and schedules its restart if that is wanted. Fails once no engine is left.
     pub(super) fn bury(&mut self, death: &Death, restart: bool) -> Result<(), CliError> {
         let member = &mut self.members[death.index];
         let futile = member.started.elapsed() < LIFE_MIN;
@@ -202,13 +201,13 @@ impl Fleet {
         }
     }
 
-    /// Stops every engine: asks it to, waits, and kills what is left. A second signal shortens the wait.
+    /// Stops every engine: sends SIGTERM, waits, and kills what is left. A second signal cuts the wait short.
     pub(super) async fn stop(&mut self, signals: &mut Signals) {
         for member in &mut self.members {
             member.revival = None;
         }
         self.signal_all(Signal::SIGTERM);
-        // One that was stopped with SIGSTOP could not obey.
+        // An engine that was suspended with SIGSTOP could not handle SIGTERM.
         self.signal_all(Signal::SIGCONT);
         let deadline = Instant::now() + STOP_TIME;
         while self.members.iter().any(|member| member.pid.is_some()) {
@@ -227,7 +226,7 @@ impl Fleet {
         }
     }
 
-    /// Signals the processes that have not been waited for: their ids cannot belong to anybody else yet.
+    /// Signals the processes that have not been reaped, so their IDs cannot have been reused.
     fn signal_all(&self, signal: Signal) {
         for pid in self
             .members
@@ -235,13 +234,13 @@ impl Fleet {
             .filter_map(|member| member.pid)
             .filter_map(|pid| i32::try_from(pid).ok())
         {
-            // It may have ended meanwhile, which is what is wanted.
+            // An error only means that the process has already exited.
             let _ = kill(Pid::from_raw(pid), signal);
         }
     }
 }
 
-/// Waits until `due`; for ever if there is nothing due.
+/// Sleeps until `due`, or forever if it is `None`.
 pub(super) async fn until(due: Option<Instant>) {
     match due {
         Some(due) => tokio::time::sleep_until(due).await,
@@ -259,7 +258,7 @@ fn how_it_ended(status: ExitStatus) -> String {
     }
 }
 
-/// The last line of a log that says something.
+/// The last non-empty line of a log.
 fn last_line(log: &Path) -> String {
     use std::io::{Read, Seek, SeekFrom};
     let tail = || -> io::Result<Vec<u8>> {

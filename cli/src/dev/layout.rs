@@ -22,12 +22,12 @@ use crate::error::{CliError, Kind};
 
 /// The names of engines, in order.
 const NAMES: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
-/// Ports between one engine's first and the next one's: room for more listeners than there are.
+/// The distance between two engines' first ports. It leaves spare ports for more listeners.
 const PORTS_PER_ENGINE: u16 = 10;
 /// The longest path of a unix socket that the kernel takes, without the closing zero.
 const SOCKET_PATH_MAX: usize = 107;
 
-/// What the directory was made with: `dev.toml`.
+/// The content of `dev.toml`: the options that the directory was created with.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 #[serde(deny_unknown_fields)]
 struct Settings {
@@ -65,7 +65,7 @@ struct DiskEntry {
     path: PathBuf,
 }
 
-/// One engine of the cluster.
+/// The paths and addresses of one engine.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct EnginePlan {
     pub(super) name: String,
@@ -82,7 +82,7 @@ pub(super) struct EnginePlan {
 }
 
 impl EnginePlan {
-    /// Its ports and what each is for.
+    /// The engine's listen addresses, each with its purpose.
     pub(super) fn ports(&self) -> [(&'static str, SocketAddr); 4] {
         [
             ("control", self.control),
@@ -103,7 +103,7 @@ pub(super) struct Layout {
     unwritten: Vec<Unwritten>,
 }
 
-/// A file and what is to be in it.
+/// A file that is yet to be written, with its content.
 #[derive(Debug)]
 struct Unwritten {
     path: PathBuf,
@@ -111,8 +111,8 @@ struct Unwritten {
 }
 
 impl Layout {
-    /// Reads what an earlier run made, or plans what this one will make. Only the directory itself is made yet, so that a
-    /// plan that comes to nothing (a port is taken, the disk is full) binds nobody to it.
+    /// Reads the layout of an earlier run, or plans a new one. Only the directory is created here, so a run that fails
+    /// early (a port is taken, the disk is full) does not fix the options of the next.
     pub(super) fn open(args: &DevArgs) -> Result<Self, CliError> {
         fs::create_dir_all(&args.dir).map_err(|error| cannot("be made", &args.dir, &error))?;
         // Absolute, because the configuration files outlive this process's working directory.
@@ -139,11 +139,11 @@ impl Layout {
         })
     }
 
-    /// Writes what is not there yet.
+    /// Creates the directories and files that do not exist yet.
     pub(super) fn write(&mut self) -> Result<(), CliError> {
         for engine in &self.engines {
             fs::create_dir_all(&engine.data_dir).map_err(|error| cannot("be made", &engine.data_dir, &error))?;
-            // The engine's log is beside its configuration.
+            // Restricts the directory of the engine's configuration, because its log is there too.
             let own: &Path = engine.config.parent().unwrap_or(&engine.data_dir);
             cairn_tls::private::directory(own).map_err(|error| cannot("be restricted", own, &error))?;
         }
@@ -153,7 +153,7 @@ impl Layout {
         Ok(())
     }
 
-    /// Holds the directory for this process, until the file is dropped.
+    /// Locks the directory for this process, until the returned file is dropped.
     pub(super) fn lock(&self) -> Result<File, CliError> {
         let path = self.dir.join("dev.lock");
         let file = File::options()
@@ -211,7 +211,7 @@ impl Settings {
         }
     }
 
-    /// A flag that contradicts what is there must not be ignored silently.
+    /// Refuses flags that contradict the options that the directory was created with.
     fn refuse_other(&self, dir: &Path, args: &DevArgs) -> Result<(), CliError> {
         let contradictions = [
             ("--engines", args.engines.map(u64::from), u64::from(self.engines)),

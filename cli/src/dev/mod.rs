@@ -28,9 +28,9 @@ use crate::output::{Output, remark};
 use crate::progress::{self, Waiting};
 use crate::views::{DevEngineView, DevView};
 
-/// The pause between two questions to an engine that is starting.
+/// The pause between two polls of an engine that is starting.
 const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// The volume that `--volume` makes unless it is told a size.
+/// The default of `--volume-size`.
 const VOLUME_SIZE_DEFAULT: ByteSize = ByteSize(1 << 30);
 
 /// Runs the cluster until a signal ends it.
@@ -66,7 +66,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DevArgs) -> Result<(), CliEr
     result
 }
 
-/// From the start of the engines to the signal that ends them, or to the failure that does.
+/// Bootstraps the cluster, and supervises its engines until a signal or a failure ends it.
 async fn live(
     global: &GlobalArgs,
     args: &DevArgs,
@@ -91,8 +91,8 @@ async fn live(
     }
 }
 
-/// The disk files to format: all of them the first time, none later. A disk file that has gone missing from an engine that
-/// ran already is not replaced by an empty one: the engine says what it misses.
+/// The disk files to format: all of them on the first run, none later. If an engine has run before and its disk file is
+/// gone, no empty one is created: the engine reports the missing disk.
 fn blank_disks(layout: &Layout) -> Vec<PathBuf> {
     let never_ran = |engine: &&EnginePlan| !engine.data_dir.join("node.toml").exists();
     let engines = layout.engines().iter().filter(never_ran);
@@ -134,7 +134,7 @@ async fn wait_until_answering(asked: &Engines, engines: &[EnginePlan]) -> Result
         loop {
             waiting.say(format!("waiting for engine {}", engine.name));
             problem = match node_at(asked, &address, "no answer").await {
-                // Engines read their disks before they can be members of anything.
+                // An engine must finish recovering its disk before it can join a cluster.
                 Ok(node) if node.state() == control::NodeState::Recovering => "it is still reading its disk".to_owned(),
                 Ok(_) => break,
                 Err(_) if asked.is_over() && !problem.is_empty() => problem,
@@ -190,7 +190,7 @@ fn view(args: &DevArgs, layout: &Layout, fleet: &Fleet) -> DevView {
     }
 }
 
-/// What ends the cluster: ctrl-c, a service manager, or the terminal's end.
+/// The signals that stop the cluster: SIGINT, SIGTERM and SIGHUP.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -208,7 +208,7 @@ impl Signals {
         })
     }
 
-    /// The next signal of any of the three.
+    /// Waits for any of the signals, and reports it.
     async fn any(&mut self) {
         let name = tokio::select! {
             _ = self.interrupt.recv() => "interrupted",

@@ -5,14 +5,13 @@ use std::fs;
 use super::layout::EnginePlan;
 use crate::error::{CliError, Kind};
 
-/// Notes the process of an engine. A failure is only a missing convenience.
+/// Writes the engine's PID file. It is only a convenience, so a failure is just reported.
 pub(super) fn write(engine: &EnginePlan, pid: u32) {
     if let Err(error) = fs::write(&engine.pid_file, format!("{pid}\n")) {
         crate::output::remark(&format!("{} could not be written: {error}", engine.pid_file.display()));
     }
 }
 
-/// The engine has no process any more.
 pub(super) fn remove(engine: &EnginePlan) {
     let _ = fs::remove_file(&engine.pid_file);
 }
@@ -25,7 +24,7 @@ pub(super) fn refuse_if_running(engine: &EnginePlan) -> Result<(), CliError> {
     else {
         return Ok(());
     };
-    // The process id may belong to another program by now; the configuration file in its command line tells.
+    // The PID may have been reused, so check that the process's command line names this engine's configuration.
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let config = engine.config.as_os_str().as_encoded_bytes();
     if !command.split(|byte| *byte == 0).any(|argument| argument == config) {

@@ -1,4 +1,4 @@
-//! Says which port is taken before an engine would fail on it.
+//! Detects ports that are in use before an engine fails to bind them.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use super::layout::EnginePlan;
 use crate::error::{CliError, Kind};
 
-/// Tries every port of every engine, and lets go of it again.
+/// Binds and releases every port of every engine.
 pub(super) fn refuse_if_taken(engines: &[EnginePlan]) -> Result<(), CliError> {
     for engine in engines {
         for (use_of, address) in engine.ports() {

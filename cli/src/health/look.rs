@@ -1,4 +1,5 @@
-//! The state of a whole cluster at one poll: its inventory, its engines' measurements, and its problems.
+//! The state of a whole cluster at one poll: its inventory, its engines' measurements, and the problems that
+//! [`cairn_client::diagnosis`] finds.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,19 @@ use cairn_client::{Engines, joining};
 use crate::error::CliError;
 use crate::views::{ClusterView, NodeView, ProblemView};
 
-/// See the module. What engines cannot tell without a quorum is empty.
+/// The result of one poll of the cluster. The parts that need a quorum are empty without one.
 pub(crate) struct ClusterState {
     pub(crate) cluster: ClusterView,
     pub(crate) health: api::Health,
     pub(crate) engines: Vec<api::EngineActivity>,
-    /// By their ids.
+    /// Each disk's activity, by disk ID.
     pub(crate) disks: BTreeMap<String, api::DiskActivity>,
-    /// Of the volumes that are in use, by their numbers.
+    /// The load of each volume that is in use, by volume ID.
     pub(crate) loads: BTreeMap<u64, api::Load>,
     pub(crate) problems: Vec<ProblemView>,
 }
 
-/// Adds the load at one more engine. Percentiles do not add up: the higher one is an upper bound.
+/// Adds one engine's load to `sum`. Percentiles do not add up, so the higher one is kept as an upper bound.
 pub(crate) fn add(sum: &mut api::Load, more: &api::Load) {
     sum.reads += more.reads;
     sum.writes += more.writes;
@@ -39,7 +40,7 @@ impl ClusterState {
         Self::take_with(engines, api::GetActivityRequest::default()).await
     }
 
-    /// With the history that `request` asks the engines for.
+    /// Polls the cluster, including the load history that `request` asks for.
     pub(crate) async fn take_with(engines: &Engines, request: api::GetActivityRequest) -> Result<Self, CliError> {
         let (status, activity) = tokio::join!(joining::cluster(engines), activity(engines, request));
         let mut seen: Observation = Observation::complete(engines, status?, activity).await;

@@ -16,7 +16,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(global: &GlobalArgs, args: &BranchArgs) -> Result<(), CliError> {
     let kubectl: Kubectl = Kubectl::new(global).pinned().in_namespace(&args.to);
-    // A tenant may not be allowed to look.
+    // A tenant may not be allowed to read namespaces, so an error does not count as missing.
     let is_missing = |namespace: &str| {
         kubectl
             .get(&["namespace", namespace])

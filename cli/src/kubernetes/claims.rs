@@ -7,7 +7,7 @@ use crate::args::{BackupCommand, Cli, Command, CopyCommand, SnapshotCommand, Vol
 use crate::context::Context;
 use crate::error::{CliError, Kind};
 
-/// The words of a command that name volumes which exist, some with `@SNAPSHOT` behind them.
+/// The command's arguments that name existing volumes, some followed by `@SNAPSHOT`.
 fn volumes_mut(command: &mut Command) -> Vec<&mut String> {
     use VolumeCommand as V;
     match command {
@@ -50,7 +50,7 @@ fn volumes_mut(command: &mut Command) -> Vec<&mut String> {
     }
 }
 
-/// Puts volumes' names in the place of claims'. Engines are asked only if a claim is named.
+/// Replaces PVC names in the command by the names of their volumes. Engines are asked only if a PVC is named.
 pub(crate) async fn resolve(cli: &mut Cli) -> Result<(), CliError> {
     let namespace: Option<&str> = cli.global.claims_in.as_deref();
     let mut words: Vec<&mut String> = volumes_mut(&mut cli.command);
@@ -70,7 +70,8 @@ pub(crate) async fn resolve(cli: &mut Cli) -> Result<(), CliError> {
     Ok(())
 }
 
-/// An earlier claim of the same name may have left its volume behind. That one is never meant, nor is anything guessed.
+/// The volume that is bound to the PVC `claim`. An orphan of an earlier PVC with that name never matches, and an
+/// ambiguity is an error.
 fn volume_of<'a>(volumes: &'a [control::Volume], claim: &str) -> Result<&'a str, CliError> {
     let named = volumes
         .iter()

@@ -9,16 +9,16 @@ use serde_json::Value;
 use crate::args::GlobalArgs;
 use crate::error::{CliError, Kind};
 
-/// With the flags that every call gets.
+/// Runs kubectl. The field has the flags that every call gets.
 #[derive(Clone)]
 pub(crate) struct Kubectl(Vec<String>);
 
-/// Empty for what is no string.
+/// The value as a string; empty if it is not one.
 pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Empty for what is no array.
+/// The value as an array; empty if it is not one.
 pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
@@ -27,7 +27,7 @@ pub(crate) fn name(object: &Value) -> &str {
     text(&object["metadata"]["name"])
 }
 
-/// Of a pod or a node.
+/// Whether a pod or a node is Ready, and is not being deleted.
 pub(crate) fn is_ready(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_null()
         && items(&object["status"]["conditions"])
@@ -35,7 +35,7 @@ pub(crate) fn is_ready(object: &Value) -> bool {
             .any(|one| one["type"] == "Ready" && one["status"] == "True")
 }
 
-/// Any kubelet can create a mirror pod with any labels and image, and report that it runs.
+/// Excludes mirror pods: any kubelet can create one with any labels and image, and report that it runs.
 fn is_running_and_genuine(pod: &Value) -> bool {
     pod["status"]["phase"] == "Running" && pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null()
 }
@@ -69,7 +69,7 @@ impl Kubectl {
         Self(context.chain(global.kubectl_flags.iter().cloned()).collect())
     }
 
-    /// Stays with the context that is current now, whichever the user chooses in another terminal meanwhile.
+    /// Pins the current kubectl context, so that switching it in another terminal does not affect this command.
     pub(crate) fn pinned(mut self) -> Self {
         if !self.0.iter().any(|flag| flag.starts_with("--context="))
             && let Ok(context) = self.run(&["config", "current-context"])
@@ -79,7 +79,7 @@ impl Kubectl {
         self
     }
 
-    /// The one that is named, or [pinned](Self::pinned).
+    /// The kubectl context that was named or [pinned](Self::pinned).
     pub(crate) fn context(&self) -> Option<&str> {
         self.0.iter().rev().find_map(|flag| flag.strip_prefix("--context="))
     }
@@ -99,7 +99,7 @@ impl Kubectl {
         self.exchange(args, "")
     }
 
-    /// A command that takes `-f`, with an object.
+    /// Runs a kubectl command with `object` as its input (`-f -`).
     pub(crate) fn send(&self, args: &[&str], object: &Value) -> Result<String, CliError> {
         self.exchange(&[args, &["-f", "-"]].concat(), &object.to_string())
     }
@@ -109,13 +109,13 @@ impl Kubectl {
             .map(drop)
     }
 
-    /// Does not wait until it is gone.
+    /// Deletes an object without waiting until it is gone.
     pub(crate) fn delete(&self, kind: &str, name: &str) -> Result<(), CliError> {
         self.run(&["delete", kind, name, "--ignore-not-found", "--wait=false"])
             .map(drop)
     }
 
-    /// `Null` if there is none.
+    /// Fetches an object; `Null` if it does not exist.
     pub(crate) fn get(&self, args: &[&str]) -> Result<Value, CliError> {
         self.json(&[&["get", "--ignore-not-found"], args].concat())
     }
@@ -131,14 +131,16 @@ impl Kubectl {
         }
     }
 
-    /// Where Cairn is installed. Any tenant can give a pod its labels; only an administrator can write this object.
+    /// The namespace in which Cairn is installed. It is read from the CSIDriver, which only an administrator can write,
+    /// since any tenant could give a pod Cairn's labels.
     pub(crate) fn own_namespace(&self) -> Result<String, CliError> {
         let driver: Value = self.get(&["csidriver", DRIVER])?;
         let namespace: Option<&str> = driver["metadata"]["annotations"]["cairn.storage/namespace"].as_str();
         Ok(namespace.unwrap_or("cairn-system").to_owned())
     }
 
-    /// The running pods of a component of Cairn, one at least, the ready ones first. Without a majority no engine is ready.
+    /// The running pods of one of Cairn's components, the ready ones first; fails if there are none. Unready pods
+    /// count, because no engine is ready without a quorum.
     pub(crate) fn pods_of(&self, component: &str) -> Result<Vec<Value>, CliError> {
         let labels: String = format!("--selector=app.kubernetes.io/name=cairn,app.kubernetes.io/component={component}");
         let namespace: String = self.own_namespace()?;
@@ -165,7 +167,7 @@ impl Kubectl {
                 .spawn()?;
             let stdin = child.stdin.take();
             std::thread::scope(|scope| {
-                // If it does not read, it says why.
+                // A write error is ignored: if kubectl does not read its input, its own error says why.
                 scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(input.as_bytes())));
                 child.wait_with_output()
             })

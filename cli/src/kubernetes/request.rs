@@ -1,4 +1,5 @@
-//! Creates a request for the operator, and follows it. The operator goes on if the command is interrupted.
+//! Creates a custom resource that requests work from the operator, and follows its status. The operator continues if
+//! the command is interrupted.
 
 use std::time::{Duration, Instant};
 
@@ -12,16 +13,16 @@ use crate::progress::Waiting;
 
 /// The ClusterRole with what the operator needs, and the binding that the Helm value `undo.enabled` creates.
 const ROLE: &str = "cairn-undo";
-/// The operator deletes this binding when its requests have ended.
+/// The temporary ClusterRoleBinding, which the operator deletes when its requests have ended.
 const LOAN: &str = "cairn-undo-temporary";
-/// How long the operator may take to answer at all, or the API server may be away.
+/// How long the operator may take to write a first status, or the API server may be unreachable.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 /// A reason to wait is printed once it has lasted this long.
 const NOTEWORTHY: Duration = Duration::from_secs(30);
 
 pub(super) struct Request {
     kubectl: Kubectl,
-    /// As last read.
+    /// The custom resource, as it was last read.
     pub(super) object: Value,
 }
 
@@ -33,8 +34,8 @@ fn phase(object: &Value) -> &str {
     object["status"]["progress"]["phase"].as_str().unwrap_or("Planning")
 }
 
-/// Lends the operator its permissions for a request, if the chart has not granted them and the user may. If that fails, the request says
-/// what is missing.
+/// Temporarily grants the operator the permissions for a request, if the chart has not and the user may. If that fails,
+/// the request's status says what is missing.
 fn lend(kubectl: &Kubectl, request: &Value) {
     let uid: &str = text(&request["metadata"]["uid"]);
     let bind = |namespace: String| {
@@ -44,7 +45,7 @@ fn lend(kubectl: &Kubectl, request: &Value) {
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": ROLE},
             "subjects": [{"kind": "ServiceAccount", "name": "cairn-operator", "namespace": namespace}],
         });
-        // With a manager of its own, it adds to the annotations of other requests.
+        // Each request has its own field manager, so the annotations of other requests are kept.
         kubectl.send(
             &["apply", "--server-side", "--force-conflicts", "--field-manager", uid],
             &binding,
@@ -68,7 +69,7 @@ pub(super) fn warn(warnings: &Value) {
 }
 
 impl Request {
-    /// A request that is being carried out, and whose spec passes the test.
+    /// Finds a request in progress whose spec satisfies `is_meant`.
     pub(super) fn running(
         kubectl: &Kubectl,
         kind: &str,
@@ -107,7 +108,7 @@ impl Request {
         resource(text(&self.object["kind"]))
     }
 
-    /// As kubectl takes it.
+    /// The request as arguments for kubectl: `KIND/NAME -n NAMESPACE`.
     pub(super) fn title(&self) -> String {
         format!(
             "{}/{} -n {}",

@@ -13,7 +13,8 @@ use crate::views::{BinEntryView, BinView, View as _};
 
 const KIND: &str = "VolumeUndelete";
 
-/// A request in Cairn's namespace can also bring a namespace back. Those who may not write there ask in their own.
+/// The namespace for the request. In Cairn's own, a request can also recreate a deleted namespace. Users who may not
+/// write there use the PVCs' namespace.
 fn place(kubectl: &Kubectl, args: &UndeleteClaimsArgs) -> String {
     let may_ask = |own: &String| {
         let resource: &str = "volumeundeletes.cairn.storage";
@@ -37,7 +38,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &UndeleteClaimsArgs) -> Result<(), 
         "before": args.before.as_deref().map(moments::absolute),
     });
     let spec: Value = json!({"from": from, "replace": args.replace, "dryRun": args.dry_run, "confirmed": args.yes});
-    // Such a time is another one at each repetition.
+    // A relative time such as `15m ago` resolves differently on each run, so it cannot be compared.
     let is_relative: bool = args
         .before
         .as_deref()

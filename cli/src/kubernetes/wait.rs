@@ -1,4 +1,4 @@
-//! Waits for Kubernetes to do something.
+//! Polls Kubernetes until a condition holds.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,8 @@ use crate::progress::Waiting;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// An error of `probe` counts as "not yet", and is shown. One of `go_on` ends the wait.
+/// Polls `probe` until it returns true. Its errors count as "not yet", and are shown. An error from `go_on` ends the
+/// wait.
 pub(super) fn until(
     namespace: &str,
     what: &str,

@@ -3,7 +3,7 @@
 use super::version;
 use crate::views::Check;
 
-/// Optional CRDs: the check, their API group, the version that the sidecars use, and where that comes from.
+/// Optional CRDs: the check's name, the API group, the version that the sidecars use, and the project that ships it.
 const OPTIONAL: [(&str, &str, &str, &str); 2] = [
     (
         "group snapshots",

@@ -1,4 +1,4 @@
-//! The checks of a Kubernetes cluster, and those of each node, in a pod with the privileges that Cairn's own need.
+//! Checks a Kubernetes cluster, and runs the checks of each node in a pod with the privileges that Cairn's pods need.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::progress::StepBar;
 use crate::views::{Check, PreflightView, Verdict};
 
 const PODS: &str = "--selector=cairn.storage/preflight";
-/// For pulling the image, and the two minutes in which nodes wait for each other.
+/// Allows for pulling the image, and for the two minutes in which nodes wait for each other.
 const TIMEOUT: Duration = Duration::from_secs(420);
 
 pub(super) fn checks(kubectl: &Kubectl, args: &PreflightArgs, image: &str) -> Result<Vec<Check>, CliError> {
@@ -71,7 +71,7 @@ fn address(node: &Value) -> &str {
         .map_or("", |one| text(&one["address"]))
 }
 
-/// The chart's Job runs the same.
+/// The manifest of the pod that checks one node. The chart's Job runs the same command.
 fn pod(args: &PreflightArgs, image: &str, nodes: &[Value], index: usize) -> Value {
     let peers: String = nodes.iter().map(address).collect::<Vec<&str>>().join(",");
     let dir: &Path = args.kubelet_dir.as_deref().unwrap_or(Path::new("/var/lib/kubelet"));

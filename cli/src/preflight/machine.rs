@@ -1,4 +1,4 @@
-//! The checks of one machine. In a pod with the host's processes, the host's files are below the root of process 1.
+//! The checks of one machine. In a pod with `hostPID`, the host's files are read below `/proc/1/root`.
 
 use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use crate::views::Check;
 
 const HOST: &str = "/proc/1/root";
 
-/// A file's text; empty if it cannot be read.
+/// Reads a file's text by its path; empty if it cannot be read. Tests substitute their own.
 type Files<'a> = &'a dyn Fn(&str) -> String;
 
 fn read(path: &str) -> String {
@@ -55,7 +55,7 @@ pub(super) fn checks(kubelet_dir: Option<&Path>) -> Vec<Check> {
 
 fn kernel(read: Files<'_>) -> Check {
     let release: String = read("/proc/sys/kernel/osrelease");
-    // Enterprise kernels have old numbers and new features. The other checks probe those.
+    // Only a warning: enterprise kernels backport features to old versions, and the other checks probe those.
     Check::new("kernel", &release).warn_if(
         version(&release) < (5, 15),
         "Cairn was not tested on it: install Linux 5.15 or later, unless its vendor has backported io_uring",
@@ -83,7 +83,7 @@ fn drivers(read: Files<'_>) -> Check {
         found("nbd is not loaded; the CSI driver tries to load it")
             .warn_if(true, "modprobe nbd && echo nbd > /etc/modules-load.d/cairn.conf")
     } else if is_loaded("ublk-control") {
-        // The CSI driver chooses ublk by itself only if its devices can grow.
+        // The CSI driver selects ublk automatically only if the kernel can expand ublk devices.
         found("ublk is loaded, nbd is missing").warn_if(
             version(&read("/proc/sys/kernel/osrelease")) < (6, 16),
             "before Linux 6.16, ublk cannot expand volumes, so FUSE is used unless csi.device is ublk: install a kernel with the module nbd",
@@ -133,7 +133,7 @@ fn selinux(read: Files<'_>) -> Check {
     )
 }
 
-/// Whether a device contains nothing and is unused. An engine looks closer before it takes one.
+/// Whether a device is blank and unused. An engine checks more thoroughly before it claims one.
 fn is_empty(node: &Path) -> std::io::Result<bool> {
     fs::File::open(node)?;
     Ok(matches!(cairn_reactor::disk::recognise(node), Ok(None))
@@ -144,7 +144,7 @@ fn is_empty(node: &Path) -> std::io::Result<bool> {
             .is_ok())
 }
 
-/// The host's devices, which are what an engine is given. Only root may look there.
+/// The paths of the host's devices, which are the ones that an engine gets. Only root can read them.
 fn host_places() -> Places {
     let (sys, own): (PathBuf, Places) = (Path::new(HOST).join("sys"), Places::default());
     if sys.join("block").is_dir() {
@@ -188,7 +188,7 @@ fn disks(places: &Places) -> Check {
 
 fn kubelet(dir: &Path) -> Check {
     let on_host = PathBuf::from(format!("{HOST}{}", dir.display()));
-    // An absolute link would be followed in this process's root.
+    // An absolute symlink would resolve in this process's root instead of the host's, so it is resolved here.
     let dir: PathBuf = fs::read_link(&on_host)
         .ok()
         .filter(|target| target.is_absolute())

@@ -48,7 +48,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &PreflightArgs) -> Result<(), CliEr
     Ok(())
 }
 
-/// Major and minor of `6.1.0-amd64` or `v1.36.7+k3s1`.
+/// Parses the major and minor version from `6.1.0-amd64` or `v1.36.7+k3s1`.
 fn version(text: &str) -> (u32, u32) {
     let mut numbers = text
         .split(|letter: char| !letter.is_ascii_digit())

@@ -72,7 +72,7 @@ pub(super) fn checks(args: &PreflightArgs, patience: Duration) -> Result<Vec<Che
         }
     }
     for _ in &ring[1..] {
-        // Who does not get here reports that.
+        // Waits to be measured by the peers. A peer that cannot connect reports that failure.
         let _ = served.recv_timeout(deadline.saturating_duration_since(Instant::now()));
     }
     Ok(checks)
@@ -99,7 +99,7 @@ fn has_engine(host: IpAddr, port: u16, patience: Duration) -> bool {
     ask().unwrap_or(false)
 }
 
-/// This node, and those that it measures.
+/// This node's address, followed by the up to two peers that it measures.
 fn ring(args: &PreflightArgs) -> Result<Vec<IpAddr>, CliError> {
     let mut ring: Vec<IpAddr> = args.peers.clone();
     if ring.is_empty() {
@@ -167,7 +167,7 @@ fn greet(stream: &mut TcpStream) -> io::Result<()> {
     }
 }
 
-/// One caller at a time, so that each has the whole link.
+/// Serves measurements one peer at a time, so that each has the whole link.
 fn serve(listener: &TcpListener, done: &Sender<()>) {
     let answer = |mut stream: TcpStream| {
         greet(&mut stream)?;

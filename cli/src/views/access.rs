@@ -6,12 +6,11 @@ use serde::Serialize;
 use super::table::Table;
 use super::{View, or_nothing};
 
-/// An authority that was made.
+/// The result of `cairn authority create`.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct AuthorityView {
     /// The cluster's name in certificates.
     pub(crate) cluster: String,
-    /// Where it is.
     pub(crate) folder: String,
 }
 
@@ -26,16 +25,14 @@ impl View for AuthorityView {
     }
 }
 
-/// A certificate that was made.
+/// The result of `cairn authority issue`.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct IssuedView {
-    /// Whom it names.
     pub(crate) identity: String,
-    /// Where the files are.
     pub(crate) folder: String,
-    /// For how long it holds.
+    /// The certificate's validity.
     pub(crate) days: u32,
-    /// How many other CAs the folder trusted, and still does.
+    /// How many other CAs the folder's `authority.pem` still trusts.
     pub(crate) other_authorities: usize,
 }
 
@@ -55,14 +52,12 @@ impl View for IssuedView {
     }
 }
 
-/// What somebody gets a certificate with.
+/// A single-use join token, which can be redeemed for a certificate.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct TokenView {
-    /// It.
     pub(crate) token: String,
-    /// Whom the certificate will name.
+    /// The identity that the certificate will have.
     pub(crate) identity: String,
-    /// For how long it counts.
     pub(crate) valid_s: u32,
 }
 
@@ -85,14 +80,13 @@ impl View for TokenView {
     }
 }
 
-/// A cluster that this user can use from now on.
+/// The result of `cairn login`.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct LoginView {
-    /// What it is called.
     pub(crate) context: String,
-    /// Who the user is there.
+    /// The identity in the user's certificate.
     pub(crate) identity: String,
-    /// The engine that was asked.
+    /// The name of the engine that has verified the login.
     pub(crate) engine: String,
 }
 
@@ -107,25 +101,22 @@ impl View for LoginView {
     }
 }
 
-/// A cluster that this user knows.
+/// A saved context: a cluster that the user has logged in to.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ContextView {
-    /// What it is called.
     pub(crate) name: String,
-    /// Whether it is used unless another one is named.
+    /// Whether commands use this context unless they name another.
     pub(crate) current: bool,
-    /// Its engines.
     pub(crate) engines: Vec<String>,
-    /// Who the user is there, if his certificate can be read.
+    /// The identity in the user's certificate, if that can be read.
     pub(crate) identity: Option<String>,
-    /// When that certificate expires.
+    /// When the user's certificate expires.
     pub(crate) expires_unix_s: Option<i64>,
 }
 
-/// All of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ContextListView {
-    /// By name.
+    /// Sorted by name.
     pub(crate) contexts: Vec<ContextView>,
 }
 

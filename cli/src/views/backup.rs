@@ -1,4 +1,4 @@
-//! Backups.
+//! Output of the commands that list, show, create and restore backups.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,33 +13,28 @@ use super::snapshot::utc;
 use super::table::{Table, properties};
 use super::{View, or_nothing};
 
-/// What a list says of one.
+/// A backup as `cairn backup list` shows it.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct ListedBackupView {
-    /// Where it is.
     pub(crate) target: String,
-    /// What it is of.
     pub(crate) volume: String,
-    /// Its name.
     pub(crate) name: String,
-    /// The instant that it holds.
+    /// The point in time that the backup captures.
     pub(crate) created_unix_s: u64,
     /// The volume's size.
     pub(crate) size_bytes: u64,
-    /// When all of it was last read and found right.
+    /// When the whole backup was last verified.
     pub(crate) verified_unix_s: Option<u64>,
-    /// Whether it needs something that was found damaged.
+    /// Whether the backup depends on data that was found corrupt.
     pub(crate) damaged: bool,
-    /// What it lacks, because its volume had lost that.
+    /// The size of the blocks that the backup lacks because its volume had lost them.
     pub(crate) lost_bytes: u64,
-    /// The id of the volume's cluster; unknown if the manifest is damaged.
+    /// The ID of the volume's cluster; absent if the manifest is corrupt.
     pub(crate) cluster: Option<String>,
-    /// The volume's id there.
     pub(crate) volume_id: Option<u64>,
 }
 
 impl ListedBackupView {
-    /// Of a target.
     pub(crate) fn new(
         target: &str,
         Listed {
@@ -77,10 +72,9 @@ impl ListedBackupView {
     }
 }
 
-/// Many.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct BackupListView {
-    /// By target and volume, the oldest first.
+    /// Sorted by target and volume, the oldest first.
     pub(crate) backups: Vec<ListedBackupView>,
 }
 
@@ -102,40 +96,37 @@ impl View for BackupListView {
     }
 }
 
-/// One.
+/// A backup as `cairn backup show` shows it.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct BackupView {
-    /// As in a list.
     #[serde(flatten)]
     pub(crate) listed: ListedBackupView,
-    /// What a restore writes.
+    /// The amount of data that a restore writes.
     pub(crate) data_bytes: u64,
-    /// What it cost.
+    /// How much data the backup found changed, read and stored.
     #[serde(flatten)]
     pub(crate) figures: Figures,
-    /// The same for backups of one repository with the same content.
+    /// A digest of the content. Backups in one repository with equal content have equal digests.
     pub(crate) digest: String,
-    /// Before this nobody can delete it.
+    /// Until this time, an object lock keeps anyone from deleting the backup.
     pub(crate) locked_until_unix_s: Option<u64>,
-    /// The volumes of the same instant.
+    /// The volumes that were backed up as one crash-consistent group.
     pub(crate) together: Vec<String>,
-    /// The volume's, and a schedule's.
+    /// The volume's labels, and those that a backup schedule has added.
     pub(crate) labels: BTreeMap<String, String>,
-    /// The blocks that it lacks, by offset.
+    /// The ranges that the backup lacks, sorted by offset.
     pub(crate) lost: Vec<LackingView>,
 }
 
 /// Consecutive blocks that a backup lacks.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct LackingView {
-    /// From the start of the volume.
     pub(crate) offset_bytes: u64,
     /// A multiple of 4096.
     pub(crate) length_bytes: u64,
 }
 
 impl LackingView {
-    /// All of a backup.
     pub(crate) fn all(lost: &Lost) -> Vec<Self> {
         let view = |blocks: Range<u64>| Self {
             offset_bytes: blocks.start * BLOCK_BYTES,
@@ -144,7 +135,7 @@ impl LackingView {
         lost.ranges().into_iter().map(view).collect()
     }
 
-    /// The first ones, after an empty line; nothing if there are none.
+    /// A table of the first ranges, after an empty line. Empty if there are none.
     fn table(all: &[Self]) -> String {
         if all.is_empty() {
             return String::new();
@@ -158,7 +149,7 @@ impl LackingView {
 }
 
 impl BackupView {
-    /// One of whose health nothing is known.
+    /// Builds the view from the manifest alone, without the results of verification.
     pub(crate) fn made(target: &str, id: &BackupId, manifest: &Manifest) -> Self {
         Self {
             listed: ListedBackupView::new(
@@ -209,10 +200,9 @@ impl View for BackupView {
     }
 }
 
-/// Those that one command has made.
+/// The result of `cairn backup create`.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct BackupsMadeView {
-    /// By volume.
     pub(crate) backups: Vec<BackupView>,
 }
 
@@ -228,20 +218,18 @@ impl View for BackupsMadeView {
     }
 }
 
-/// One that was restored.
+/// The result of `cairn backup restore`.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct RestoredView {
-    /// Which.
+    /// The backup, as `TARGET/VOLUME@NAME`.
     pub(crate) backup: String,
     /// The new volume.
     pub(crate) volume: String,
-    /// Its size.
     pub(crate) size_bytes: u64,
-    /// The backup's data.
     pub(crate) data_bytes: u64,
     /// The id of the cluster that made the backup.
     pub(crate) cluster: String,
-    /// Whether all of that is there.
+    /// Whether the volume is fully restored.
     pub(crate) whole: bool,
     /// Whether a client had attached the volume before this command, and so may have changed it.
     pub(crate) was_attached: bool,
@@ -263,12 +251,11 @@ impl View for RestoredView {
     }
 }
 
-/// Objects for `kubectl apply`, in either format.
+/// A Kubernetes `List` for `kubectl apply`. It is printed as JSON in both output formats.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct ObjectListView(Value);
 
 impl ObjectListView {
-    /// In this order.
     pub(crate) fn new(items: Vec<Value>) -> Self {
         Self(json!({"apiVersion": "v1", "kind": "List", "items": Value::Array(items)}))
     }

@@ -1,4 +1,4 @@
-//! Targets of backups, and their space.
+//! Output about backup targets and their garbage collection.
 
 use cairn_api::units::ByteSize;
 use cairn_backup::{Collected, Target};
@@ -7,19 +7,17 @@ use serde::Serialize;
 use super::View;
 use super::table::Table;
 
-/// A target.
+/// A backup target, without its credentials and key.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct TargetView {
-    /// Its name.
     pub(crate) name: String,
-    /// Its URL or path.
+    /// The bucket's URL, or the directory's path.
     pub(crate) location: String,
-    /// The id of what is there.
+    /// The ID of the repository at that location.
     pub(crate) repository: String,
 }
 
 impl TargetView {
-    /// Without its secrets.
     pub(crate) fn new(name: &str, target: &Target) -> Self {
         Self {
             name: name.to_owned(),
@@ -29,15 +27,14 @@ impl TargetView {
     }
 }
 
-/// One that was added.
+/// The result of `cairn backup target add` and `add-key`.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct TargetAddedView {
-    /// Which.
     #[serde(flatten)]
     pub(crate) target: TargetView,
-    /// Whether its repository is new.
+    /// Whether a new repository was created.
     pub(crate) created: bool,
-    /// What opens it. None if a known target only got new credentials.
+    /// The file with the recovery key; absent if an existing target only got new credentials.
     pub(crate) recovery_key_file: Option<String>,
 }
 
@@ -55,10 +52,9 @@ impl View for TargetAddedView {
     }
 }
 
-/// All of them.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct TargetListView {
-    /// By name.
+    /// Sorted by name.
     pub(crate) targets: Vec<TargetView>,
 }
 
@@ -75,14 +71,13 @@ impl View for TargetListView {
     }
 }
 
-/// What was deleted and freed.
+/// The result of `cairn backup delete` and `collect`.
 #[derive(Serialize, Clone, Default, Debug)]
 pub(crate) struct CollectedView {
-    /// Backups.
+    /// The backups that were deleted.
     pub(crate) deleted: Vec<String>,
-    /// Backups of finished sleeps that stay only because a duplicate of the cluster may need them.
+    /// The number of backups of woken volumes that are kept only because a duplicate of the cluster may need them.
     pub(crate) woken_backups: u64,
-    /// Space.
     #[serde(flatten)]
     pub(crate) collected: Collected,
 }

@@ -1,4 +1,4 @@
-//! Entries of the bin.
+//! Entries of the recycle bin.
 
 use cairn_api::control::BinEntry;
 use cairn_backup::time_text;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::table::Table;
 use super::{View, non_empty, or_nothing, printable, size};
 
-/// In two units, and rounded to the smaller one, so that three days are `3d` also a moment later.
+/// Formats a duration in two units, rounded to the smaller one, so that three days are still `3d` a moment later.
 pub(crate) fn time_left(seconds: u64) -> String {
     let ((large, large_unit), (small, small_unit)): ((u64, &str), (u64, &str)) = match seconds {
         ..60 => return format!("{seconds}s"),
@@ -30,22 +30,19 @@ pub(crate) fn time_left(seconds: u64) -> String {
 pub(crate) struct BinEntryView {
     /// The id of the volume, or of the snapshot.
     pub(crate) id: u64,
-    /// The volume.
     pub(crate) volume: String,
-    /// Absent for the volume itself.
+    /// The snapshot's name; absent if the entry is a volume.
     pub(crate) snapshot: Option<String>,
-    /// Its size.
     pub(crate) size_bytes: u64,
-    /// What its content takes, if that was measured.
+    /// The allocated space, if it was measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) used_bytes: Option<u64>,
-    /// When it was deleted.
     pub(crate) deleted_unix_s: u64,
-    /// When it expires; 0 for the volume of a deleted PVC that has not reached the bin.
+    /// When the entry expires; 0 for the volume of a deleted PVC that has not reached the bin.
     pub(crate) until_unix_s: u64,
-    /// NAMESPACE/NAME of its last PVC.
+    /// NAMESPACE/NAME of the volume's last PVC.
     pub(crate) claim: Option<String>,
-    /// What the operator has noted of that.
+    /// The operator's record of the PVC, from which it can be recreated.
     pub(crate) claim_manifest: Option<Value>,
 }
 
@@ -78,9 +75,9 @@ impl BinEntryView {
 /// Entries that are in the bin, or have just left it.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct BinView {
-    /// The oldest first.
+    /// Sorted by age, the oldest first.
     pub(crate) entries: Vec<BinEntryView>,
-    /// What was done with them.
+    /// The verb for what was done with the entries, such as "Purged"; `None` for a plain list.
     #[serde(skip)]
     pub(crate) done: Option<String>,
 }

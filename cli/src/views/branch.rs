@@ -4,12 +4,9 @@ use serde::Serialize;
 
 use super::{View, printable};
 
-/// See the module.
 #[derive(Serialize, Debug)]
 pub(crate) struct BranchView {
-    /// Their namespace.
     pub(crate) namespace: String,
-    /// Their names.
     pub(crate) claims: Vec<String>,
     /// The source's PVCs that were left out.
     pub(crate) skipped: Vec<String>,

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::table::Table;
 use super::{View, non_empty, span};
 
-/// Fields by which programs talk to each other, or that another field repeats. JSON output has them.
+/// Request fields that the table omits because they are internal or redundant. JSON output has them.
 const INTERNAL: [&str; 11] = [
     "actor",
     "check_loss",
@@ -26,28 +26,27 @@ const INTERNAL: [&str; 11] = [
     "standby_token",
 ];
 
-/// A call that was to change something.
+/// An audit log entry: a control API call that asked for a change.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ChangeView {
-    /// When, by the clock of the node that was asked.
+    /// The time of the call, by the clock of the node that received it.
     pub(crate) time: String,
-    /// Milliseconds since.
     pub(crate) ms_ago: u64,
-    /// That node.
+    /// The node that received the call.
     pub(crate) node: String,
-    /// The identity of the asker's certificate, else his address or his user's number.
+    /// The identity in the caller's certificate, or else the caller's address or user ID.
     pub(crate) who: String,
-    /// For whom he says that he asked. Nobody has checked that.
+    /// The user on whose behalf the caller claims to act. This is not verified.
     pub(crate) on_behalf_of: Option<String>,
-    /// The call of the control API.
+    /// The name of the control API call.
     pub(crate) call: String,
-    /// Its request.
+    /// The request's fields.
     pub(crate) asked: Value,
-    /// NAMESPACE/NAME of the claim whose volume it names, while that is there.
+    /// NAMESPACE/NAME of the PVC of the volume in the request, while that volume exists.
     pub(crate) claim: Option<String>,
     /// `done`, `held back` with the reason, or the refusal.
     pub(crate) result: String,
-    /// How often it was asked so in a row.
+    /// How many identical calls in a row this entry stands for.
     pub(crate) times: u32,
 }
 
@@ -82,7 +81,7 @@ impl ChangeView {
         }
     }
 
-    /// `CreateVolume` as `create volume`.
+    /// The call's name in words: `CreateVolume` becomes `create volume`.
     pub(crate) fn action(&self) -> String {
         let spaced = self
             .call
@@ -96,7 +95,7 @@ impl ChangeView {
         }
     }
 
-    /// Unless it was done: what became of it, and why. A refusal is stored behind the name of its status code.
+    /// The outcome and its reason, unless the call succeeded. A refusal is stored as `StatusCode: reason`.
     pub(crate) fn setback(&self) -> Option<(&'static str, &str)> {
         Some(match self.result.split_once(": ") {
             _ if self.result == "done" => return None,
@@ -139,7 +138,8 @@ fn bin_entry(entry: &Value) -> String {
     Vec::from_iter(names.filter(|name| !name.is_empty())).join("@")
 }
 
-/// A field as `key=value`, written as flags are. A nested one, such as a volume's settings, gives one for each of its own fields.
+/// Formats a field as `key=value`, in the style of flags. A nested object, such as a volume's settings, yields one for
+/// each of its fields.
 fn assignments(key: &str, value: &Value) -> Vec<String> {
     let number: Option<u64> = value.as_u64().or_else(|| value.as_str()?.parse().ok());
     let (name, unit): (&str, &str) = key.rsplit_once('_').unwrap_or((key, key));
@@ -162,17 +162,17 @@ fn assignments(key: &str, value: &Value) -> Vec<String> {
     vec![format!("{}={text}", key.replace('_', "-"))]
 }
 
-/// The newest changes.
+/// The result of `cairn audit`.
 #[derive(Serialize, Clone, PartialEq, Debug, Default)]
 pub(crate) struct ChangeListView {
-    /// The newest first.
+    /// Sorted by time, the newest first.
     pub(crate) changes: Vec<ChangeView>,
-    /// Nodes whose logs are missing.
+    /// The nodes whose audit logs could not be read.
     pub(crate) silent: Vec<String>,
 }
 
 impl ChangeListView {
-    /// From the API's answer; `claim_of` tells the claim of a volume.
+    /// `claim_of` looks up the PVC of a volume.
     pub(crate) fn new(reply: control::ListChangesReply, claim_of: impl Fn(&str) -> Option<String>) -> Self {
         Self {
             changes: reply

@@ -15,54 +15,47 @@ use super::{DiskView, View, count, non_empty, or_nothing, size};
 /// A cluster as the engine that answered sees it.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ClusterView {
-    /// Its id.
     pub(crate) cluster_id: String,
-    /// Its name.
     pub(crate) cluster_name: String,
     /// The node that leads the meta group, if one is known.
     pub(crate) meta_leader: Option<String>,
-    /// Its nodes, sorted by name.
+    /// Sorted by name.
     pub(crate) nodes: Vec<NodeView>,
-    /// Its volumes, sorted by name.
+    /// Sorted by name.
     pub(crate) volumes: Vec<VolumeView>,
 }
 
-/// A node.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct NodeView {
-    /// Its name.
     pub(crate) name: String,
-    /// Its id.
     pub(crate) node_id: String,
-    /// Whether it answered.
     pub(crate) reachable: bool,
-    /// Why not, if it did not.
+    /// Why the node is unreachable.
     pub(crate) problem: Option<String>,
-    /// Whether its disks are given up.
+    /// Whether the node's disks are declared lost.
     pub(crate) gone: bool,
     /// `uninitialised`, `recovering`, `ready`, `draining` or `unknown`.
     pub(crate) state: String,
     /// The engine's version, if it answered.
     pub(crate) version: Option<String>,
-    /// Who may use its control API over the network, if it answered: `this machine`, `certificates` or `everybody`.
+    /// Who may use the node's control API over the network: `this machine`, `certificates` or `everybody`. Absent if
+    /// the node is unreachable.
     pub(crate) access: Option<String>,
-    /// Whether it takes part in the meta group.
+    /// Whether the node is a member of the meta group, the Raft group that replicates the cluster's metadata.
     pub(crate) meta_member: bool,
     /// Where the control API listens.
     pub(crate) control_address: String,
-    /// Where peers connect.
+    /// The address for replication traffic from other engines.
     pub(crate) data_address: String,
     /// Where NBD is served over TCP, if it is.
     pub(crate) nbd_address: Option<String>,
     /// Where NBD is served on a unix socket, if it is and the node answered.
     pub(crate) nbd_socket: Option<String>,
-    /// Whether NBD over TCP wants TLS, if the node answered: `required` or `offered`.
+    /// `required` or `offered` if NBD over TCP has TLS and the node is reachable.
     pub(crate) nbd_tls: Option<String>,
-    /// Its disks.
     pub(crate) disks: Vec<DiskView>,
 }
 
-/// The word for a node's state.
 fn state_name(state: control::NodeState) -> &'static str {
     match state {
         control::NodeState::Unspecified => "unknown",
@@ -74,7 +67,7 @@ fn state_name(state: control::NodeState) -> &'static str {
 }
 
 impl NodeView {
-    /// From the catalogue's entry and, where it answered, the node's own word.
+    /// Combines the catalogue's entry with the node's own report, if it is reachable.
     pub(crate) fn new(status: &control::NodeStatus, replacements: &[control::Replacement]) -> Self {
         let spec = status.spec.clone().unwrap_or_default();
         let info = status.info.as_ref();
@@ -102,14 +95,13 @@ impl NodeView {
         }
     }
 
-    /// Why it does not answer, without the number of the error.
+    /// Why the node is unreachable, without the OS error number.
     pub(crate) fn trouble(&self) -> Option<&str> {
         self.problem.as_deref().map(without_errno)
     }
 }
 
 impl ClusterView {
-    /// From the API's answer.
     pub(crate) fn new(status: &control::ClusterStatus) -> Self {
         let mut nodes: Vec<NodeView> = status
             .nodes
@@ -150,7 +142,8 @@ impl ClusterView {
             .render()
     }
 
-    /// Who may use the control API over the network, and where that differs. It is unknown for an engine that does not answer.
+    /// Summarises who may use the control API over the network, by node if that differs. `None` if no engine reports
+    /// it.
     fn access(&self) -> Option<String> {
         let mut by_access: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for node in &self.nodes {
@@ -185,12 +178,11 @@ impl View for ClusterView {
     }
 }
 
-/// A cluster that `cluster init` has made, or found made.
+/// The result of `cairn cluster init`.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct InitView {
-    /// Whether this command made it; false if it was there already.
+    /// False if the cluster existed already.
     pub(crate) created: bool,
-    /// The cluster.
     #[serde(flatten)]
     pub(crate) cluster: ClusterView,
 }
@@ -211,9 +203,8 @@ impl View for InitView {
 /// Engines that `cluster add` has added, or found to be members.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct AddedView {
-    /// Their nodes' names.
+    /// The names of the added nodes.
     pub(crate) added: Vec<String>,
-    /// The cluster.
     #[serde(flatten)]
     pub(crate) cluster: ClusterView,
 }

@@ -1,4 +1,4 @@
-//! Copies in another cluster.
+//! Output of `cairn copy`: asynchronous replication to another cluster.
 
 use cairn_backup::replication::Status;
 use cairn_backup::{now_unix_s, time_text};
@@ -7,10 +7,9 @@ use serde::Serialize;
 use super::table::properties;
 use super::{NOTHING, View, size, span};
 
-/// The state of some copies.
 #[derive(Serialize, Debug)]
 pub(crate) struct CopyListView {
-    /// By name.
+    /// Sorted by name.
     pub(crate) copies: Vec<Status>,
 }
 
@@ -67,12 +66,11 @@ impl View for CopyListView {
     }
 }
 
-/// Volumes that have left their copy.
+/// Volumes that are no longer replicated to another cluster.
 #[derive(Serialize, Debug)]
 pub(crate) struct ReleasedView {
-    /// Their names.
     pub(crate) released: Vec<String>,
-    /// On a standby, when the round that they hold arrived.
+    /// On a standby: the arrival time of the sync cycle whose data the volumes contain.
     pub(crate) reset_to_unix_s: Option<u64>,
 }
 

@@ -10,32 +10,26 @@ use super::{DiskView, View, non_empty, or_nothing};
 /// A block device of a node.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct DeviceView {
-    /// The node's name.
     pub(crate) node: String,
-    /// A name that stays the same, where there is one.
+    /// A stable path, such as one below `/dev/disk/by-id`, if the device has one.
     pub(crate) path: String,
-    /// The kernel's name.
+    /// The kernel's name for the device, such as `sdb`.
     pub(crate) name: String,
-    /// What its maker calls it, if that is known.
     pub(crate) model: Option<String>,
-    /// Its serial number, if that is known.
     pub(crate) serial: Option<String>,
-    /// Its size.
     pub(crate) size_bytes: u64,
-    /// Whether it has platters.
     pub(crate) rotational: bool,
-    /// Whether nothing is on it and nobody uses it.
+    /// Whether the device is empty and not in use.
     pub(crate) usable: bool,
-    /// Why it is not usable.
+    /// Why the device is not usable.
     pub(crate) reason: Option<String>,
-    /// Its id, if it is a Cairn disk.
+    /// The disk's ID, if Cairn has formatted the device.
     pub(crate) disk_id: Option<String>,
-    /// Its other names.
+    /// The device's other paths.
     pub(crate) links: Vec<String>,
 }
 
 impl DeviceView {
-    /// From the API's answer.
     pub(crate) fn new(device: control::Device, node: &str) -> Self {
         Self {
             node: node.to_owned(),
@@ -53,10 +47,9 @@ impl DeviceView {
     }
 }
 
-/// The devices of some nodes.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct DeviceListView {
-    /// By node, then name.
+    /// Sorted by node, then by name.
     pub(crate) devices: Vec<DeviceView>,
 }
 
@@ -83,7 +76,6 @@ impl View for DeviceListView {
 /// A disk that `disk add` has added.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct AddedDiskView {
-    /// The disk.
     #[serde(flatten)]
     pub(crate) disk: DiskView,
 }
@@ -103,20 +95,16 @@ impl View for AddedDiskView {
     }
 }
 
-/// A pool of disks.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct PoolView {
-    /// Its name.
     pub(crate) name: String,
-    /// Disks in it.
     pub(crate) disks: u32,
-    /// Nodes that have a healthy one.
+    /// The number of nodes with a healthy disk in the pool.
     pub(crate) nodes: u32,
-    /// Data that all its disks take at most; each replica counts.
+    /// The usable capacity of all the pool's disks. Each replica counts against it.
     pub(crate) capacity_bytes: u64,
-    /// Data on its disks that is in use.
     pub(crate) used_bytes: u64,
-    /// The largest volume that has room now.
+    /// The size of the largest volume that fits in the free space.
     pub(crate) largest_volume_bytes: u64,
 }
 
@@ -133,10 +121,9 @@ impl From<control::Pool> for PoolView {
     }
 }
 
-/// All pools.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct PoolListView {
-    /// By name.
+    /// Sorted by name.
     pub(crate) pools: Vec<PoolView>,
 }
 

@@ -7,40 +7,36 @@ use serde::Serialize;
 use super::View;
 use super::table::Table;
 
-/// Bytes in a row that changed.
+/// A contiguous range of bytes that has changed.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ChangedExtentView {
-    /// First byte.
     pub(crate) offset: u64,
-    /// Bytes.
     pub(crate) length: u64,
-    /// `data`, to be read, or `zero`.
+    /// `data` if the range has to be read, or `zero`.
     pub(crate) kind: &'static str,
 }
 
-/// What changed from one snapshot to a later one, or what one holds.
+/// The changes between two snapshots, or the allocated blocks of one.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct SnapshotDiffView {
-    /// The volume.
     pub(crate) volume: String,
-    /// The earlier snapshot; none for an empty volume.
+    /// The earlier snapshot; absent if all allocated blocks of `to` are listed.
     pub(crate) from: Option<String>,
-    /// The later one.
+    /// The later snapshot.
     pub(crate) to: String,
-    /// Its size.
     pub(crate) size_bytes: u64,
-    /// In order.
+    /// Sorted by offset.
     pub(crate) extents: Vec<ChangedExtentView>,
 }
 
 impl SnapshotDiffView {
-    /// From the parts of the API's answer.
+    /// Joins the streamed parts of the reply.
     pub(crate) fn new(volume: &str, from: Option<&str>, to: &str, parts: &[control::DiffSnapshotsReply]) -> Self {
         let mut extents: Vec<ChangedExtentView> = Vec::new();
         for extent in parts.iter().flat_map(|part| &part.extents) {
             let kind = if extent.zero { "zero" } else { "data" };
             match extents.last_mut() {
-                // Parts may cut a row.
+                // An extent may be split between two parts, so adjacent ones are merged.
                 Some(last) if last.offset + last.length == extent.offset && last.kind == kind => {
                     last.length += extent.length;
                 }

@@ -12,64 +12,60 @@ use super::{View, non_empty, or_nothing, size};
 /// A disk of an engine.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct DiskView {
-    /// Its node's name.
     pub(crate) node: String,
-    /// Where the node finds it.
     pub(crate) path: String,
-    /// Its id.
     pub(crate) disk_id: String,
-    /// Its regions, if it has several.
+    /// The number of regions (shards with their own log and thread), if the disk has several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) regions: Option<u32>,
-    /// Its size.
     pub(crate) size_bytes: u64,
-    /// Data that it can still take; absent while the node does not answer.
+    /// Absent while the node is unreachable.
     pub(crate) free_bytes: Option<u64>,
-    /// Data on it that is in use; absent while the node does not answer.
+    /// Absent while the node is unreachable.
     pub(crate) used_bytes: Option<u64>,
-    /// Data that it takes at most: less than its size, since collection needs room to work in.
+    /// The usable capacity. It is less than the size, since garbage collection needs free space to work in.
     pub(crate) capacity_bytes: Option<u64>,
-    /// `ok`, `ok, filling up`, `ok, nearly full`, `ok, full`, `recovering`, `failed: <why>`, `missing` if its node does not have it now, `removed` once it is replaced, or
-    /// `unknown` while the node does not answer.
+    /// `ok`, `ok, filling up`, `ok, nearly full`, `ok, full`, `recovering` or `failed: <why>`. It is `missing` if the
+    /// node does not have the disk, `removed` once it is replaced, and `unknown` while the node is unreachable.
     pub(crate) state: String,
-    /// The same for decisions.
+    /// The typed form of `state`, for code to match on.
     #[serde(skip)]
     pub(crate) status: DiskStatus,
-    /// Replicas on it; absent while the node does not answer.
+    /// Absent while the node is unreachable.
     pub(crate) replicas: Option<u32>,
-    /// The pool whose volumes are placed on it; absent if the engine does not know pools.
+    /// Absent if the engine does not support pools.
     pub(crate) pool: Option<String>,
-    /// What takes its place, if anything does or did.
+    /// The disk's replacement, if one is running or complete.
     pub(crate) given_up: Option<GivenUpView>,
-    /// It is being emptied for its removal.
+    /// Whether the disk is being emptied for its removal.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) leaving: bool,
-    /// The size of its device, if that has grown since it was formatted.
+    /// The device's size, if it has been expanded since it was formatted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) grown_to_bytes: Option<u64>,
-    /// Which of its regions are as full as its state says, if it has several.
+    /// Names the regions that are as full as `state` says, if the disk has several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) fullest_regions: Option<String>,
-    /// Its health, while it serves.
+    /// Present while the disk is in service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) health: Option<DiskHealthView>,
 }
 
-/// What takes a disk's place, and how far that is.
+/// The progress of replacing a disk.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct GivenUpView {
-    /// The disk that takes its place; empty if what it had goes to several.
+    /// The ID of the new disk; empty if the replicas go to several disks.
     pub(crate) replaced_by: String,
-    /// Groups that had a replica on it.
+    /// The number of Raft groups that had a replica on the old disk.
     pub(crate) groups: u32,
-    /// Those that have none there any more.
+    /// The number of Raft groups that have left the old disk.
     pub(crate) groups_done: u32,
-    /// Whether nothing is left on it.
+    /// Whether the old disk has no replicas left.
     pub(crate) done: bool,
 }
 
 impl DiskView {
-    /// From the API's answer; `live` if the node itself said it.
+    /// `live` is true if the node has reported `disk`, and false if it comes from the catalogue.
     pub(crate) fn new(disk: &control::Disk, node: &str, live: bool) -> Self {
         let condition: DiskCondition = disk.condition();
         Self {
@@ -99,7 +95,7 @@ impl DiskView {
         }
     }
 
-    /// A disk that the cluster knows and its node, which answers, does not have now.
+    /// A disk that is in the catalogue, but that its reachable node does not have.
     pub(crate) fn missing(disk: &control::Disk, node: &str) -> Self {
         Self {
             state: "missing".to_owned(),
@@ -108,7 +104,7 @@ impl DiskView {
         }
     }
 
-    /// With what the cluster knows of its replacement.
+    /// Adds the disk's replacement, if `replacements` has one for it.
     #[must_use]
     pub(crate) fn with_replacements(mut self, replacements: &[control::Replacement]) -> Self {
         let replacement = replacements
@@ -129,7 +125,7 @@ impl DiskView {
         self
     }
 
-    /// How much of its capacity is in use, while its node answers.
+    /// The used percentage of the capacity; `None` while the node is unreachable.
     pub(crate) fn used_percent(&self) -> Option<u64> {
         (self.used_bytes? * 100).checked_div(self.capacity_bytes?)
     }
@@ -164,7 +160,7 @@ impl DiskView {
 /// The disks of a cluster.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct DiskListView {
-    /// By node, then path.
+    /// Sorted by node, then by path.
     pub(crate) disks: Vec<DiskView>,
 }
 
@@ -192,29 +188,26 @@ impl View for DiskListView {
     }
 }
 
-/// What is on a local disk.
+/// A local device or file, as `cairn disk list PATH` inspects it.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct LocalDiskView {
-    /// The device or file.
     pub(crate) path: String,
-    /// `cairn`, `empty`, or what else was recognised.
+    /// `cairn`, `empty`, or the kind of foreign data that was recognised.
     pub(crate) content: String,
-    /// Its size, if it could be told.
     pub(crate) size_bytes: Option<u64>,
-    /// The disk's id, if it is Cairn's.
+    /// Present if Cairn has formatted the disk.
     pub(crate) disk_id: Option<String>,
-    /// The cluster it belongs to, if it is Cairn's and claimed.
+    /// Present once an engine has claimed the disk.
     pub(crate) cluster_id: Option<String>,
-    /// The node it belongs to, if it is Cairn's and claimed.
+    /// Present once an engine has claimed the disk.
     pub(crate) node_id: Option<String>,
-    /// Why it could not be read, if so.
+    /// Why the disk could not be read.
     pub(crate) problem: Option<String>,
 }
 
 /// Local disks, in the order asked.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct LocalDiskListView {
-    /// The disks.
     pub(crate) disks: Vec<LocalDiskView>,
 }
 
@@ -236,22 +229,17 @@ impl View for LocalDiskListView {
 /// A disk that `disk format` has prepared.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct FormattedView {
-    /// The device or file.
     pub(crate) path: String,
-    /// Each has a thread.
+    /// The number of regions: shards with their own log and thread.
     pub(crate) regions: u8,
-    /// The new disk's id.
     pub(crate) disk_id: String,
-    /// Its size.
     pub(crate) size_bytes: u64,
 }
 
 /// A block that `disk clear` has overwritten.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ClearedView {
-    /// The device or file.
     pub(crate) path: String,
-    /// The disk's id.
     pub(crate) disk_id: String,
     /// Where the block begins, in bytes.
     pub(crate) at: u64,

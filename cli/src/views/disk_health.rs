@@ -1,21 +1,21 @@
-//! The health of a disk that serves.
+//! The health of a disk that is in service.
 
 use cairn_api::control;
 use cairn_client::disks::describe_symptom;
 use serde::Serialize;
 
-/// What is known of a disk's health.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DiskHealthView {
-    /// Whether it gets no new replicas, and is evacuated.
+    /// Whether the disk is considered failing, so that it gets no new replicas and is evacuated.
     pub(crate) failing: bool,
-    /// Why: `unlinked`, `unstartable`, `bad-blocks`, `spare-low`, `unreliable`, `read-only`, `power-loss-protection`.
+    /// Why the disk is failing: `unlinked`, `unstartable`, `bad-blocks`, `spare-low`, `unreliable`, `read-only` or
+    /// `power-loss-protection`.
     pub(crate) symptoms: Vec<String>,
     /// Blocks that were found corrupt or unreadable in the last week.
     pub(crate) bad_blocks: u64,
     /// The drive's own health log, if it is an NVMe drive.
     pub(crate) nvme: Option<NvmeView>,
-    /// The symptoms, for people.
+    /// The symptoms in words, for the table.
     #[serde(skip)]
     reasons: String,
 }
@@ -23,13 +23,13 @@ pub(crate) struct DiskHealthView {
 /// The health log of an NVMe drive.
 #[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct NvmeView {
-    /// The bits of its critical warning.
+    /// The bit field "Critical Warning" of the SMART log.
     pub(crate) critical_warning: u32,
     /// The spare capacity that is left.
     pub(crate) spare_percent: u32,
     /// The rated endurance that is used; it may exceed 100.
     pub(crate) wear_percent: u32,
-    /// Unrecovered media errors in its whole life.
+    /// Unrecovered media errors over the drive's lifetime.
     pub(crate) media_errors: u64,
 }
 
@@ -50,7 +50,7 @@ impl DiskHealthView {
         }
     }
 
-    /// What follows the disk's state in a table; empty if there is nothing to tell.
+    /// The text that follows the disk's state in a table; empty if there is nothing to report.
     pub(crate) fn words(&self) -> String {
         let mut parts: Vec<String> = Vec::new();
         parts.extend(self.failing.then(|| format!(", but failing: {}", self.reasons)));

@@ -5,25 +5,21 @@ use serde::Serialize;
 
 use super::{View, count, non_empty};
 
-/// A disk that is taken out of the cluster.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DiskRemovalView {
-    /// The disk.
     pub(crate) disk_id: String,
-    /// The removal was cancelled.
     pub(crate) cancelled: bool,
-    /// It is empty, and never used again.
+    /// Whether the disk is empty and permanently out of the cluster.
     pub(crate) done: bool,
-    /// No engine that answers has it open.
+    /// Whether no reachable engine has the disk open.
     pub(crate) closed: bool,
-    /// Replicas that it still holds.
+    /// The number of replicas left on the disk.
     pub(crate) replicas: u32,
-    /// Why one of them cannot move now.
+    /// Why one of the remaining replicas cannot move yet.
     pub(crate) waiting: Option<String>,
 }
 
 impl DiskRemovalView {
-    /// From the API's answer.
     pub(crate) fn new(
         asked: &control::RemoveDiskRequest,
         control::DiskRemoval {
@@ -43,7 +39,7 @@ impl DiskRemovalView {
         }
     }
 
-    /// What happens now, in one line.
+    /// Describes the removal's progress in one line.
     pub(crate) fn progress(&self) -> String {
         self.waiting
             .clone()

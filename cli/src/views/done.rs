@@ -5,14 +5,13 @@ use serde::Serialize;
 
 use super::{ReplacementView, View};
 
-/// A volume that is gone, or going.
+/// The result of `cairn volume delete`.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct DeletedView {
-    /// The volume.
     pub(crate) name: String,
     /// Whether every replica is dropped already.
     pub(crate) complete: bool,
-    /// Until when it is in the bin, if it is.
+    /// When the entry in the bin expires; absent after a permanent deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) in_bin_until: Option<String>,
 }
@@ -33,18 +32,18 @@ impl View for DeletedView {
     }
 }
 
-/// A node that is gone for good.
+/// The result of `cairn cluster remove`.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct RemovedView {
-    /// As it was asked for.
+    /// The node's name or ID, as the user gave it.
     pub(crate) node: String,
-    /// The disks that it had.
+    /// The replacement of each of the node's disks.
     pub(crate) disks: Vec<ReplacementView>,
-    /// The volumes that have no quorum without it.
+    /// The volumes that have no quorum without the node.
     pub(crate) lost_volumes: Vec<super::FindingView>,
-    /// How many of its replicas other nodes can take, if the engine says.
+    /// How many of the node's replicas can be rebuilt elsewhere, if the engine reports that.
     pub(crate) rebuilt: Option<u32>,
-    /// Why the others are not rebuilt yet.
+    /// Why the remaining replicas are not rebuilt yet.
     pub(crate) waiting: Vec<super::FindingView>,
 }
 
@@ -74,9 +73,8 @@ impl View for RemovedView {
 /// A volume whose attachment has ended.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct DetachedView {
-    /// The volume.
     pub(crate) name: String,
-    /// The epoch that rules now: writes under older ones are refused.
+    /// The new attachment epoch. Writes with an older epoch are refused.
     pub(crate) epoch: u64,
 }
 
@@ -95,9 +93,7 @@ impl View for DetachedView {
 /// A node's mount of a shared filesystem was fenced.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct FencedMountView {
-    /// The volume.
     pub(crate) name: String,
-    /// The node.
     pub(crate) node: String,
 }
 
@@ -110,16 +106,14 @@ impl View for FencedMountView {
     }
 }
 
-/// A volume was given to a client.
+/// The result of `cairn volume attach`.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct AttachedView {
-    /// The volume.
     pub(crate) volume: String,
-    /// Who has it.
     pub(crate) client: String,
-    /// In which of its generations.
+    /// The client's generation number, which increases with each attachment.
     pub(crate) generation: u64,
-    /// The NBD export for its connections, at any engine.
+    /// The NBD export name that the client connects to, at any engine.
     pub(crate) export: String,
 }
 
@@ -138,23 +132,19 @@ impl View for AttachedView {
     }
 }
 
-/// A development cluster that runs.
+/// A running development cluster.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct DevView {
-    /// Its directory.
     pub(crate) dir: String,
-    /// Its engines.
     pub(crate) engines: Vec<DevEngineView>,
-    /// The volume that was asked for, if any.
+    /// The volume from `--volume`, if any.
     pub(crate) volume: Option<String>,
 }
 
 /// An engine of a development cluster.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct DevEngineView {
-    /// Its node's name.
     pub(crate) name: String,
-    /// Its process.
     pub(crate) pid: u32,
     /// Where its control API listens.
     pub(crate) control_address: String,
@@ -164,7 +154,6 @@ pub(crate) struct DevEngineView {
     pub(crate) nbd_address: String,
     /// Where NBD is served for local programs, if the path was short enough for a socket.
     pub(crate) nbd_socket: Option<String>,
-    /// Its log.
     pub(crate) log: String,
 }
 
@@ -205,7 +194,7 @@ impl View for DevView {
         if let Some(engine) = self.engines.first() {
             lines.push(format!("  nbdinfo nbd://{}/{volume}", engine.nbd_address));
         }
-        // Fewer engines have no quorum without one of them.
+        // A cluster of fewer than three engines would lose its quorum with one of them.
         if let [engine, _, _, ..] = &self.engines[..] {
             lines.push(format!(
                 "  kill -9 {}    # node {} dies: a volume with 3 replicas stays available",

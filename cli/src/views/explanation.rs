@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::table::properties;
 use super::{ClaimNames, View, non_empty};
 
-/// Sentences of one kind that a table shows; JSON has all.
+/// The most findings of one kind that a table shows. JSON output has all.
 const SHOWN_MAX: usize = 20;
 
 /// A sentence about a volume.
@@ -14,10 +14,9 @@ const SHOWN_MAX: usize = 20;
 pub(crate) struct FindingView {
     /// The volume; absent for the meta group.
     pub(crate) volume: Option<String>,
-    /// Its claim, where that was looked up.
+    /// The volume's PVC, if it was looked up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) claim: Option<String>,
-    /// The sentence.
     pub(crate) text: String,
 }
 
@@ -33,7 +32,7 @@ impl FindingView {
             .collect()
     }
 
-    /// A paragraph to be appended; nothing if there are none.
+    /// A paragraph with a heading, to append to other output. Empty if there are no findings.
     pub(super) fn paragraph(heading: &str, findings: &[Self]) -> String {
         let mut lines: Vec<String> = findings
             .iter()
@@ -54,18 +53,17 @@ impl FindingView {
     }
 }
 
-/// Why a volume is as it is.
+/// The result of `cairn volume explain`.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ExplanationView {
-    /// Its name.
     pub(crate) volume: String,
-    /// For each replica: where it is, how it is, and the best other place.
+    /// For each replica: its location, its state, and the best alternative location.
     pub(crate) replicas: Vec<String>,
-    /// What the cluster does about it, or why it cannot.
+    /// What the cluster is doing about the volume's placement, or why it cannot act.
     pub(crate) plan: String,
-    /// What writes wait for.
+    /// What the volume's writes wait for.
     pub(crate) writes: String,
-    /// What keeps it awake despite its sleep policy.
+    /// Why the volume is not archived although it has a sleep policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sleep: Option<String>,
 }
@@ -83,27 +81,26 @@ impl View for ExplanationView {
     }
 }
 
-/// What would be without some nodes.
+/// The predicted effect of losing some nodes.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WhatIfView {
-    /// Those nodes.
+    /// The nodes that are assumed to be offline.
     pub(crate) without: Vec<String>,
-    /// What would have no majority.
+    /// The volumes that would lose their quorum. The meta group may be among them.
     pub(crate) stopped: Vec<FindingView>,
-    /// What would serve with fewer replicas.
+    /// The volumes that would stay available with fewer replicas.
     pub(crate) degraded: Vec<FindingView>,
-    /// Of that, what would find no place for new ones.
+    /// The degraded volumes for whose new replicas no disk would be found.
     pub(crate) unrestorable: Vec<FindingView>,
-    /// What a drain would move off the node first.
+    /// The volumes that a drain would first move off the node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) moved: Vec<FindingView>,
-    /// What a drain would have to move, and could not.
+    /// The volumes that a drain would have to move, but could not.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) blocked: Vec<FindingView>,
 }
 
 impl WhatIfView {
-    /// From the API's answer.
     pub(crate) fn new(reply: control::WhatIfReply) -> Self {
         Self {
             without: reply.nodes,

@@ -7,46 +7,43 @@ use serde::Serialize;
 use super::table::Table;
 use super::{NodeView, View, or_nothing};
 
-/// How the kernel's client works best: several connections, and half a minute for a slow answer. With `-persist` it
-/// fails requests while it connects anew, and so do others once their engine is gone: pods have a client that does not.
+/// The recommended options of `nbd-client`: four connections, and a timeout of 30 s. `-persist` is left out, because
+/// requests fail while it reconnects. Like other plain clients, it fails once its engine is gone; the CSI driver's
+/// client does not.
 const KERNEL_OPTIONS: &str = "-C 4 -t 30   # as root: a kernel device, for as long as this engine runs";
 
-/// How the address of an engine begins that lets nobody in without TLS.
+/// The URI scheme of an engine that requires TLS.
 const ENCRYPTED: &str = "nbds://";
 
-/// One engine's door to a volume.
+/// The NBD addresses at which one engine serves a volume.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ExportView {
-    /// The engine's node.
     pub(crate) node: String,
-    /// Whether it answered.
     pub(crate) reachable: bool,
-    /// Whether its replica leads: the shortest way.
+    /// Whether the node has the volume's leader, which makes it the shortest path.
     pub(crate) leader: bool,
-    /// Whether it holds a replica.
+    /// Whether the node has a data replica of the volume.
     pub(crate) replica: bool,
-    /// NBD over TCP, if it serves that.
+    /// The URI for NBD over TCP, if the engine serves that.
     pub(crate) uri: Option<String>,
-    /// NBD over a unix socket, if it serves that; for programs on the same machine.
+    /// The URI for NBD over a Unix socket, if the engine has one.
     pub(crate) socket_uri: Option<String>,
 }
 
-/// Every engine's door to a volume, the best one first.
+/// The NBD addresses of a volume on all engines.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ExportListView {
-    /// The volume: the NBD export's name.
+    /// The volume's name, which is also the NBD export's name.
     pub(crate) volume: String,
-    /// Its capacity.
     pub(crate) size_bytes: u64,
-    /// The logical sector size that its content is made for.
+    /// The logical sector size that the volume's content was formatted for.
     #[serde(skip)]
     pub(crate) sector_bytes: u32,
-    /// The doors: reachable ones first, the leader's before others.
+    /// The best first: reachable engines, and among those the leader, then other replicas.
     pub(crate) exports: Vec<ExportView>,
 }
 
 impl ExportListView {
-    /// From the API's answers.
     pub(crate) fn new(volume: &control::Volume, nodes: &[NodeView]) -> Self {
         let mut exports: Vec<ExportView> = nodes
             .iter()
@@ -76,7 +73,7 @@ impl ExportListView {
         }
     }
 
-    /// Commands to try, for the best door.
+    /// Example commands that use the best address.
     fn examples(&self) -> String {
         let Some(uri) = self
             .exports
@@ -111,7 +108,7 @@ impl ExportListView {
         )
     }
 
-    /// The same for an engine that lets nobody in without TLS.
+    /// Example commands for an engine that requires TLS.
     fn encrypted_examples(&self, uri: &str, address: &str) -> String {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let name = &self.volume;
@@ -131,7 +128,7 @@ impl ExportListView {
     }
 }
 
-/// Escapes what a URI's query may not hold.
+/// Percent-encodes a path for the query of a URI.
 fn escape(path: &str) -> String {
     let mut escaped = String::with_capacity(path.len());
     for byte in path.bytes() {

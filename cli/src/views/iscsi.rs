@@ -7,16 +7,14 @@ use serde::Serialize;
 use super::table::properties;
 use super::{View, non_empty};
 
-/// See the module.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct IscsiView {
-    /// The volume.
     pub(crate) volume: String,
     /// The target's iSCSI name; absent once the export has ended.
     pub(crate) target: Option<String>,
-    /// Where initiators connect.
+    /// The addresses at which initiators connect.
     pub(crate) portals: Vec<String>,
-    /// Who may log in; empty for all.
+    /// The initiators that may log in; empty if all may.
     pub(crate) initiators: Vec<String>,
     /// The CHAP user of initiators.
     pub(crate) chap_user: Option<String>,
@@ -72,11 +70,9 @@ impl View for IscsiView {
 /// A portal of a multipath export.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct PortalView {
-    /// Its node.
     pub(crate) node: String,
-    /// Where initiators connect.
     pub(crate) address: String,
-    /// `listening`, `unreachable` or `dead`; absent if its engine was not asked.
+    /// `listening`, `unreachable` or `dead`; absent if the portal's engine was not asked.
     pub(crate) state: Option<&'static str>,
 }
 
@@ -103,9 +99,9 @@ impl PortalView {
 /// An initiator that is logged in.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct SessionView {
-    /// Its iSCSI name.
+    /// The initiator's iSCSI name.
     pub(crate) initiator: String,
-    /// The node of its portal; absent without multipath.
+    /// The node of the session's portal; absent without multipath.
     pub(crate) node: Option<String>,
 }
 

@@ -10,20 +10,18 @@ use super::{View, non_empty, or_nothing};
 /// How a volume is encrypted.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct EncryptionView {
-    /// `aes-256-xts`.
+    /// Always `aes-256-xts`.
     pub(crate) cipher: String,
-    /// `file` or `vault`: what wrapped its data key.
+    /// The key service that has wrapped the volume's data key: `file` or `vault`.
     pub(crate) service: String,
-    /// The master key.
+    /// The name of the master key.
     pub(crate) key_name: String,
-    /// And its version.
     pub(crate) key_version: u32,
-    /// Its key is gone: the volume is being deleted, or a salvage has lost the key.
+    /// Whether the data key is gone, because the volume is being deleted or a salvage has lost the key.
     pub(crate) erased: bool,
 }
 
 impl EncryptionView {
-    /// From the API's answer.
     pub(crate) fn new(encryption: &control::VolumeEncryption) -> Self {
         Self {
             cipher: encryption.cipher.clone(),
@@ -44,19 +42,16 @@ impl EncryptionView {
     }
 }
 
-/// A volume whose key was to be rewrapped.
+/// The result of rewrapping one volume's data key.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct RewrappedView {
-    /// The volume.
     pub(crate) name: String,
-    /// Whether its key was wrapped anew; if not, it was under the current version already.
+    /// False if the data key was already wrapped with the master key's current version.
     pub(crate) changed: bool,
-    /// How it is encrypted now.
     pub(crate) encryption: Option<EncryptionView>,
 }
 
 impl RewrappedView {
-    /// From the API's answer.
     pub(crate) fn new(name: &str, reply: &control::RewrapVolumeReply) -> Self {
         Self {
             name: name.to_owned(),
@@ -66,10 +61,8 @@ impl RewrappedView {
     }
 }
 
-/// What a rewrapping did.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct RewrappedListView {
-    /// In the order in which they were done.
     pub(crate) volumes: Vec<RewrappedView>,
 }
 
@@ -88,49 +81,45 @@ impl View for RewrappedListView {
     }
 }
 
-/// The key services of an engine, and what volumes depend on.
+/// An engine's key services, and the master keys that volumes depend on.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct KeyStatusView {
-    /// Who says this.
+    /// The name of the engine that has answered.
     pub(crate) engine: String,
-    /// The master key of volumes that name none; nothing if the engine has no key service.
+    /// The master key of volumes that name none; absent if the engine has no key service.
     pub(crate) default_key: Option<String>,
-    /// The one that wraps first.
+    /// The service that wraps new keys comes first.
     pub(crate) services: Vec<KeyServiceView>,
-    /// Versions of master keys.
     pub(crate) keys: Vec<MasterKeyView>,
 }
 
-/// A key service.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct KeyServiceView {
     /// `file` or `vault`.
     pub(crate) kind: String,
-    /// Where it is.
+    /// The service's location, for display.
     pub(crate) description: String,
-    /// It wraps; others only unwrap.
+    /// Whether this service wraps new keys. The others only unwrap.
     pub(crate) wraps: bool,
 }
 
 /// A version of a master key that is current, or that volumes are wrapped under.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct MasterKeyView {
-    /// `file` or `vault`; empty for the keys that a salvage has lost.
+    /// `file` or `vault`; empty for keys that were lost in a salvage.
     pub(crate) service: String,
-    /// Its name.
     pub(crate) key_name: String,
-    /// Its version; nothing if the service does not tell.
+    /// Absent if the key service does not report versions.
     pub(crate) version: Option<u32>,
-    /// Volumes that cannot be opened without it.
+    /// The number of volumes that cannot be opened without this version.
     pub(crate) volumes: u32,
-    /// What is wrapped now is wrapped under it.
+    /// Whether new data keys are wrapped with this version.
     pub(crate) current: bool,
     /// Why the engine cannot use the key now, if so.
     pub(crate) problem: Option<String>,
 }
 
 impl KeyStatusView {
-    /// From the API's answer.
     pub(crate) fn new(status: &control::KeyStatus) -> Self {
         Self {
             engine: status.engine.clone(),

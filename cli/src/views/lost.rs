@@ -1,4 +1,4 @@
-//! A volume's lost blocks, and what a repair has made of them.
+//! A volume's lost blocks, and the result of repairing them.
 
 use cairn_api::control;
 use cairn_api::units::ByteSize;
@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::table::Table;
 use super::{View, count};
 
-/// The rows of a table, and the snapshots of a row. JSON has all of them.
+/// The most ranges that a table shows, and the most snapshots that a row names. JSON output has all.
 pub(super) const ROWS_MAX: usize = 20;
 const NAMED_MAX: usize = 3;
 const UNREAD: &str = "Only a scrub finds corrupt blocks that nothing has read yet.";
@@ -15,26 +15,25 @@ const UNREAD: &str = "Only a scrub finds corrupt blocks that nothing has read ye
 /// Blocks that are corrupt, and that no replica could supply.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LostView {
-    /// In the volume and its snapshots together.
+    /// The total for the volume and its snapshots.
     pub(crate) bytes: u64,
-    /// Of those, in the volume's present content.
+    /// The part of `bytes` that is in the volume's current content.
     pub(crate) volume_bytes: u64,
-    /// More are lost than the disk can list.
+    /// Whether more blocks are lost than the disk can list.
     pub(crate) truncated: bool,
-    /// By offset. A list of volumes has only the first ones.
+    /// Sorted by offset. In a list of volumes, only the first ranges are included.
     pub(crate) ranges: Vec<LostRangeView>,
 }
 
 /// Consecutive lost blocks.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LostRangeView {
-    /// From the start of the volume.
     pub(crate) offset_bytes: u64,
     /// A multiple of 4096.
     pub(crate) length_bytes: u64,
-    /// Whether the volume's present content has them.
+    /// Whether the range is lost in the volume's current content.
     pub(crate) in_volume: bool,
-    /// The snapshots that have them, oldest first.
+    /// The snapshots in which the range is lost, the oldest first.
     pub(crate) snapshots: Vec<String>,
 }
 
@@ -74,7 +73,7 @@ impl LostView {
         format!("{more}{}{place}", ByteSize(self.bytes))
     }
 
-    /// The first ranges. Offsets are exact, for the tools that find a file by them.
+    /// A table of the first ranges. Offsets are exact, for the tools that find a file by its offset.
     pub(super) fn table(&self) -> String {
         let table: String = Table::of(self.ranges.iter().take(ROWS_MAX))
             .number("LOST AT BYTE", |range| range.offset_bytes)
@@ -94,7 +93,7 @@ pub(super) fn omitted_ranges(ranges: usize) -> String {
 }
 
 impl LostRangeView {
-    /// What has the range, in a few words.
+    /// Names the volume and the snapshots in which the range is lost.
     pub(crate) fn places(&self) -> String {
         let snapshots = self.snapshots.iter().take(NAMED_MAX).map(|name| format!("@{name}"));
         let mut places: Vec<String> = self.in_volume.then(|| "the volume".to_owned()).into_iter().collect();
@@ -112,13 +111,12 @@ impl LostRangeView {
 /// The result of `cairn volume repair`.
 #[derive(Serialize, Debug)]
 pub(crate) struct RepairView {
-    /// The volume.
     pub(crate) volume: String,
-    /// `TARGET/VOLUME@NAME`.
+    /// The backup that was used, as `TARGET/VOLUME@NAME`.
     pub(crate) backup: String,
-    /// What the backup had intact, and the volume's leader has taken.
+    /// The data that was intact in the backup, and that the volume's leader has accepted.
     pub(crate) repaired_bytes: u64,
-    /// What is still lost.
+    /// The blocks that are still lost.
     pub(crate) lost: Option<LostView>,
 }
 

@@ -5,38 +5,33 @@ use serde::Serialize;
 use super::table::Table;
 use super::{View, non_empty, or_nothing};
 
-/// What has become of a claim.
+/// The outcome of a PVC's migration.
 #[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum MigrationState {
-    /// It would be moved.
+    /// A dry run: the PVC would be migrated.
     #[default]
     Planned,
-    /// It has the new volume.
+    /// The PVC is bound to its new volume.
     Migrated,
-    /// It had the class already, or the migration was given up.
+    /// The PVC had the StorageClass already, or the migration was aborted.
     Unchanged,
 }
 
-/// One claim.
 #[derive(Serialize, Debug, Default)]
 pub(crate) struct MigrationView {
-    /// Its name.
     pub(crate) claim: String,
-    /// What has become of it.
     pub(crate) state: MigrationState,
-    /// The PersistentVolume that it had, and that is kept.
+    /// The PVC's former PersistentVolume, which is retained.
     pub(crate) old_volume: Option<String>,
-    /// Those that were evicted, or would be.
+    /// The pods that were evicted, or would be.
     pub(crate) pods: Vec<String>,
-    /// For how long no pod could be created with it.
+    /// How long pods were blocked from using the PVC.
     pub(crate) downtime_seconds: Option<u64>,
 }
 
-/// All claims.
 #[derive(Serialize, Debug)]
 pub(crate) struct MigrationListView {
-    /// In the order given.
     pub(crate) claims: Vec<MigrationView>,
 }
 

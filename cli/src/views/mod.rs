@@ -1,5 +1,5 @@
-//! What commands print. Each view is a struct whose serde field names are the JSON that programs read (they never change
-//! meaning; new ones may appear), and which knows its table for people.
+//! The results that commands print. Each view is a struct that renders a table for people, and serializes to JSON for
+//! programs. The JSON field names are a stable interface: new ones may appear, but none changes its meaning.
 #![cfg_attr(
     not(target_os = "linux"),
     allow(
@@ -95,16 +95,16 @@ use serde::Serialize;
 
 /// A result that can be printed.
 pub(crate) trait View: Serialize {
-    /// For people.
+    /// Renders the result as human-readable text.
     fn table(&self) -> String;
 }
 
-/// `None` for the empty string, by which the control API says "nobody".
+/// Maps the empty string, which the control API uses for an absent value, to `None`.
 fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// What stands in a table where there is nothing to say.
+/// The placeholder for a missing value in a table.
 const NOTHING: &str = "-";
 
 fn or_nothing(value: Option<impl ToString>) -> String {

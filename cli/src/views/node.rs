@@ -1,4 +1,4 @@
-//! Nodes as the planner sees them, and their drains.
+//! Output of `cairn node`: the state of nodes, and their drains.
 
 use cairn_api::control;
 use cairn_api::status::Fate;
@@ -7,55 +7,49 @@ use serde::Serialize;
 use super::table::Table;
 use super::{FindingView, View, non_empty, or_nothing, span};
 
-/// All nodes, and what the cluster does by itself.
+/// All nodes, and the state of automatic rebuilds and rebalancing.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct HealthView {
-    /// By name.
+    /// Sorted by name.
     pub(crate) nodes: Vec<NodeHealthView>,
-    /// Why nothing is replaced although nodes are silent.
+    /// Why no replicas are rebuilt although nodes are unreachable.
     pub(crate) outage: Option<String>,
-    /// What cannot be helped now.
+    /// The volumes whose replicas cannot be rebuilt or moved yet, with the reasons.
     pub(crate) waiting: Vec<FindingView>,
-    /// Replicas that are coming or going.
+    /// The number of replicas that are being added or removed.
     pub(crate) moves: u32,
-    /// Moves that the present meta leader has begun for the balance.
+    /// The number of moves that the current meta leader has started for rebalancing.
     pub(crate) balance_moves: u64,
-    /// Nothing moves, and the balance has found nothing to move.
+    /// Whether no replica is moving, and rebalancing has found nothing to move.
     pub(crate) at_rest: bool,
-    /// In how long the balance goes on with volumes that have moved too recently.
+    /// When rebalancing resumes with volumes that have moved too recently.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) balance_resumes_in_s: Option<u64>,
-    /// The names of nodes that were declared lost and hold nothing any more, until somebody removes them.
+    /// The nodes that were declared lost and have no replicas left, until an administrator removes them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<String>,
-    /// Why no meta leader has answered: then this is what one engine knows.
+    /// Why no meta leader has answered. The view then shows only what one engine knows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) no_leader: Option<String>,
 }
 
-/// A node.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NodeHealthView {
-    /// Its name.
     pub(crate) name: String,
-    /// Its id.
     pub(crate) node_id: String,
-    /// Its zone.
     pub(crate) zone: Option<String>,
-    /// Its rack.
     pub(crate) rack: Option<String>,
     /// `serving`, `silent`, `lost`, `draining`, `drained`, `retiring` or `retired`.
     pub(crate) state: &'static str,
-    /// For how long most of its watchers have missed it.
+    /// How long most of the peers that monitor the node have found it unreachable.
     pub(crate) silent_ms: u64,
-    /// Replicas that it holds or is about to, that of the meta group included.
+    /// The number of replicas that the node has or is receiving, including that of the meta group.
     pub(crate) replicas: u32,
-    /// Who drains it.
+    /// The parties that have requested a drain of the node, such as `cli`.
     pub(crate) holders: Vec<String>,
 }
 
 impl HealthView {
-    /// From the API's answer.
     pub(crate) fn new(health: control::Health) -> Self {
         let mut nodes: Vec<NodeHealthView> = health.nodes.into_iter().map(NodeHealthView::new).collect();
         let lost = health
@@ -141,23 +135,21 @@ impl View for HealthView {
     }
 }
 
-/// How far a drain is.
+/// The progress of a node's drain.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DrainView {
-    /// The node.
     pub(crate) node: String,
-    /// It may stop now.
+    /// Whether the drain is approved, so that the node may stop.
     pub(crate) granted: bool,
-    /// Why not.
+    /// Why the drain is not approved yet.
     pub(crate) reason: Option<String>,
-    /// Replicas that it still holds.
+    /// The number of replicas left on the node.
     pub(crate) replicas: u32,
-    /// For how long it may be away; absent if it retires.
+    /// How long the node may be offline; absent if it is being retired.
     pub(crate) valid_s: Option<u32>,
 }
 
 impl DrainView {
-    /// From the API's answer.
     pub(crate) fn new(asked: &control::DrainNodeRequest, drain: &control::Drain) -> Self {
         Self {
             node: asked.node.clone(),
@@ -186,9 +178,8 @@ impl View for DrainView {
 /// A node whose drain has ended.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ReturnedView {
-    /// The node.
     pub(crate) node: String,
-    /// Who else drains it still.
+    /// The other parties that still have the node drained.
     pub(crate) holders: Vec<String>,
 }
 

@@ -7,20 +7,17 @@ use serde::Serialize;
 use super::table::Table;
 use super::{View, VolumeView, or_nothing, size, span};
 
-/// All of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct OrphanListView {
-    /// The oldest first.
+    /// Sorted by age, the oldest first.
     pub(crate) volumes: Vec<OrphanView>,
 }
 
-/// One of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct OrphanView {
-    /// As in every list of volumes.
     #[serde(flatten)]
     pub(crate) volume: VolumeView,
-    /// For how long nobody has wanted it.
+    /// How long the volume has been without a PVC.
     pub(crate) orphaned_s: u64,
 }
 

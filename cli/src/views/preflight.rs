@@ -7,11 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::View;
 use super::table::Table;
 
-/// How a check has ended.
 #[derive(Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Verdict {
-    /// Nothing is in the way.
+    /// No problem was found.
     Ok,
     /// Cairn runs, but not as well as it could.
     Warning,
@@ -22,15 +21,14 @@ pub(crate) enum Verdict {
 /// One check of one node.
 #[derive(Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Check {
-    /// The node; absent for this machine, and for a cluster as a whole.
+    /// The node's name; absent for the local machine, and for checks of the whole cluster.
     pub(crate) node: Option<String>,
-    /// What was checked.
+    /// The check's name.
     pub(crate) check: String,
-    /// How it has ended.
     pub(crate) result: Verdict,
-    /// What was found.
+    /// The observed value or state.
     pub(crate) found: String,
-    /// What to do, unless all is well.
+    /// What to do about a warning or a failure.
     pub(crate) remedy: Option<String>,
 }
 
@@ -74,10 +72,8 @@ impl Check {
     }
 }
 
-/// All checks.
 #[derive(Serialize, Deserialize, Debug)]
 pub(crate) struct PreflightView {
-    /// By node.
     pub(crate) checks: Vec<Check>,
 }
 

@@ -1,4 +1,4 @@
-//! Problems: those that a cluster has, and the runbooks of all that it may have.
+//! Output about problems: those that a cluster has, the runbooks of all known ones, and their alerting rules.
 
 use cairn_client::problems::Runbook;
 use serde::Serialize;
@@ -19,15 +19,13 @@ fn lines(problems: &[ProblemView]) -> String {
     format!("Problems (`cairn runbook ID` says more):{}", String::from_iter(told))
 }
 
-/// A cluster, with what is wrong with it.
+/// The result of `cairn cluster status`: the cluster and its problems.
 #[derive(Serialize, Debug)]
 pub(crate) struct ClusterStatusView {
-    /// The cluster.
     #[serde(flatten)]
     pub(crate) cluster: ClusterView,
-    /// Their limit, and those that run.
     pub(crate) rebuilds: RebuildsView,
-    /// The most urgent first.
+    /// Sorted by urgency, the most urgent first.
     pub(crate) problems: Vec<ProblemView>,
 }
 
@@ -41,18 +39,14 @@ impl View for ClusterStatusView {
     }
 }
 
-/// Whether all is well.
+/// The result of `cairn status`.
 #[derive(Serialize, Debug)]
 pub(crate) struct StatusView {
-    /// The cluster's name.
     pub(crate) cluster_name: String,
-    /// How many nodes it has.
     pub(crate) nodes: usize,
-    /// And volumes.
     pub(crate) volumes: usize,
-    /// Their limit, and those that run.
     pub(crate) rebuilds: RebuildsView,
-    /// The most urgent first.
+    /// Sorted by urgency, the most urgent first.
     pub(crate) problems: Vec<ProblemView>,
 }
 
@@ -85,10 +79,10 @@ impl View for Runbook {
     }
 }
 
-/// The whole catalogue.
+/// The runbooks of all known problems.
 #[derive(Serialize, Debug)]
 pub(crate) struct RunbookListView {
-    /// Those of engines first.
+    /// The engines' problems come first.
     pub(crate) runbooks: &'static [Runbook],
 }
 
@@ -115,7 +109,7 @@ struct RuleGroup {
 }
 
 impl AlertsView {
-    /// The alerts of these runbooks.
+    /// Builds a rule for each runbook that has an alert.
     pub(crate) fn new(runbooks: &[Runbook]) -> Self {
         let rule = |one: &Runbook| {
             let alert = one.alert.as_ref().filter(|alert| !alert.expr.is_empty())?;
@@ -137,7 +131,7 @@ impl AlertsView {
 }
 
 impl View for AlertsView {
-    /// YAML, whose values may be written as JSON.
+    /// Renders YAML, with its values in JSON syntax.
     fn table(&self) -> String {
         let [RuleGroup { name, rules }] = &self.groups;
         let mut text: String = format!(

@@ -9,25 +9,24 @@ use serde::Serialize;
 use super::table::Table;
 use super::{ClusterView, View, claim_of, or_nothing, span};
 
-/// Rebuilds that a status lists.
+/// The most rebuilds that `cairn status` and `cairn cluster status` list.
 const LISTED_MAX: usize = 10;
 
 /// A replica that is being rebuilt or moved, or that catches up.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RebuildView {
-    /// Its volume's name.
     pub(crate) volume: String,
     /// NAMESPACE/NAME of the volume's PVC.
     pub(crate) claim: Option<String>,
-    /// The node that receives it.
+    /// The node that receives the replica.
     pub(crate) node: String,
-    /// What it is sent.
+    /// The current transfer rate.
     pub(crate) bytes_per_s: u64,
-    /// An estimate of what it lacks.
+    /// An estimate of the data that is still to be sent.
     pub(crate) left_bytes: u64,
-    /// The time left at that rate; absent while nothing is sent.
+    /// The time left at the current rate; absent while nothing is sent.
     pub(crate) left_s: Option<u64>,
-    /// Whether the volume's writes are delayed so that it can finish.
+    /// Whether the volume's writes are throttled so that the rebuild can finish.
     pub(crate) writes_slowed: bool,
 }
 
@@ -46,14 +45,13 @@ impl RebuildView {
     }
 }
 
-/// See the module.
 #[derive(Serialize, Debug)]
 pub(crate) struct RebuildsView {
-    /// Whether an administrator has paused them.
+    /// Whether an administrator has paused rebuilds.
     pub(crate) paused: bool,
-    /// What each disk or region receives at most.
+    /// The rate limit for each receiving disk or region.
     pub(crate) bytes_per_s_max: Option<u64>,
-    /// Those that slow writers first, then the largest.
+    /// Rebuilds that throttle writes come first, then the largest.
     pub(crate) running: Vec<RebuildView>,
 }
 
@@ -75,7 +73,7 @@ impl RebuildsView {
         }
     }
 
-    /// What a status appends; empty unless there is a limit or a rebuild. A pause is among its problems.
+    /// The text that status output appends; empty without a limit or a rebuild. A pause is listed as a problem instead.
     pub(super) fn paragraph(&self) -> String {
         if self.bytes_per_s_max.is_none() && self.running.is_empty() {
             return String::new();

@@ -6,49 +6,44 @@ use serde::Serialize;
 use super::View;
 use super::table::Table;
 
-/// A disk that another one replaces.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ReplacementView {
-    /// The disk that is given up.
     pub(crate) old_disk_id: String,
-    /// The disk that takes its place; empty if several do.
+    /// Empty if the replicas go to several disks.
     pub(crate) new_disk_id: String,
-    /// The node of the first, or its id if the node is gone with it.
+    /// The name of the old disk's node, or its ID if the node is gone too.
     pub(crate) old_node: String,
-    /// The node of the second; empty likewise.
+    /// The name of the new disk's node; empty if the replicas go to several disks.
     pub(crate) new_node: String,
-    /// Whether no member of a group is left on the old disk.
+    /// Whether the old disk has no replicas left.
     pub(crate) done: bool,
-    /// Groups (volumes, and perhaps the meta group) that had a replica on it.
+    /// The number of Raft groups (volumes, and perhaps the meta group) that had a replica on the old disk.
     pub(crate) groups: u32,
-    /// Those that have none there any more.
+    /// The number of Raft groups that have left the old disk.
     pub(crate) groups_done: u32,
-    /// Those that still have.
+    /// The Raft groups that still have a replica on the old disk.
     pub(crate) items: Vec<ReplacementItemView>,
     /// Why the old disk must be kept although the replacement is done, by volume.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) last_copies: Vec<String>,
 }
 
-/// A group whose replica is being replaced.
+/// A Raft group whose replica is being replaced.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ReplacementItemView {
     /// The volume; none for the meta group.
     pub(crate) volume: Option<String>,
-    /// The replica that goes.
     pub(crate) old_replica_id: u64,
-    /// The replica that comes.
     pub(crate) new_replica_id: u64,
     /// `make`, `join`, `catch-up` or `switch`.
     pub(crate) step: String,
     /// Log entries that the new replica has.
     pub(crate) entries_held: u64,
-    /// Log entries that there are.
+    /// Log entries that the group has in total.
     pub(crate) entries_last: u64,
 }
 
 impl ReplacementView {
-    /// From the API's answer.
     pub(crate) fn new(replacement: &control::Replacement) -> Self {
         Self {
             old_disk_id: replacement.old_disk_id.clone(),
@@ -63,9 +58,9 @@ impl ReplacementView {
         }
     }
 
-    /// What happens now, in one line.
+    /// Describes the replacement's progress in one line.
     pub(crate) fn progress(&self) -> String {
-        // The one that is furthest on its way says most.
+        // The replica that is furthest along is the most informative.
         let moving = self.items.iter().filter(|item| item.step == "catch-up");
         let item = moving
             .max_by_key(|item| item.entries_held)
@@ -110,9 +105,8 @@ impl ReplacementItemView {
 /// A replacement that was cancelled.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CancelledReplacementView {
-    /// The disk that stays.
     pub(crate) old_disk_id: String,
-    /// Always true: it tells this answer from that of a replacement.
+    /// Always true. It distinguishes this JSON from that of a running replacement.
     pub(crate) cancelled: bool,
     /// Groups that had left the disk already, and stay where they are.
     pub(crate) groups_done: u32,

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-/// What a replica is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReplicaState {
     Creating,
@@ -12,12 +11,12 @@ pub(crate) enum ReplicaState {
     OutOfSpace {
         lacking_bytes: u64,
     },
-    /// It receives the volume's data.
+    /// The replica is receiving the volume's data.
     Rebuilding {
         percent: u64,
         received_bytes: u64,
     },
-    /// It is new, and replays the log before it may vote.
+    /// The replica is new, and replays the log before it may vote.
     CatchingUp,
     Online,
 }

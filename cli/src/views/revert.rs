@@ -8,31 +8,29 @@ use serde::{Deserialize, Serialize};
 use super::table::Table;
 use super::{View, printable};
 
-/// A recovery point.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct PointView {
-    /// What `--to` takes.
+    /// The name that `cairn volume revert --to` accepts.
     pub(crate) name: String,
-    /// When it was taken.
     pub(crate) time: String,
-    /// Whether it precedes the start of a pod.
+    /// Whether the point was taken just before a pod started.
     pub(crate) before_pod: bool,
-    /// What was overwritten between it and the next one.
+    /// The data that was overwritten between this point and the next.
     pub(crate) kept_bytes: u64,
 }
 
 /// A volume's recovery points.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct PointListView {
-    /// Whether it gets new ones.
+    /// Whether the volume gets new recovery points.
     pub(crate) enabled: bool,
-    /// The oldest first.
+    /// Sorted by age, the oldest first.
     pub(crate) points: Vec<PointView>,
-    /// The revision of the workload that uses it.
+    /// The revision of the Kubernetes workload that uses the volume.
     pub(crate) revision: Option<String>,
-    /// The revision before that, if it is known.
+    /// The workload's previous revision, if it is known.
     pub(crate) previous_revision: Option<String>,
-    /// The point between the two.
+    /// The recovery point between the previous and the current revision.
     pub(crate) rollout_point: Option<String>,
 }
 
@@ -66,15 +64,12 @@ impl View for PointListView {
 /// A revert that is planned or complete.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct RevertView {
-    /// The volume.
     pub(crate) volume: String,
-    /// The snapshot or recovery point.
+    /// The snapshot or recovery point that the volume returns to.
     pub(crate) to: String,
-    /// When that was taken.
+    /// When that snapshot or recovery point was taken.
     pub(crate) time: String,
-    /// What is written back.
     pub(crate) write_bytes: u64,
-    /// What is discarded.
     pub(crate) trim_bytes: u64,
     /// The snapshot of the content before the revert, once that is complete.
     pub(crate) undo_snapshot: Option<String>,
@@ -112,28 +107,27 @@ impl View for RevertView {
 /// A workload's rollback that is planned or complete.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct RollbackView {
-    /// KIND/NAME.
+    /// The StatefulSet or Deployment, as KIND/NAME.
     pub(crate) workload: String,
-    /// The revision that it goes back to; absent if only the data does.
+    /// The revision to roll back to; absent if only the data is reverted.
     pub(crate) revision: Option<String>,
-    /// Its images before and after.
+    /// The container images before and after the rollback.
     pub(crate) images: [Vec<String>; 2],
     /// Each PVC, with its revert unless it stays as it is.
     pub(crate) claims: Vec<(String, Option<RevertView>)>,
-    /// What `--to-revision` can choose, the newest first.
+    /// The revisions that `--to-revision` can choose, the newest first.
     pub(crate) revisions: Vec<RevisionView>,
 }
 
-/// A revision whose data is known.
+/// A workload revision whose data can be restored.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct RevisionView {
-    /// As in `kubectl rollout history`.
+    /// The revision's number in `kubectl rollout history`.
     pub(crate) number: u64,
-    /// What its pods are labelled with.
+    /// The value of the revision label on the workload's pods.
     pub(crate) name: String,
-    /// Its images.
     pub(crate) images: Vec<String>,
-    /// When it was last left.
+    /// When the workload last left this revision.
     pub(crate) time: String,
 }
 

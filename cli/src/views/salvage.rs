@@ -5,14 +5,14 @@ use serde::Serialize;
 
 use super::View;
 
-/// A volume or the meta group goes on from one node.
+/// The result of forcing a quorum for a volume or the meta group from one node's replica.
 #[derive(Serialize, Debug)]
 pub(crate) struct SalvageView {
     /// The volume; none for the meta group.
     pub(crate) volume: Option<String>,
-    /// That node.
+    /// The node whose replica was used.
     pub(crate) node: String,
-    /// What may be lost.
+    /// Sentences that describe what may have been lost.
     pub(crate) consequences: Vec<String>,
 }
 

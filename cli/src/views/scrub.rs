@@ -11,28 +11,22 @@ use serde::Serialize;
 use super::table::Table;
 use super::{View, or_nothing};
 
-/// The scrubbing of a disk.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ScrubView {
-    /// The disk.
     pub(crate) disk_id: String,
-    /// Its node's name.
     pub(crate) node: String,
-    /// Where the node finds it.
     pub(crate) path: String,
-    /// The pace now, or of the next pass; 0 if none begins by itself.
+    /// The rate of the running pass, or of the next one; 0 if no pass starts automatically.
     pub(crate) bytes_per_s: u64,
-    /// About what the pass that goes on will have read.
+    /// An estimate of the total that the running pass will read.
     pub(crate) expected_bytes: u64,
-    /// The pass that goes on.
     pub(crate) running: Option<ScrubPassView>,
-    /// The last whole pass since the engine started.
+    /// The last complete pass since the engine started.
     pub(crate) last: Option<ScrubPassView>,
-    /// How long ago it ended.
     pub(crate) last_ended_s_ago: Option<u64>,
-    /// When the next pass begins by itself.
+    /// When the next automatic pass starts.
     pub(crate) next_in_s: Option<u64>,
-    /// The volumes whose replicas on this disk still have lost blocks after that pass.
+    /// The volumes whose replicas on this disk still have lost blocks after the last pass.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost_volumes: Vec<String>,
     /// The volumes on this disk whose replicas differ, each with the nodes that are set aside.
@@ -43,30 +37,26 @@ pub(crate) struct ScrubView {
     pub(crate) uncompared_volumes: Vec<String>,
 }
 
-/// A pass: what was read, and what was noticed on the disk meanwhile.
+/// One scrub pass: how much was read, and the corruption that was found on the disk meanwhile.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ScrubPassView {
-    /// Bytes read.
     pub(crate) bytes: u64,
     /// Blocks that did not match their checksum or could not be read.
     pub(crate) damaged: u64,
     /// Blocks that were fetched from another replica and written back.
     pub(crate) repaired: u64,
-    /// Blocks that no other replica could give.
+    /// Corrupt blocks that no other replica could supply.
     pub(crate) unrepairable: u64,
-    /// How long it took, or has taken.
+    /// The pass's duration, or its duration so far.
     pub(crate) took_ms: u64,
 }
 
-/// Several of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ScrubListView {
-    /// One a disk.
     pub(crate) disks: Vec<ScrubView>,
 }
 
 impl ScrubView {
-    /// From the API's answer.
     pub(crate) fn new(scrub: &control::Scrub) -> Self {
         Self {
             disk_id: scrub.disk_id.clone(),
@@ -86,7 +76,7 @@ impl ScrubView {
         }
     }
 
-    /// What goes on, in a few words.
+    /// The running pass's progress, or when the next one starts.
     pub(crate) fn state(&self) -> String {
         match (&self.running, self.next_in_s) {
             (Some(pass), _) => {

@@ -1,4 +1,4 @@
-//! Snapshots.
+//! Output of `cairn snapshot`.
 
 use cairn_api::control;
 use cairn_api::history::{SNAPSHOTS_BESIDE_POINTS, SNAPSHOTS_MAX};
@@ -12,37 +12,35 @@ use super::{View, size};
 /// A snapshot of a volume.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct SnapshotView {
-    /// The volume.
     pub(crate) volume: String,
-    /// Its claim, in lists.
+    /// The volume's PVC; only lists include it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) claim: Option<String>,
-    /// Its name, unique among the volume's.
+    /// Unique among the volume's snapshots.
     pub(crate) name: String,
-    /// Its number, never used again.
+    /// Unique, and never reused.
     pub(crate) snapshot_id: u64,
     /// `creating`, `ready`, `deleting` or `unknown`.
     pub(crate) state: String,
-    /// When it was asked for, in seconds since 1970; 0 if a salvage has found it on a disk.
+    /// When the snapshot was requested; 0 if a salvage has found it on a disk.
     pub(crate) created_unix_s: u64,
-    /// The volume's size then; 0 while it is not made.
+    /// The volume's size when the snapshot was taken; 0 until then.
     pub(crate) size_bytes: u64,
-    /// The entry of the volume's log that made it.
+    /// The index of the Raft log entry that created the snapshot.
     pub(crate) index: u64,
-    /// What the volume has replaced since, and no newer snapshot shows, if the leader tells.
+    /// The data that was overwritten since this snapshot and is in no newer one, if the leader reports it.
     pub(crate) kept_bytes: Option<u64>,
-    /// Of that, what its deletion frees.
+    /// The part of `kept_bytes` that deleting the snapshot frees.
     pub(crate) exclusive_bytes: Option<u64>,
-    /// The name of its export.
+    /// The name of the snapshot's read-only NBD export.
     pub(crate) export: String,
-    /// Those that were made together, at one instant, have the same number here; none if it was made alone.
+    /// The ID that the members of a group snapshot share; absent for a single snapshot.
     pub(crate) together_id: Option<u64>,
-    /// Whether its filesystem was frozen while it was taken.
+    /// Whether the volume's filesystem was frozen for the snapshot.
     pub(crate) frozen: bool,
 }
 
 impl SnapshotView {
-    /// From the API's answer.
     pub(crate) fn new(snapshot: &control::Snapshot) -> Self {
         let state = match snapshot.state() {
             control::SnapshotState::Unspecified => "unknown",
@@ -75,7 +73,7 @@ impl SnapshotView {
     }
 }
 
-/// A time in seconds since 1970 as `2026-01-31 23:59:59Z`. One beyond the calendar's range stays a number.
+/// Formats a Unix time as `2026-01-31 23:59:59Z`, or as a number if it is out of range.
 pub(super) fn utc(unix_s: u64) -> String {
     i64::try_from(unix_s)
         .ok()
@@ -102,12 +100,11 @@ impl View for SnapshotView {
 /// Snapshots of one volume or of all.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct SnapshotListView {
-    /// By volume, oldest first.
+    /// Sorted by volume, the oldest first.
     pub(crate) snapshots: Vec<SnapshotView>,
 }
 
 impl SnapshotListView {
-    /// From the API's answer.
     pub(crate) fn new(snapshots: &[control::Snapshot]) -> Self {
         let mut snapshots: Vec<SnapshotView> = snapshots.iter().map(SnapshotView::new).collect();
         snapshots.sort_by(|left, right| (&left.volume, left.snapshot_id).cmp(&(&right.volume, right.snapshot_id)));
@@ -133,16 +130,14 @@ impl View for SnapshotListView {
     }
 }
 
-/// A snapshot that is gone, or going.
+/// The result of `cairn snapshot delete`.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct SnapshotDeletedView {
-    /// The volume.
     pub(crate) volume: String,
-    /// The snapshot.
     pub(crate) name: String,
-    /// Whether it is gone already.
+    /// Whether the deletion has finished.
     pub(crate) complete: bool,
-    /// Until when it is in the bin, if it is.
+    /// When the entry in the bin expires; absent after a permanent deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) in_bin_until: Option<String>,
 }

@@ -1,15 +1,15 @@
-//! Aligned columns without lines: easy on the eye, and `awk` can read them too.
+//! Aligned columns without borders, which `awk` can read too.
 
 use cairn_client::words::printable;
 use comfy_table::{CellAlignment, presets};
 
 use super::or_nothing;
 
-/// A column's header, and on which side its cells stand.
+/// A column's title and alignment.
 pub(super) enum Column {
-    /// Words: to the left.
+    /// Left-aligned text.
     Words(&'static str),
-    /// Numbers and sizes: to the right.
+    /// Right-aligned numbers and sizes.
     Number(&'static str),
 }
 
@@ -77,7 +77,7 @@ pub(super) fn layout(columns: &[Column], rows: Vec<Vec<String>>) -> String {
     trim_lines(&table.to_string())
 }
 
-/// Lays out a list of properties, one a line. Ends without a newline.
+/// Lays out `key: value` pairs, one on each line. Ends without a newline.
 pub(super) fn properties(pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
     let lines: Vec<String> = pairs

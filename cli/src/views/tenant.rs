@@ -1,4 +1,4 @@
-//! Tenants, and the terms of a volume.
+//! Tenants' quotas and usage, and a volume's tenant and placement policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,26 +9,22 @@ use serde::{Deserialize, Serialize};
 use super::table::{Column, layout};
 use super::{View, non_empty, or_nothing, span};
 
-/// A tenant. The maps are by resource.
+/// A tenant's usage and quota. The maps are keyed by resource.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TenantView {
-    /// Its name.
     pub(crate) name: String,
-    /// What it uses.
     pub(crate) used: BTreeMap<String, u64>,
-    /// Its quota.
     pub(crate) limits: BTreeMap<String, u64>,
-    /// The limits of volumes without their own.
+    /// The I/O limits of volumes that have none of their own.
     pub(crate) defaults: BTreeMap<String, u64>,
-    /// The only pools that it may use.
+    /// The only pools that the tenant may use; absent if it may use all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) allowed_pools: Option<Vec<String>>,
 }
 
-/// Tenants.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TenantListView {
-    /// By name.
+    /// Sorted by name.
     pub(crate) tenants: Vec<TenantView>,
 }
 
@@ -97,27 +93,24 @@ impl View for TenantListView {
     }
 }
 
-/// Whose a volume is, what it was promised, and where that has put it.
+/// A volume's tenant, its placement and tiering policies, and its current tier.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
 pub(crate) struct TermsView {
-    /// Its tenant.
     pub(crate) tenant: Option<String>,
-    /// Where its replicas may be; anywhere if empty.
+    /// The zones that replicas are confined to; empty for any zone.
     pub(crate) zones: Vec<String>,
-    /// Whether a replica moves to its user.
+    /// Whether a replica moves to the node that uses the volume.
     pub(crate) follows: bool,
-    /// Where it goes while it is idle.
+    /// The pool that the volume moves to once it is idle for `cold_after_s`.
     pub(crate) cold_pool: Option<String>,
-    /// After how long.
     pub(crate) cold_after_s: u64,
-    /// While it is cold: where it returns to.
+    /// While the volume is in its cold pool: the pool that it returns to.
     pub(crate) warm_pool: Option<String>,
-    /// Where it sleeps while it is unused.
+    /// The backup target in which the volume is archived once it is unused for `sleep_after_s`.
     pub(crate) sleep_target: Option<String>,
-    /// After how long.
     pub(crate) sleep_after_s: u64,
-    /// Whether it sleeps now.
+    /// Whether the volume is archived in a backup target.
     pub(crate) asleep: bool,
 }
 

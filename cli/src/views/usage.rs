@@ -23,7 +23,7 @@ const GIB: f64 = (1_u64 << 30) as f64;
 
 #[derive(Serialize, Clone, Default, Debug)]
 pub(crate) struct UsageRowView {
-    /// Empty for what has no tenant, or no such label.
+    /// The tenant, volume or label value; empty for usage without a tenant or without that label.
     pub(crate) name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     claim: Option<String>,
@@ -42,7 +42,7 @@ pub(crate) struct UsageView {
     by: String,
     month_hours: f64,
     metered_hours: f64,
-    /// Of the month up to the last sample.
+    /// The hours that were not metered, between the month's start and the last sample.
     missing_hours: f64,
     pub(crate) rows: Vec<UsageRowView>,
     pub(crate) total: UsageRowView,
@@ -63,7 +63,7 @@ fn seconds_of(month: u32) -> Option<Range<u64>> {
     Some(start..start + u64::from(first.days_in_month().unsigned_abs()) * 86_400)
 }
 
-/// Spreadsheets run what looks like a formula, and convert what looks like a number, a date or a truth value.
+/// Prefixes `'` to a name that a spreadsheet would run as a formula, or convert to a number, date or truth value.
 fn as_text(name: &str) -> String {
     const CONVERTED: [&str; 4] = [
         "january february march april may june july august september october november december true false",
@@ -82,7 +82,7 @@ fn as_text(name: &str) -> String {
                 .flat_map(|all| all.split(' '))
                 .any(|word| word.starts_with(first))
     };
-    // Such as "pm" or "th" may follow.
+    // A month's name still makes a date if short words such as "pm" or "th" follow.
     let is_converted: bool = words.next().is_some_and(is_known) && words.all(|word| word.len() <= 2);
     let is_plain: bool = name.chars().next().is_none_or(char::is_alphabetic) && !is_converted;
     format!("{}{}", if is_plain { "" } else { "'" }, printable(name))
@@ -99,7 +99,7 @@ impl UsageRowView {
         self.cost = cost.map(|more| self.cost.unwrap_or(0.0) + more);
     }
 
-    /// In the order of [`RESOURCES`], and then the cost.
+    /// The row's amounts in the order of [`RESOURCES`], and then the cost.
     pub(crate) fn cells(&self, digits: usize) -> Vec<String> {
         let fixed = |value: f64| format!("{value:.digits$}");
         let space: [String; 4] = [
@@ -227,7 +227,7 @@ impl UsageView {
             writer.write_record(names.map(as_text).chain(row.cells(6)))?;
         }
         writer.flush()?;
-        // Without the mark, Excel reads it in a legacy encoding.
+        // Without a byte order mark, Excel reads non-ASCII text in a legacy encoding.
         Ok(format!(
             "{}{}",
             if writer.get_ref().is_ascii() { "" } else { "\u{feff}" },

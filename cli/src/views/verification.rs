@@ -10,39 +10,32 @@ use super::{View, or_nothing};
 /// The result of `cairn volume verify`.
 #[derive(Serialize, Debug)]
 pub(crate) struct VerificationView {
-    /// The volume.
     pub(crate) volume: String,
-    /// The log index at which its last part was compared.
+    /// The Raft log index at which the last part of the volume was compared.
     pub(crate) index: u64,
-    /// Its data replicas.
     pub(crate) replicas: Vec<VerifiedReplicaView>,
 }
 
-/// One of them.
 #[derive(Serialize, Debug)]
 pub(crate) struct VerifiedReplicaView {
-    /// Its node's name.
     pub(crate) node: String,
-    /// Its disk.
     pub(crate) disk_id: String,
-    /// Equal for equal replicas; clients use version 1. Absent if it could not be compared.
+    /// Replicas with equal content have the same version, and clients use version 1. Absent if the replica was not
+    /// compared.
     pub(crate) version: Option<u32>,
-    /// It differs, or has differed, and serves no client.
+    /// Whether the replica serves no clients because it differs, or has differed.
     pub(crate) set_aside: bool,
-    /// It has applied other entries, or has another attachment, size, snapshots or members.
+    /// Whether the replica has applied other log entries, or has another attachment, size, snapshots or members.
     pub(crate) state_differs: bool,
     /// The size of the ranges in which the volume or a snapshot differs.
     pub(crate) different_bytes: u64,
-    /// The first of those ranges.
+    /// The first ranges that differ.
     pub(crate) ranges: Vec<RangeView>,
 }
 
-/// A range of a volume.
 #[derive(Serialize, Debug)]
 pub(crate) struct RangeView {
-    /// Its first byte.
     pub(crate) offset: u64,
-    /// Its bytes.
     pub(crate) length: u64,
 }
 
@@ -67,7 +60,7 @@ impl VerificationView {
         }
     }
 
-    /// The nodes of the replicas for which `holds` does.
+    /// Lists the nodes of the replicas that satisfy `holds`.
     pub(crate) fn nodes(&self, holds: impl Fn(&VerifiedReplicaView) -> bool) -> String {
         let replicas = self.replicas.iter().filter(|replica| holds(replica));
         Vec::from_iter(replicas.map(|replica| replica.node.as_str())).join(", ")

@@ -21,46 +21,44 @@ use super::{LostView, NOTHING, RebuildView, View, claim_of, non_empty, or_nothin
 /// Node names by node id.
 pub(crate) type NodeNames = BTreeMap<String, String>;
 
-/// NAMESPACE/NAME of claims, by the names of their volumes.
+/// NAMESPACE/NAME of PVCs, by the names of their volumes.
 pub(crate) type ClaimNames = BTreeMap<String, String>;
 
 /// A volume, with its replicas.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct VolumeView {
-    /// Its name.
     pub(crate) name: String,
-    /// NAMESPACE/NAME of the claim that has it on Kubernetes, or had it last.
+    /// NAMESPACE/NAME of the volume's current or last PVC.
     pub(crate) claim: Option<String>,
-    /// Its number, never used again.
+    /// Unique, and never reused.
     pub(crate) volume_id: u64,
-    /// Capacity.
     pub(crate) size_bytes: u64,
-    /// What its leader serves: less than the capacity while it grows; absent while none answers.
+    /// The size that the leader serves, which is less than `size_bytes` during an expansion. Absent without a reachable
+    /// leader.
     pub(crate) served_bytes: Option<u64>,
-    /// What it may be asked for.
     pub(crate) limits: LimitsView,
     /// `creating`, `ready`, `locked`, `deleting` or `unknown`.
     pub(crate) state: String,
     /// `healthy`, `corrupt`, `degraded`, `unavailable`, `creating` or `deleting`.
     pub(crate) health: String,
-    /// Its lost blocks, as its leader lists them.
+    /// The corrupt blocks that no replica could supply, as the leader lists them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost: Option<LostView>,
-    /// Writes wait, because one of its two replicas is missing and the witness is full.
+    /// Whether writes are blocked, because one of two replicas is missing and the witness is full.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) witness_full: bool,
-    /// It goes on without its second replica.
+    /// Whether a two-replica volume is running on only one replica.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) one_copy: bool,
     /// The nodes whose replicas differ from the version that clients use.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) set_aside: Vec<String>,
-    /// The snapshot that keeps the versions of replicas that differ.
+    /// The snapshot that preserves each replica's content after they were found to differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) versions_snapshot: Option<String>,
     /// The node whose replica leads, if one is known.
     pub(crate) leader: Option<String>,
-    /// The node that writes, if one does.
+    /// The node or client that may write, if there is one.
     pub(crate) attached_to: Option<String>,
     /// The clients of a shared attachment, the writer first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -71,82 +69,78 @@ pub(crate) struct VolumeView {
     /// The nodes whose NFS mount is fenced, and that have not mounted it again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) fenced_mounts: Vec<String>,
-    /// Those whose fence has only begun. They can write until the next failover, and must be fenced again.
+    /// The nodes whose NFS fence has only begun. They can write until the next failover, and must be fenced again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) incomplete_fences: Vec<String>,
-    /// Its replicas that are being rebuilt or moved, or that catch up.
+    /// The replicas that are being rebuilt or moved, or are catching up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rebuilds: Vec<RebuildView>,
-    /// Its iSCSI name, if it is exported.
+    /// The iSCSI target name, if the volume is exported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) iscsi_target: Option<String>,
     /// The portals of a multipath export.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) iscsi_portals: Vec<PortalView>,
-    /// The export's sessions. A list of volumes has none.
+    /// The iSCSI export's sessions. A list of volumes omits them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) iscsi_sessions: Vec<SessionView>,
-    /// The attachment's epoch, if a replica told it.
+    /// The attachment's fencing epoch, if a replica has reported it.
     pub(crate) epoch: Option<u64>,
-    /// What its data takes on each replica's disk, as the leader counts it.
+    /// The space that the volume's data uses on each replica's disk, as the leader counts it.
     pub(crate) allocated_bytes: Option<u64>,
-    /// Of that, what a snapshot shows, too.
+    /// The part of `allocated_bytes` that is shared with a snapshot.
     pub(crate) shared_bytes: Option<u64>,
-    /// Of that, what no snapshot shows.
+    /// The part of `allocated_bytes` that is in no snapshot.
     pub(crate) exclusive_bytes: Option<u64>,
-    /// What the volume has replaced and its snapshots keep.
+    /// Overwritten data that only the volume's snapshots keep.
     pub(crate) snapshot_bytes: Option<u64>,
-    /// How many snapshots it has.
+    /// The number of snapshots.
     pub(crate) snapshots: Option<u64>,
-    /// Its replicas, and its witness if it has one.
+    /// The data replicas, and the witness if there is one.
     pub(crate) replicas: Vec<ReplicaView>,
     /// Replicas that are about to take the place of others.
     pub(crate) joining: Vec<ReplicaView>,
-    /// The pool of disks that its replicas are on; absent if the engine does not know pools.
+    /// Absent if the engine does not support pools.
     pub(crate) pool: Option<String>,
-    /// Not all its replicas are in that pool yet.
+    /// Whether some replicas have yet to move to `pool`.
     pub(crate) changing_pool: bool,
-    /// `strict` or `best`.
+    /// How replicas are spread over failure domains: `strict`, or `best` for best effort.
     pub(crate) spread: &'static str,
-    /// What programs have noted on it.
     pub(crate) labels: BTreeMap<String, String>,
-    /// How it is encrypted, if it is.
     pub(crate) encryption: Option<EncryptionView>,
-    /// What it was made of, if it is a clone.
+    /// The source of a clone or of a restored volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<OriginView>,
-    /// Its own time in the bin, in seconds.
+    /// The volume's own retention period in the bin, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bin_s: Option<u64>,
-    /// Whether it gets recovery points.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) recovery_points: bool,
-    /// Its copy in another cluster, and this cluster's role in it.
+    /// The volume's asynchronous replication to another cluster, and this cluster's role in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) replication: Option<Replication>,
-    /// Its tenant, zones and policies.
     #[serde(flatten)]
     pub(crate) terms: super::TermsView,
 }
 
-/// What a clone was made of.
+/// The source of a clone or of a restored volume, and the progress of copying from it.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct OriginView {
-    /// `VOLUME` or `VOLUME@SNAPSHOT`, as it was called then.
+    /// `VOLUME` or `VOLUME@SNAPSHOT`, as the source was named at the time.
     pub(crate) name: String,
-    /// Whether that is a backup.
+    /// Whether the source is a backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) backup: bool,
-    /// Whether it needs that no more.
+    /// Whether the volume is flattened or fully restored, and so independent of its source.
     pub(crate) whole: bool,
-    /// A salvage has lost what it still needs of that.
+    /// Whether a salvage has lost data of the source that the volume still needs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lost: bool,
-    /// So much of it was its source's.
+    /// The size of the part of the volume that came from the source.
     pub(crate) size_bytes: u64,
-    /// How much of that is its own by now; absent while no leader answers.
+    /// How much of `size_bytes` has been copied; absent without a reachable leader.
     pub(crate) filled_bytes: Option<u64>,
-    /// Nothing is restored until the volume is used.
+    /// Whether the volume is archived, so that nothing is restored until it is used.
     #[serde(skip)]
     pub(crate) is_asleep: bool,
 }
@@ -177,19 +171,19 @@ impl OriginView {
     }
 }
 
-/// What a volume may be asked for.
+/// A volume's QoS limits.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct LimitsView {
-    /// Requests a second; absent if that is not limited.
+    /// Absent if unlimited.
     pub(crate) iops: Option<u64>,
-    /// Bytes read and written a second; absent if that is not limited.
+    /// The limit on reads and writes together; absent if unlimited.
     pub(crate) bytes_per_s: Option<u64>,
-    /// Milliseconds' worth of both that may be saved up.
+    /// The burst allowance, in milliseconds' worth of both limits.
     pub(crate) burst_ms: u32,
-    /// The IOPS limit is the tenant's default, and changes with it. Only present if so.
+    /// Whether the IOPS limit is the tenant's default, and changes with it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) iops_follows_default: bool,
-    /// The same for the bandwidth limit.
+    /// Whether the bandwidth limit is the tenant's default, and changes with it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) bandwidth_follows_default: bool,
 }
@@ -207,12 +201,12 @@ impl LimitsView {
         }
     }
 
-    /// In a few words; nothing if there are none.
+    /// The limits as short text; `None` if there are none.
     pub(crate) fn words(&self) -> Option<String> {
         self.words_with("")
     }
 
-    /// With `note` after each limit that follows the default.
+    /// The limits as short text, with `note` after each one that is the tenant's default.
     fn words_with(&self, note: &str) -> Option<String> {
         let [iops_note, bytes_note]: [&str; 2] =
             [self.iops_follows_default, self.bandwidth_follows_default].map(|follows| if follows { note } else { "" });
@@ -224,7 +218,7 @@ impl LimitsView {
         (!words.is_empty()).then(|| words.join(", "))
     }
 
-    /// With their origin and the burst.
+    /// The limits as text, with the burst, and a note on those that are the tenant's default.
     fn sentence(&self) -> String {
         match self.words_with(" (tenant's default)") {
             Some(words) => format!("{words}, bursts of {} ms", self.burst_ms),
@@ -233,55 +227,54 @@ impl LimitsView {
     }
 }
 
-/// A replica. What only the engine knows is absent while the engine does not answer.
+/// A replica. The optional fields come from its engine, and are absent while that is unreachable.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct ReplicaView {
     /// The Raft member id, unique within the group.
     pub(crate) replica_id: u64,
     /// The node's name, or its id if the name is not known.
     pub(crate) node: String,
-    /// The disk.
     pub(crate) disk_id: String,
-    /// It is the witness of two replicas, and stores only what one of them lacks.
+    /// Whether this is a witness: the third voter of two replicas, which stores only what one of them lacks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) witness: bool,
-    /// Whether its engine has made it.
+    /// Whether the engine has created the replica.
     pub(crate) created: bool,
-    /// Whether its engine told its state.
+    /// Whether the engine has reported the replica's state.
     pub(crate) answering: bool,
-    /// `leader`, `follower` or `candidate`; `joining`, then `learner`, before it takes another's place; `removed` when it
-    /// has lost it; `damaged` if it is gone from its disk.
+    /// `leader`, `follower` or `candidate`. A new replica is `joining`, then `learner`. A replaced one is `removed`,
+    /// and one that is gone from its disk is `damaged`.
     pub(crate) role: Option<String>,
-    /// Raft's term.
     pub(crate) term: Option<u64>,
-    /// The last committed entry it knows of.
+    /// The highest Raft log index that the replica knows to be committed.
     pub(crate) committed: Option<u64>,
-    /// The last entry it has applied.
+    /// The highest Raft log index that the replica has applied.
     pub(crate) applied: Option<u64>,
-    /// The last entry in its log.
+    /// The last index in the replica's Raft log.
     pub(crate) last: Option<u64>,
     /// Entries in the leader's log that this replica has not applied.
     pub(crate) lag: Option<u64>,
-    /// What the volume's data takes on its disk.
+    /// The space that the volume's data uses on the replica's disk.
     pub(crate) allocated_bytes: Option<u64>,
-    /// How far it is, while it receives the leader's state because it is too far behind its log.
+    /// The progress of a state transfer, while the replica is too far behind to catch up from the leader's log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) catch_up: Option<CatchUpView>,
-    /// What it needs to keep up, and its disk has no room for.
+    /// The additional free space that the replica's disk needs for it to keep up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lacking_bytes: Option<u64>,
 }
 
-/// How far a replica is that receives the leader's state.
+/// The progress of a replica that is receiving the leader's state.
 #[derive(Serialize, Clone, Copy, PartialEq, Debug)]
 pub(crate) struct CatchUpView {
-    /// Data that came so far.
+    /// The data received so far.
     pub(crate) bytes: u64,
     /// How much of the state is in place, in per cent: an estimate, since writes go on.
     pub(crate) percent: u64,
 }
 
-/// A newcomer may lead before the catalogue has heard that it took its place. A witness that leads does not know what the volume stores.
+/// The leader's status. A joining replica may lead before the catalogue records it as a member. A witness is skipped,
+/// since it does not know what the volume stores.
 fn leader_of(volume: &control::Volume) -> Option<&control::ReplicaStatus> {
     let replicas = volume.replicas.iter().chain(&volume.joining);
     replicas
@@ -297,7 +290,6 @@ fn fences_at(volume: &control::Volume, stage: control::FenceStage) -> Vec<String
 }
 
 impl VolumeView {
-    /// From the API's answer; `names` gives nodes their names.
     pub(crate) fn new(volume: &control::Volume, names: &NodeNames) -> Self {
         let leader: Option<&control::ReplicaStatus> = leader_of(volume);
         let state = match volume.state() {
@@ -368,22 +360,22 @@ impl VolumeView {
         }
     }
 
-    /// Its replicas that have its data: all but a witness.
+    /// The replicas that store the volume's data, which excludes a witness.
     pub(crate) fn data_replicas(&self) -> impl Iterator<Item = &ReplicaView> {
         self.replicas.iter().filter(|replica| !replica.witness)
     }
 
-    /// What people know it by.
+    /// The display name: the PVC if there is one, else the volume's name.
     pub(crate) fn title(&self) -> &str {
         self.claim.as_deref().unwrap_or(&self.name)
     }
 
-    /// What to write for it in a command: its claim, if that leads to it and needs no quotes.
+    /// The name to use in a suggested command: the PVC, if that resolves to this volume and needs no quoting.
     pub(crate) fn word(&self) -> &str {
         words::argument(&self.name, self.claim.as_deref(), ORPHANED.is_set(&self.labels))
     }
 
-    /// What it does when its witness is full, if it has one.
+    /// The volume's policy for a full witness, `alone` or `wait`; `None` if it has no witness.
     fn witness_setting(&self) -> Option<&'static str> {
         let is_alone: bool = VolumeSpec::from_labels(&self.labels).witness_full == Some(true);
         let has_witness: bool = self.replicas.iter().any(|replica| replica.witness);
@@ -401,7 +393,7 @@ impl VolumeView {
         }
     }
 
-    /// Its size, and how much of it is not there yet.
+    /// The size as text, with the part that is available so far during an expansion.
     fn size(&self) -> String {
         let size = ByteSize(self.size_bytes);
         match self.served_bytes {
@@ -440,7 +432,6 @@ impl ReplicaView {
         }
     }
 
-    /// Its state as a replica of `volume`.
     pub(crate) fn state(&self, volume: &VolumeView) -> ReplicaState {
         let role: Option<MemberRole> = self.role.as_deref().and_then(MemberRole::parse);
         match (role, self.lacking_bytes, self.catch_up) {
@@ -458,7 +449,8 @@ impl ReplicaView {
         }
     }
 
-    /// Its role in the Raft group, or that it is the witness. The API's field also carries two states.
+    /// The replica's Raft role, or `witness`. The values `removed` and `damaged` of the API's field are not roles, and
+    /// are left out.
     pub(crate) fn raft_role(&self) -> Option<&str> {
         self.role
             .as_deref()
@@ -467,7 +459,7 @@ impl ReplicaView {
             .or(self.witness.then_some("witness"))
     }
 
-    /// What keeps it behind, and what helps.
+    /// A paragraph with a remedy, if the replica cannot keep up because its disk is full.
     fn problem(&self) -> Option<String> {
         let lacking = ByteSize(self.lacking_bytes?);
         Some(format!(
@@ -478,7 +470,7 @@ impl ReplicaView {
     }
 }
 
-/// How much `part` is of `whole`, never all of it: what is done is not shown.
+/// `part` as a percentage of `whole`, capped at 99, since progress is only shown for unfinished work.
 fn percent(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100).checked_div(whole).unwrap_or(0).min(99)
 }
@@ -573,7 +565,6 @@ impl VolumeView {
     }
 }
 
-/// All volumes.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub(crate) struct VolumeListView {
     /// Sorted by name.
@@ -581,7 +572,6 @@ pub(crate) struct VolumeListView {
 }
 
 impl VolumeListView {
-    /// From the API's answer.
     pub(crate) fn new(volumes: &[control::Volume], names: &NodeNames) -> Self {
         let mut volumes: Vec<VolumeView> = volumes.iter().map(|volume| VolumeView::new(volume, names)).collect();
         volumes.sort_by(|left, right| left.name.cmp(&right.name));

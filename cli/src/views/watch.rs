@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{View, count};
 
-/// Where a dashboard lets the next browser in.
+/// The dashboard's sign-in link.
 #[derive(Serialize, Deserialize, Debug)]
 pub(crate) struct DashboardView {
-    /// On 127.0.0.1.
+    /// The port on 127.0.0.1.
     pub(crate) port: u16,
-    /// With a token that works once, unless nobody signs in.
+    /// The path with a one-time token, or `/` if sign-in is disabled.
     pub(crate) path: String,
 }
 
@@ -24,14 +24,14 @@ impl View for DashboardView {
     }
 }
 
-/// An archive for support.
+/// The result of `cairn report`: a support bundle.
 #[derive(Serialize, Debug, Default)]
 pub(crate) struct ReportView {
-    /// Where it is.
+    /// The archive's path.
     pub(crate) file: String,
-    /// What is in it.
+    /// The names of the files in the archive.
     pub(crate) files: Vec<String>,
-    /// What could not be had, and why.
+    /// The parts that could not be collected, each with the reason.
     pub(crate) missing: Vec<String>,
 }
 

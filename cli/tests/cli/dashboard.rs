@@ -85,7 +85,7 @@ fn pages_of_ten_thousand_volumes_are_small() {
         (get(&["space"]), "team-61/<wbr>data-10001"),
         (get(&["volumes/"]), "location: ../volumes\r\n"),
         (get(&["no/such/page"]), "location: ../../no\r\n"),
-        // Then a new look is due.
+        // By then the cached state is due for a refresh.
         (
             std::thread::sleep(Duration::from_secs(4)),
             (get(&first), "3333 volumes are degraded"),

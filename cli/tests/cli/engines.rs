@@ -5,7 +5,7 @@ use cairn_api::features::OLDEST_RULES;
 
 use crate::fake::{Fake, State};
 
-/// A node as it tells of itself before it has a cluster.
+/// What a node reports about itself before it joins a cluster.
 pub(crate) fn node(name: &str) -> NodeInfo {
     let disk = Disk {
         reported_condition: DiskCondition::Ok.into(),

@@ -23,7 +23,7 @@ pub(crate) struct State {
     /// The version of the master key that wraps.
     pub(crate) master_version: u32,
     pub(crate) keys: KeyStatus,
-    /// Looks at a new volume until it is ready.
+    /// The number of polls after which a new volume is ready.
     pub(crate) looks_until_ready: u32,
     /// Calls that are answered with "not now" before one is served.
     pub(crate) not_now: u32,
@@ -35,17 +35,17 @@ pub(crate) struct State {
     pub(crate) inits: Vec<InitClusterRequest>,
     /// Every `JoinCluster` that arrived.
     pub(crate) joins: Vec<JoinClusterRequest>,
-    /// The replacement that was asked for. Each look at it moves one group.
+    /// The replacement that was asked for. Each poll moves one group.
     pub(crate) replacement: Option<Replacement>,
-    /// Whether looks at the replacement find it as it was.
+    /// Whether the replacement makes no progress between polls.
     pub(crate) replacement_is_stuck: bool,
     /// Disks whose engines do not answer.
     pub(crate) silent_disks: Vec<String>,
-    /// By volume and name. Each look at one that is being made brings it on.
+    /// By volume and name. Each poll advances a snapshot that is being created.
     pub(crate) snapshots: BTreeMap<(String, String), Snapshot>,
     /// The scrubbing of any disk.
     pub(crate) scrub: Option<Scrub>,
-    /// Whether looks at the scrubbing find it as it was.
+    /// Whether the scrub makes no progress between polls.
     pub(crate) scrub_is_stuck: bool,
 }
 
@@ -354,7 +354,7 @@ impl Control for Service {
             }
             ScrubAction::Stop => scrub.running = None,
             ScrubAction::Unspecified if is_stuck => {}
-            // Each look finds it further.
+            // Each poll advances the scrub.
             ScrubAction::Unspecified => {
                 if let Some(running) = scrub.running.take() {
                     match running.blocks {

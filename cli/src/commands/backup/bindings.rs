@@ -1,14 +1,15 @@
-//! Which PVCs of a namespace a repository has backups of, and on which volumes, whether or not a restore takes them.
+//! Finds which PVCs of a namespace have backups in a repository, and on which volumes, whether or not a restore uses
+//! them.
 //!
-//! Only a manifest names its PVC, and a volume can pass from one PVC to another and back. So all manifests are read.
-//! A manifest can have megabytes, so only its PVC is remembered.
+//! Only a manifest names its PVC, and a volume can pass from one PVC to another and back. So all manifests are read. A
+//! manifest can have megabytes, so only its PVC is remembered.
 
 use std::collections::BTreeMap;
 
 use cairn_api::notes;
 use cairn_backup::{BackupId, Candidate, Error, Manifest, Matches, Origin, Repository};
 
-/// A backup that a volume got while a PVC had it.
+/// A backup, with the PVC that its volume was bound to at the time.
 #[derive(Clone)]
 pub(super) struct Binding {
     pub(super) claim: String,
@@ -50,14 +51,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// `None` if it is corrupt.
+    /// Reads a backup's manifest; `None` if the manifest is corrupt.
     pub(super) fn manifest(&mut self, id: &BackupId) -> Result<Option<Manifest>, Error> {
         let manifest: Option<Manifest> = unless_corrupt(self.repository.manifest(id))?;
         self.owners.insert(id.clone(), manifest.as_ref().and_then(owner));
         Ok(manifest)
     }
 
-    /// Those among `all` that are of `namespace`, the oldest first. It reads the manifests that it has not read yet.
+    /// The backups in `all` whose PVC is in `namespace`, the oldest first. Reads the manifests that were not read yet.
     pub(super) fn bindings(mut self, all: &Matches, namespace: &str) -> Result<Vec<Binding>, Error> {
         let mut unread: Vec<&BackupId> = all.candidates.iter().map(|candidate| &candidate.id).collect();
         unread.retain(|id| !self.owners.contains_key(*id));

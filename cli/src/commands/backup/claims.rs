@@ -1,12 +1,13 @@
 //! `cairn backup restore --claims`: restores a namespace's volumes, with the manifests of their PVCs and PersistentVolumes.
 //!
-//! Each PVC gets its volume's newest backup. Only a schedule's or a sleep's backup describes the PVC and names its group, so a manual
-//! one takes both from such a backup of the same volume. Without one, its label still names the PVC, but not its access modes or
-//! volume mode, so the restore is refused until that volume is left out. A group is restored from one instant, or not at all.
+//! Each PVC gets its volume's newest backup. Only a backup made by a schedule or by archiving (sleep) contains the PVC's
+//! definition and names its group, so a manual backup takes both from such a backup of the same volume. Without one,
+//! its label still names the PVC, but not its access modes or volume mode, so the restore is refused until that volume
+//! is left out. A group is restored from one point in time, or not at all.
 //!
-//! The result is compared with all that the repository has of the namespace, whichever flag or event narrowed it. Each PVC that is not
-//! restored is named. Leaving out a PVC's later volume never selects its earlier one: that takes `--volume`, or a filter by name, time
-//! or cluster.
+//! The result is compared with all of the namespace's backups in the repository, whatever has narrowed the selection,
+//! and each PVC that is not restored is reported. Leaving out a PVC's later volume never selects its earlier one: that
+//! takes `--volume`, or a filter by name, time or cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,24 +30,24 @@ use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::views::ObjectListView;
 
-/// The newest backup of a volume that a claim has had.
+/// The backup that is chosen for a PVC: the newest one of a volume that the PVC was bound to.
 struct Found {
     id: BackupId,
     origin: Origin,
     data_bytes: u64,
-    /// What it lacks, as a sentence.
+    /// A sentence about the lost blocks that the backup lacks, if there are any.
     lack: Option<String>,
     labels: BTreeMap<String, String>,
     settings: VolumeSpec,
-    /// The volumes of its PVC's group.
+    /// The volumes that are backed up as one crash-consistent group with this PVC.
     together: BTreeSet<String>,
-    /// For a manual backup: the volumes that were backed up with it, which need not be that group.
+    /// For a manual backup: the volumes that were backed up with it, which may differ from `together`.
     manual: Option<BTreeSet<String>>,
     /// A newer backup of the volume, whose manifest is corrupt.
     corrupt: Option<BackupId>,
-    /// The claim and its PersistentVolume.
+    /// The PVC and its PersistentVolume.
     objects: [Value; 2],
-    /// What those lack of the originals, in words.
+    /// Describes the settings of the original PVC and PersistentVolume that `objects` omit.
     left_out: Option<String>,
 }
 
@@ -89,7 +90,7 @@ impl Found {
         claim_of(&self.objects)
     }
 
-    /// The PVC's newest backup of another volume, unless this one is newer.
+    /// The PVC's newest backup from a different volume, unless it is older than this backup.
     fn successor<'a>(&self, known: &'a [Binding]) -> Option<&'a BackupId> {
         known
             .iter()
@@ -130,7 +131,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     let found: Vec<Found> = newest(&mut reader, &listed, namespace, &filter, args).map_err(to_cli_error)?;
     check_without(&listed, &args.without, &found)?;
     let claims: Vec<Found> = one_for_each(found, &args.volumes)?;
-    // A corrupt manifest is named first: it also makes a group's instants differ.
+    // A corrupt manifest is reported first, because it would also fail the later checks of groups.
     claims.iter().try_for_each(check_newest)?;
     let known: Vec<Binding> = reader.bindings(&listed, namespace).map_err(to_cli_error)?;
     let mut admitted: Vec<Binding> = known.clone();
@@ -174,8 +175,8 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     lost::refuse(lacks, lost::RESTORED)
 }
 
-/// The volume of each backup. All are there before any is filled, and those of an earlier run are checked before any is created.
-/// `created` is told of each new one, in words that follow "it has".
+/// Returns the restored volume of each backup, without filling any. Volumes from an earlier run are checked before any
+/// new one is created. Each creation is appended to `created`, for the error message after a failure.
 fn provide(
     cluster: &Cluster,
     repository: &Repository,
@@ -224,7 +225,7 @@ fn check_origin(volume: &Volume, backup: &BackupId) -> Result<(), CliError> {
         .ok_or_else(|| taken(&volume.name))
 }
 
-/// Takes the volume of an earlier run, unless it lacks a setting that this run names.
+/// Accepts a volume that an earlier run has created, unless it lacks a setting that this run requests.
 fn accept(there: Volume, found: &Found, args: &RestoreArgs) -> Result<Volume, CliError> {
     check_origin(&there, &found.id)?;
     let lacking: VolumeSpec = unmet(&there, &args.settings.0);
@@ -247,7 +248,7 @@ fn accept(there: Volume, found: &Found, args: &RestoreArgs) -> Result<Volume, Cl
     check_resumed(there, &args.settings.0)
 }
 
-/// Refuses a name that is no volume's, such as that of a PVC, which would be restored after all.
+/// Refuses a `--without` name that matches no volume. A PVC's name, for example, would silently exclude nothing.
 fn check_without(all: &Matches, without: &[String], found: &[Found]) -> Result<(), CliError> {
     let ids = all.candidates.iter().map(|one| &one.id).chain(all.missing.keys());
     let members = found.iter().flat_map(|found| &found.together);
@@ -262,7 +263,7 @@ fn check_without(all: &Matches, without: &[String], found: &[Found]) -> Result<(
     }
 }
 
-/// Refuses to restore a PVC from a volume that it had before another, unless that volume is `preferred`.
+/// Refuses to restore a PVC from a volume that a later one has replaced, unless `preferred` names that volume.
 fn check_superseded(chosen: &[Found], admitted: &[Binding], preferred: &[String]) -> Result<(), CliError> {
     for found in chosen.iter().filter(|found| !preferred.contains(&found.id.volume)) {
         if let Some(later) = found.successor(admitted) {
@@ -306,7 +307,8 @@ fn warn_of_omissions(chosen: &[Found], known: &[Binding]) {
     }
 }
 
-/// Refuses to choose between volumes of one claim, or between clusters. `preferred` are the volumes that somebody has chosen.
+/// Keeps one backup for each PVC, and fails if several volumes or clusters match. `preferred` are the volumes named
+/// with `--volume`.
 fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>, CliError> {
     if let Some(unknown) = preferred
         .iter()
@@ -347,8 +349,8 @@ fn restored_name(backup: &BackupId) -> String {
     format!("restored-{}", backup.session)
 }
 
-/// A volume from an earlier run is only the backup's content until a pod uses it. An unfinished restore is resumed all the same: its
-/// clients wait for that.
+/// Refuses a volume from an earlier run that has been attached since, because it may differ from the backup. An
+/// unfinished restore is resumed even then, because its clients wait for the data.
 fn check_unused(cluster: &Cluster, backup: &BackupId) -> Result<(), CliError> {
     match cluster.volume(&restored_name(backup)) {
         Ok(there) if is_whole(&there) && was_attached(&there) => Err(CliError::new(
@@ -447,7 +449,8 @@ fn instant_refusal(found: &Found, other: &Found) -> CliError {
     )
 }
 
-/// A volume whose backups are all missing may be any claim's, since only a manifest names the claim. So that is refused.
+/// Refuses the restore if all manifests of a volume are missing. Only a manifest names the PVC, so the volume may
+/// belong to any of them.
 fn check_missing(all: &Matches) -> Result<(), Error> {
     let volumes: BTreeSet<(&str, u64)> = all
         .candidates
@@ -466,7 +469,7 @@ fn check_missing(all: &Matches) -> Result<(), Error> {
     Ok(())
 }
 
-/// The same for a volume none of whose manifests can be read.
+/// Refuses the restore if all manifests of a volume are corrupt, since the volume may belong to any PVC.
 fn check_corrupt(corrupt: &[&BackupId], readable: &BTreeSet<&str>) -> Result<(), Error> {
     for id in corrupt {
         if !readable.contains(id.volume.as_str()) {
@@ -484,7 +487,7 @@ fn check_corrupt(corrupt: &[&BackupId], readable: &BTreeSet<&str>) -> Result<(),
 fn check_partial(partial: &[(String, &BackupId, String)], found: &[Found]) -> Result<(), Error> {
     for (claim, id, absent) in partial {
         if found.iter().all(|found| found.claim() != claim) {
-            // If that member has other backups, it is this PVC that has left the group.
+            // If the absent volume has other backups, then this PVC is the one that has left the group.
             let gone: &str = if found.iter().any(|found| found.id.volume == *absent) {
                 &id.volume
             } else {
@@ -527,7 +530,8 @@ fn check_undescribed(
     )))
 }
 
-/// To leave a PVC out takes all of its volumes, and with them any other PVC that one of them would be restored for.
+/// The remedies for PVCs that have only manual backups. Excluding a PVC means excluding all of its volumes, and so also
+/// any other PVC that would be restored from one of them.
 fn undescribed_remedies(undescribed: &[(String, &BackupId)], found: &[Found]) -> Vec<String> {
     let mut claims: BTreeSet<&str> = undescribed.iter().map(|(claim, _)| claim.as_str()).collect();
     let rivals: Vec<&Found> = found.iter().filter(|found| claims.contains(found.claim())).collect();
@@ -576,7 +580,7 @@ fn passed_over<'a>(
         })
 }
 
-/// The newest backup that describes a volume's PVC, whatever its name and time. `own` selects the volume.
+/// The newest backup of `volume` that contains its PVC's definition. The name and time in `own` are ignored.
 fn description(reader: &mut Reader<'_>, listed: &Matches, volume: &str, own: &Filter) -> Result<Option<Found>, Error> {
     let any = Filter {
         name: None,
@@ -595,8 +599,8 @@ fn description(reader: &mut Reader<'_>, listed: &Matches, volume: &str, own: &Fi
     Ok(None)
 }
 
-/// The newest of a volume's `manual` backups that is of its PVC, or else the `described` one. If the filter has excluded all
-/// descriptions, one is looked for outside of it.
+/// Chooses the newest of a volume's `manual` backups that belongs to its PVC, or else the `described` backup. If the
+/// filter has excluded every backup with the PVC's definition, one is searched for outside the filter.
 fn prefer_manual(
     reader: &mut Reader<'_>,
     listed: &Matches,
@@ -614,7 +618,7 @@ fn prefer_manual(
     }
 }
 
-/// What a filter admits of all backups, but those of the volumes `without`.
+/// The backups that `filter` admits, except those of the volumes in `without`.
 fn narrowed(listed: &Matches, filter: &Filter, without: &[String]) -> Matches {
     let is_meant = |id: &BackupId, origin: Option<&Origin>| filter.admits(id, origin) && !without.contains(&id.volume);
     let mut all: Matches = listed.clone();
@@ -623,7 +627,8 @@ fn narrowed(listed: &Matches, filter: &Filter, without: &[String]) -> Matches {
     all
 }
 
-/// For each volume of the namespace, but those `without`. A group's backup counts only if all of its volumes have it.
+/// Finds the newest backup of each volume in the namespace, except those named with `--without`. A group backup counts
+/// only if all of its volumes have it.
 fn newest(
     reader: &mut Reader<'_>,
     listed: &Matches,
@@ -683,7 +688,7 @@ fn newest(
             continue;
         };
         let id: &BackupId = &chosen.id;
-        // A name may mean more than this one, and a newer backup may be missing.
+        // Fails if the name matches other backups too, or if the manifest of a newer backup is missing.
         reader.repository.choose_among(&all, &id.volume, &own)?;
         let is_newer = |other: &&&BackupId| other.volume == id.volume && other.created_unix_s >= id.created_unix_s;
         chosen.corrupt = corrupt.iter().find(is_newer).map(|id| (*id).clone());

@@ -1,4 +1,4 @@
-//! `cairn copy …`: a standby copy in another cluster.
+//! `cairn copy …`: asynchronous replication to a standby cluster.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -80,7 +80,7 @@ pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> 
             "the rest is copied; see `cairn runbook BlocksLost` on the primary",
         );
     }
-    // A failover has happened all the same, and a script must go on with it.
+    // Lost blocks are only a warning here: the failover has happened, and a script must continue with it.
     lacks.iter().for_each(|lack| remark(&format!("warning: {lack}")));
     Ok(())
 }
@@ -124,7 +124,8 @@ fn create(worker: &CopyWorker, args: &CopySettingsArgs, keep_existing: bool) -> 
     Ok(())
 }
 
-/// The volumes of a copy after a change. A list of `all` of them ends no volume's replication by leaving it out.
+/// The copy's volumes after a change. If the full list `all` omits a current member, that is refused, so replication
+/// never ends by accident.
 fn members(
     before: &BTreeSet<String>,
     all: &[String],
@@ -166,7 +167,7 @@ fn set(worker: &CopyWorker, args: &CopySettingsArgs, add: &[String], remove: &[S
         .configure(&settings(args, volumes, before.interval_s, before.fence_after_s))
         .and_then(|()| worker.replicator().guard())
         .map_err(to_cli_error)?;
-    // No error, since an interrupted removal is finished by repeating it.
+    // This is not an error, since an interrupted removal is finished by repeating the command.
     for volume in remove.iter().filter(|volume| !before.volumes.contains(*volume)) {
         remark(&format!("Volume {volume} is not in this copy."));
     }
@@ -177,7 +178,8 @@ fn replicate(worker: &CopyWorker, once: bool, metrics_file: Option<&Path>) -> Re
     let publish = |status: Result<Status, Error>| metrics_file.map_or(Ok(()), |path| write_metrics(path, &status?));
     if once {
         let stepped: Result<(), Error> = worker.turn().and_then(|_turn| worker.step_with_repairs());
-        // A failed step may have changed the role. The caller reports after one that has succeeded.
+        // Reports this cluster's role after a failed step, which may have changed it. After a success, the caller
+        // reports it.
         if metrics_file.is_some() || !matches!(stepped, Ok(()) | Err(Error::Unavailable(_))) {
             stepped.clone().and(publish(worker.report())).map_err(to_cli_error)?;
         }
@@ -215,9 +217,11 @@ fn write_metrics(path: &Path, status: &Status) -> Result<(), Error> {
         .map_err(|error| Error::Failed(format!("cannot write {}: {error}", path.display())))
 }
 
-/// Carries out a new role. Another worker may get there first, or another cluster take the role.
+/// Applies this cluster's new role, and fails unless it ends up in one of `roles`. Another worker may apply it first,
+/// or another cluster may take the role.
 fn reach(worker: &CopyWorker, roles: &[CopyRole]) -> Result<(), CliError> {
-    // If this command is interrupted, the cluster has to know that a failover is open. The step reports an unusable target.
+    // Records the unfinished failover in the cluster, in case this command is interrupted. If the target is unusable,
+    // the step below reports that.
     drop(worker.report());
     let stepped: Result<(), Error> = match worker.replicator().step(false) {
         Err(Error::Conflict(_)) => worker.replicator().step(false),
@@ -265,9 +269,10 @@ fn warning(unix_s: u64, obstacle: Option<&Error>) -> String {
     )
 }
 
-/// Asks about a forced promotion before the newest round is applied, so that declining changes nothing. Returns that round's time.
+/// Asks to confirm a forced promotion before the newest sync cycle is applied, so that declining changes nothing.
+/// Returns the time of that cycle.
 fn confirm_ahead(worker: &CopyWorker) -> Result<Option<u64>, CliError> {
-    // The promotion meets the same errors, and asks later if it gets past them.
+    // Errors are ignored here: the promotion meets the same ones, and asks later if it gets past them.
     let unix_s: Option<u64> = (worker.status().ok())
         .filter(|status| status.role == CopyRole::Standby && status.phase != Phase::Demoted)
         .and_then(|status| status.sent_unix_s);

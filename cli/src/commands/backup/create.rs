@@ -48,7 +48,8 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
     let bar = ByteBar::start(0, "making a snapshot");
     let cluster: Cluster = job.cluster()?;
     let made: Vec<Made> = cluster
-        // After the snapshots, which it must not delay, and before the upload, which replaces what it finds corrupt.
+        // The scrub runs after the snapshots, which it must not delay, and before the upload, which replaces the
+        // corrupt data that it finds.
         .back_up_with(
             &repository,
             &order,
@@ -83,7 +84,8 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
     lost::refuse(made.iter().filter_map(lack), lost::SAVED)
 }
 
-/// A failure must not cost the backup. What was not read stays due.
+/// Scrubs the volumes' earlier backups. A failure is only a warning, so that the new backup is still made. Unread data
+/// stays due for the next scrub.
 fn scrub(cluster: &Cluster, repository: &Repository, args: &BackupCreateArgs, bar: &ByteBar) {
     for volume in args.volumes.iter().filter(|_| !args.no_scrub) {
         bar.say("reading earlier backups", 0, 0);
@@ -98,7 +100,7 @@ fn scrub(cluster: &Cluster, repository: &Repository, args: &BackupCreateArgs, ba
     }
 }
 
-/// Of the first second from now on that has no backup yet.
+/// A timestamp name that no backup of these volumes uses: the first free second from now on.
 fn free_name(repository: &Repository, volumes: &[String]) -> Result<String, Error> {
     let mut taken: BTreeSet<String> = BTreeSet::new();
     for volume in volumes {

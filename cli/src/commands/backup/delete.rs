@@ -11,14 +11,14 @@ use crate::output::{confirms, remark};
 use crate::progress::Waiting;
 use crate::views::CollectedView;
 
-/// What the flags allow.
+/// How much `--yes` and `--force` allow a deletion to do.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Consent {
-    /// Nothing without asking.
+    /// Neither flag: the user must confirm.
     Missing,
-    /// To delete the named backup, unless it is the last.
+    /// `--yes`: delete the named backup, unless it is its volume's last.
     Given,
-    /// To delete whatever matches.
+    /// `--force`: delete every backup that matches.
     Forced,
 }
 
@@ -43,7 +43,7 @@ fn confirm(path: &BackupPath) -> Result<(), CliError> {
     ))
 }
 
-/// A deletion cannot be undone, and this one would leave a volume without any backup in the target, or without an intact one.
+/// Refuses a deletion that would leave a volume without any backup in the target, or without an intact one.
 fn refuse_last(repository: &Repository, meant: &[BackupId]) -> Result<(), CliError> {
     let volume: Option<&str> = meant.first().map(|id| id.volume.as_str());
     let all: Vec<Candidate> = repository
@@ -110,7 +110,7 @@ pub(super) fn delete(
     let will_be_refused = |id: &BackupId| id.is_of_sleep() && !free.contains(id);
     if consent == Consent::Missing && !meant.iter().all(will_be_refused) {
         confirm(path)?;
-        // The answer may have taken long, and others may have deleted backups meanwhile.
+        // Checks again, because others may have deleted backups while the prompt waited.
         refuse_last(&repository, &meant)?;
     }
     meant.sort_by_key(will_be_refused);
@@ -127,7 +127,8 @@ pub(super) fn delete(
         view.deleted.push(format!("{}/{id}", path.target));
     }
     let cluster: Option<Cluster> = job.cluster().ok();
-    // Without the cluster a snapshot stays until a later backup of its volume, and the space is charged until a collection.
+    // Best effort. Otherwise the backup's base snapshot stays until the volume's next backup, and the space counts
+    // against the quota until a garbage collection.
     if let Some(cluster) = cluster {
         let _ = meant
             .iter()
@@ -145,7 +146,8 @@ pub(super) fn delete(
     job.output.show(&view)
 }
 
-/// What precedes a collection. It fails only if there must be none. Returns how many backups of finished sleeps are known to stay.
+/// Runs the maintenance that precedes garbage collection, and fails only if the collection must not run. Returns how
+/// many backups of woken volumes are known to be kept.
 pub(super) fn maintain(
     cluster: &Cluster,
     target: &str,

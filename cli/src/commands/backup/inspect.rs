@@ -47,7 +47,8 @@ fn rows(repository: &Repository, path: &BackupPath, filter: &Filter) -> Result<V
     Ok(candidates.into_iter().filter_map(row).collect())
 }
 
-/// Where backups of several volumes match, this takes that of the volume that has the name now, and says so.
+/// Resolves `path` to one backup. If backups of several volumes match, this chooses the volume that currently has the
+/// name in this cluster, and warns.
 pub(super) fn find(
     job: &Job<'_>,
     repository: &Repository,

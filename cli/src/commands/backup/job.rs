@@ -1,4 +1,4 @@
-//! What the commands about backups have in common.
+//! The state and the error conversion that the backup commands share.
 
 use cairn_api::reason::Reason;
 use cairn_backup::restore::TargetSource;
@@ -16,7 +16,7 @@ pub(super) struct Job<'a> {
     pub(super) global: &'a GlobalArgs,
     pub(super) runtime: &'a Handle,
     pub(super) targets: KnownTargets,
-    /// Or why it does not answer: not all commands need it.
+    /// The connection to the cluster, or why it failed. Not all commands need the cluster.
     cluster: Result<Cluster, CliError>,
     pub(super) output: Output,
 }
@@ -65,7 +65,8 @@ impl TargetSource for KnownTargets {
     }
 }
 
-/// A failure is no refusal once the command has changed something. An outage keeps its exit code, which promises nothing either.
+/// Appends the `changes` already made to an error, and marks it as incomplete, since a refusal would imply that nothing
+/// changed. An outage keeps its exit code, which makes no such promise.
 pub(super) fn after_changes(mut error: CliError, changes: &[String]) -> CliError {
     if !changes.is_empty() {
         error.what = format!("{}. The command has already {}", error.what, changes.join(", "));
@@ -76,7 +77,7 @@ pub(super) fn after_changes(mut error: CliError, changes: &[String]) -> CliError
     error
 }
 
-/// With its exit code.
+/// Converts an error of the backup library, and chooses its exit code.
 pub(super) fn to_cli_error(error: Error) -> CliError {
     let (kind, what): (Kind, String) = match error {
         Error::Damaged { .. } => {

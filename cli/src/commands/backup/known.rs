@@ -10,11 +10,11 @@ use cairn_backup::{Error, Target, Targets};
 
 #[derive(Clone)]
 pub(super) struct KnownTargets {
-    /// Where new ones go.
+    /// The directory to which new targets are saved.
     pub(super) own: Targets,
-    /// Where the keys of removed ones go, so that every cluster finds them.
+    /// The directory that all clusters share. The keys of removed targets are kept there.
     pub(super) common: Targets,
-    /// Where else to look.
+    /// Further directories that are searched for a target.
     others: Vec<Targets>,
 }
 
@@ -39,7 +39,7 @@ impl KnownTargets {
         self.others.iter().chain([&self.own]).flat_map(Targets::names).collect()
     }
 
-    /// The folder that has a target, or that would.
+    /// The directory that contains the target `name`, or the one to which it would be saved.
     pub(super) fn holder(&self, name: &str) -> Result<&Targets, Error> {
         if self.own.names().contains(name) {
             return Ok(&self.own);

@@ -1,4 +1,4 @@
-//! `cairn backup …`: this process is the worker.
+//! `cairn backup …`: this process moves the data between the engines and the backup target.
 
 mod bindings;
 mod claims;
@@ -31,7 +31,7 @@ pub(crate) fn run_copy(global: &GlobalArgs, command: &CopyCommand) -> Result<(),
     as_worker(global, |job| copy::run(job, command))
 }
 
-/// A worker only logs the failures that do not stop it.
+/// Prints the backup library's warnings, its only way to report failures that do not stop it.
 fn log_warnings() {
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(cairn_telemetry::log_writer)
@@ -41,7 +41,7 @@ fn log_warnings() {
     drop(tracing_subscriber::registry().with(lines).with(own).try_init());
 }
 
-/// On a thread of its own, since the worker blocks.
+/// Runs `command` on a separate thread and runtime, because the backup library blocks.
 fn as_worker(
     global: &GlobalArgs,
     command: impl FnOnce(&Job<'_>) -> Result<(), CliError> + Send,
@@ -53,7 +53,7 @@ fn as_worker(
             .build();
         let runtime = runtime.map_err(|error| CliError::failed(format!("cannot start threads: {error}"), ""))?;
         let result: Result<(), CliError> = Job::new(global, runtime.handle()).and_then(|job| command(&job));
-        // After a failure, requests may still wait for who is away.
+        // After a failure, requests to unreachable servers may still be pending, so do not wait for them.
         runtime.shutdown_background();
         result
     };

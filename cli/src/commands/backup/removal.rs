@@ -10,7 +10,8 @@ use super::targets::list;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 
-/// Refuses while a volume has its only data there. Such a volume knows its target by name.
+/// Refuses while a sleeping (archived) volume has its only data in the target. Such a volume refers to its target by
+/// name.
 fn refuse_sleepers(cluster: &Cluster, name: &str) -> Result<(), CliError> {
     let needed: Vec<String> = cluster.plan_sleep(None).map_err(to_cli_error)?.needed;
     let sleeper: Option<&str> = needed
@@ -25,7 +26,8 @@ fn refuse_sleepers(cluster: &Cluster, name: &str) -> Result<(), CliError> {
     })
 }
 
-/// Refuses while a restore or a copy goes through the target. `last` is the target, unless another name leads to its repository.
+/// Refuses while a restore or a copy uses the target. `last` is `None` if another target name leads to the same
+/// repository.
 fn refuse_work(cluster: &Cluster, name: &str, last: Option<&Target>) -> Result<(), CliError> {
     let refuse = |what: String, remedy: &str| Err(CliError::new(Kind::Refused, what, remedy));
     let mut restoring: Option<String> = None;
@@ -51,7 +53,8 @@ fn refuse_work(cluster: &Cluster, name: &str, last: Option<&Target>) -> Result<(
     }
 }
 
-/// A cluster that does not answer may depend on the target, unless that was added without a cluster.
+/// Checks that the target may be removed. An unreachable cluster may depend on it, unless it was added without a
+/// cluster.
 fn admit(job: &Job<'_>, name: &str, last: Option<&Target>, is_forced: bool) -> Result<(), CliError> {
     if job.cluster().is_err() && job.targets.common.names().contains(name) {
         return Ok(());
@@ -94,7 +97,7 @@ pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool, is_forced
         .holder(name)
         .and_then(|holder| holder.remove(name))
         .map_err(to_cli_error)?;
-    // The name may still lead there, through a target that is common to all clusters.
+    // The name may still resolve to the same repository, through a target that all clusters share.
     let is_left = |target: &Target| job.target(name).is_ok_and(|left| left.id() == target.id());
     if let Some(target) = last.filter(|target| !keeps_snapshots && !is_left(target))
         && let Err(error) = job

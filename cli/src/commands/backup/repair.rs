@@ -16,7 +16,7 @@ pub(super) fn repair(job: &Job<'_>, args: &VolumeRepairArgs) -> Result<(), CliEr
     let mut repaired: Repaired = cluster
         .repair(&repository, &manifest, &args.name)
         .map_err(to_cli_error)?;
-    // The newest backups may lack the very blocks that are wanted.
+    // The newest backups may lack the same lost blocks, so earlier ones are tried in turn.
     while repaired.lost.is_some()
         && args.from.name.is_none()
         && !manifest.lost.is_empty()

@@ -33,7 +33,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         Ok(there) if !args.keep_existing && is_whole(&there) => return Err(taken(new)),
         there => check_resumed(there.map_err(to_cli_error)?, &args.settings.0)?,
     };
-    // The newest backup may have been another when this was begun, or be deleted by now.
+    // A resumed restore keeps its backup, even if that is no longer the newest one or has been deleted since.
     let is_meant = |Pin { backup, .. }: &Pin| {
         path.volume.as_ref() == Some(&backup.volume) && path.name.as_ref().is_none_or(|name| *name == backup.name)
     };
@@ -76,17 +76,18 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
     lost::refuse(lack, lost::RESTORED)
 }
 
-/// The named settings that a volume does not have.
+/// The requested settings that `volume` does not have.
 pub(super) fn unmet(volume: &Volume, named: &VolumeSpec) -> VolumeSpec {
     let mut lacking: VolumeSpec = named.changes_from(&VolumeSpec::from(volume));
-    // These leave the choice to the cluster or the tenant.
+    // An empty key name or a limit of `none` leaves the choice to the cluster or the tenant, so any value meets it.
     lacking.key_name.take_if(|name| name.is_empty());
     lacking.iops.take_if(|limit| limit.is_none());
     lacking.bandwidth.take_if(|limit| limit.is_none());
     lacking
 }
 
-/// A resumed restore changes no setting. One that can change may have been changed since, so a difference in it is only a warning.
+/// Checks the volume of a resumed restore, which changes no setting. A difference in an immutable setting is an error.
+/// One in a mutable setting is only a warning, since a user may have changed it since.
 pub(super) fn check_resumed(volume: Volume, named: &VolumeSpec) -> Result<Volume, CliError> {
     let lacking: VolumeSpec = unmet(&volume, named);
     if SETTINGS
@@ -124,13 +125,13 @@ pub(super) fn create(
     args: &RestoreArgs,
 ) -> Result<Volume, CliError> {
     let manifest = repository.manifest(id).map_err(to_cli_error)?;
-    // Nobody would see the restore fail.
+    // With `--no-wait`, nobody would see the restore fail later, so check now.
     if args.no_wait {
         repository.check_restorable(id, &manifest).map_err(to_cli_error)?;
     }
     let (named, inherited): (VolumeSpec, VolumeSpec) = settings(id, &of_backup(&manifest.subject), &args.settings.0);
     let mut offered: VolumeSpec = inherited.clone();
-    // Another cluster's name for a target may stand for any repository here.
+    // A sleep target's name from another cluster may mean a different repository here, so it is not inherited.
     if manifest.subject.cluster != cluster.id() && offered.sleep_target.as_deref() != Some(target) {
         (offered.sleep_target, offered.sleep_after_s) = (None, None);
     }
@@ -159,7 +160,7 @@ pub(super) fn create(
 /// The settings that a restored volume must have, and those that it gets if the cluster allows them.
 pub(super) fn settings(id: &BackupId, original: &VolumeSpec, flags: &VolumeSpec) -> (VolumeSpec, VolumeSpec) {
     let (always, placement): (VolumeSpec, VolumeSpec) = original.by_inheritance();
-    // Less protection or another master key than the original had is the user's decision.
+    // Redundancy and the master key are required settings: only the user's flags may weaken or change them.
     let is_placed_alike: bool = flags.replicas.is_none() && flags.zones.is_none();
     let kept: VolumeSpec = VolumeSpec {
         size_bytes: Some(id.size_bytes),

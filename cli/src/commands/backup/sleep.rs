@@ -1,4 +1,4 @@
-//! `cairn volume sleep`, `cairn volume wake`, and `cairn backup serve`, which does both by the volumes' policies.
+//! `cairn volume sleep` (archive), `cairn volume wake` (recall), and `cairn backup serve`, which does both by policy.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -64,7 +64,7 @@ pub(super) fn sleep(job: &Job<'_>, name: &str, target: Option<&str>) -> Result<(
 
 pub(super) fn wake(job: &Job<'_>, name: &str) -> Result<(), CliError> {
     let cluster: Cluster = job.cluster()?;
-    // A sleep cannot be resumed, so it must not end unless this command can read the backup.
+    // Waking cannot be undone, so first make sure that this command can read the backup.
     let found: Volume = cluster.volume(name).map_err(to_cli_error)?;
     if found.asleep
         && let Some((target, pin)) = target_of(&found).zip(origin_of(&found))
@@ -85,7 +85,7 @@ pub(super) fn wake(job: &Job<'_>, name: &str) -> Result<(), CliError> {
     show(job, &cluster.volume(name).map_err(to_cli_error)?)
 }
 
-/// Collects garbage, and scrubs the day's share of the repository, and those of days without maintenance.
+/// Collects garbage, and scrubs today's share of the repository as well as the shares of missed days.
 fn maintain(
     cluster: &Cluster,
     target: &str,

@@ -20,7 +20,7 @@ use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::views::{TargetAddedView, TargetListView, TargetView};
 
-/// A key with comments, in UTF-16.
+/// Enough for a recovery key with comments, even in UTF-16.
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 
 const REGION_DEFAULT: &str = "us-east-1";
@@ -78,7 +78,7 @@ impl KeyKeeper for KeyFile<'_> {
     }
 }
 
-/// For a command that runs in a pod, whose files nobody can fetch.
+/// Prints a new recovery key, for a command that runs in a pod whose files the user cannot fetch.
 struct StandardOutput;
 
 impl fmt::Display for StandardOutput {
@@ -104,8 +104,8 @@ impl KeyKeeper for StandardOutput {
     }
 }
 
-/// The `saved` location of the same bucket supplies the region, endpoint and identity that are not given. It supplies no key, or a
-/// rotation without the variables would seem to succeed.
+/// Builds a bucket's location. If `saved` is the same bucket, it supplies the region, endpoint and identity that are
+/// not given. It supplies no access key, or a rotation without the environment variables would seem to succeed.
 fn bucket(args: &TargetAddArgs, provider: Provider, saved: Option<&Location>) -> Result<Location, CliError> {
     let meant: Option<&str> = match Provider::of(&args.place) {
         Provider::Google if provider != Provider::Google => Some("gcs"),
@@ -188,7 +188,7 @@ fn keep_apart(key_file: &Path, directory: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// An empty directory that a refusal has left would look like a file server that is not mounted.
+/// Removes the directories of a failed `add`. Left empty, they would look like a file server that is not mounted.
 fn remove_empty(folders: &[&Path]) {
     for folder in folders {
         let _ = std::fs::remove_dir(folder);
@@ -239,7 +239,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
                 remedy,
             ));
         }
-        // With data in it, it has only lost its header.
+        // A directory that still contains backups has only lost the repository's header.
         (Some(_), Location::Dir(path))
             if path
                 .join("backups")

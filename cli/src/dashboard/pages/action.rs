@@ -1,4 +1,4 @@
-//! The pages of an action: its form, with the command that it equals, and then its outcome.
+//! The pages of an action: its form, with the equivalent CLI command, and then its outcome.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ fn page(scene: &Scene<'_>, action: &Action, subject: &str, status: StatusCode, c
     }
 }
 
-/// Its path and its name.
+/// The path and title of the navigation section that an action belongs to.
 fn section(action: &Action) -> (&'static str, &'static str) {
     match action.given().next() {
         Some("node" | "disk") => ("nodes", "Nodes"),
@@ -37,7 +37,7 @@ fn section(action: &Action) -> (&'static str, &'static str) {
     }
 }
 
-/// Where it came from, or what it has made.
+/// The link that leaves an action's page: to the volume that it has created, or else back to its subject.
 fn back(scene: &Scene<'_>, action: &Action, draft: &Draft<'_>, is_done: bool) -> String {
     let volume: &str = draft.value("volume");
     match (action.id, is_done) {
@@ -61,7 +61,7 @@ fn alert(heading: &str, complaint: &Complaint) -> Markup {
     }
 }
 
-/// In place of a form.
+/// An error with a "Back" button, shown instead of a form.
 fn dead_end(action: &Action, heading: &str, why: &str) -> Markup {
     html! { (alert(heading, &Complaint::new(why))) p { a .button href=(section(action).0) { "Back" } } }
 }
@@ -83,7 +83,7 @@ pub(super) fn form(scene: &Scene<'_>) -> Page {
     }
 }
 
-/// A new form, below why the last one was refused.
+/// Shows a new form, below the reason why the previous submission was refused, if there was one.
 fn open(scene: &Scene<'_>, action: &'static Action, fields: &Fields, refusal: Option<&Complaint>) -> Page {
     if let Some(page) = forbidden(scene, action) {
         return page;
@@ -164,7 +164,7 @@ pub(super) fn preview(scene: &Scene<'_>) -> Page {
     }
 }
 
-/// The answer to a form that has not run.
+/// The page for a submitted form that cannot run, because it has expired or the dashboard is read-only.
 pub(super) fn rejected(scene: &Scene<'_>) -> Page {
     let Some(action) = actions::named(scene.fields.get("action")) else {
         return Page::missing("such action");
@@ -179,7 +179,7 @@ pub(super) fn rejected(scene: &Scene<'_>) -> Page {
     forbidden(scene, action).unwrap_or_else(|| page(scene, action, "", status, &dead_end(action, "Not done", why)))
 }
 
-/// Where a form leads once it is sent. Showing it changes nothing.
+/// The page with the result of a submitted form. Reloading it changes nothing.
 pub(super) fn outcome(scene: &Scene<'_>) -> Page {
     let form: Option<Arc<Form>> = scene.dashboard.forms.find(scene.fields);
     let Some((form, Sent { fields, outcome })) = form.as_ref().and_then(|form| Some((form, form.sent.get()?))) else {

@@ -15,7 +15,7 @@ const LENGTH: usize = 50;
 /// The default threshold of the alert `CairnBackupOverdue`.
 const RECENT_S: u64 = 2 * 86_400;
 
-/// In the order of the list.
+/// A volume's backup state. The page lists volumes in the order of these variants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum State {
     Failed,

@@ -10,7 +10,7 @@ use crate::views::ChangeListView;
 
 const LENGTH: u32 = 100;
 
-/// Not live: engines read their logs for it.
+/// This page does not refresh automatically, because each request makes the engines read their audit logs.
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let (name, is_all): (&str, bool) = (scene.fields.get("volume"), !scene.fields.get("all").is_empty());
     let request = ListChangesRequest {

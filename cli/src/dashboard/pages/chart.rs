@@ -1,15 +1,16 @@
-//! Lines over time, as SVG. Only the lines are stretched to the width: their labels are text, which keeps its size on a phone.
+//! Time series charts, as SVG. Only the lines are stretched to the page's width. The labels are HTML text, which keeps
+//! its size on a phone.
 
 use maud::{Markup, html};
 
 use super::parts::{bytes, latency, rate, throughput};
 
-/// Rows of the table that stands for a chart where it cannot be seen.
+/// Rows for each series in the table that replaces a chart for screen readers.
 const ROWS: usize = 6;
-/// A limit that is more than so many times the highest value is only named.
+/// A limit above this multiple of the highest value appears only in the caption, not as a line.
 const LIMIT_FACTOR_MAX: f64 = 10.0;
 
-/// A name, and points: seconds ago with the value then, the newest first.
+/// A series' name, and its points as (seconds ago, value), the newest first.
 pub(super) type Series<'a> = (&'a str, Vec<(u64, f64)>);
 
 /// What a chart's values are.
@@ -31,7 +32,7 @@ impl Unit {
         }
     }
 
-    /// The next value whose text is a round number.
+    /// Rounds `value` up to a number that is round when printed in this unit.
     fn round_up(self, value: f64) -> f64 {
         let prefix: f64 = match self {
             Self::PerSecond | Self::Seconds => 1.0,
@@ -43,18 +44,18 @@ impl Unit {
 
 pub(super) struct Chart<'a> {
     pub(super) title: &'a str,
-    /// Seconds from its left edge until now.
+    /// The length of the time axis, which ends at the present.
     pub(super) span_s: u64,
-    /// The value at its upper edge; a little above the highest one if none.
+    /// The top of the value axis; `None` for a little above the highest value.
     pub(super) top: Option<f64>,
-    /// Drawn as a dashed line, unless it is so high that the series could not be read below it.
+    /// A QoS limit, drawn as a dashed line unless it is so high that the series would be unreadable.
     pub(super) limit: Option<f64>,
     pub(super) unit: Unit,
-    /// At most two.
+    /// The lines to draw; at most two.
     pub(super) series: &'a [Series<'a>],
 }
 
-/// The next of 1, 2, 4, 6 and 8 times a power of ten.
+/// Rounds up to 1, 2, 4, 6 or 8 times a power of ten.
 fn round_up(value: f64) -> f64 {
     let power: f64 = 10_f64.powf(value.log10().floor());
     [1.0, 2.0, 4.0, 6.0, 8.0]
@@ -107,7 +108,7 @@ impl Chart<'_> {
                             @if let (Some(newest), Some(oldest), 1) = (points.first(), points.last(), self.series.len()) {
                                 polygon points={ (line(&[(newest.0, 0.0)])) (line(points)) (line(&[(oldest.0, 0.0)])) } {}
                             }
-                            // A line needs two points. One of no length is drawn as a dot.
+                            // A polyline needs two points, so a single point is doubled, which draws a dot.
                             @if let [only] = points[..] { polyline class={ "dot " (tone) } points=(line(&[only, only])) {} }
                             @else { polyline class=(tone) points=(line(points)) {} }
                         }

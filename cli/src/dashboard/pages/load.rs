@@ -8,10 +8,10 @@ use super::parts::mean_of;
 use crate::health::look;
 use crate::views::VolumeView;
 
-/// The length of the engines' windows.
+/// The length of the intervals in which engines measure load.
 const WINDOW_S: u64 = 5;
 
-/// Adds up the windows of several engines, each the newest first.
+/// Sums the load histories of several engines, interval by interval. Each history has its newest interval first.
 pub(super) fn merge<'a>(histories: impl Iterator<Item = &'a Vec<Load>>) -> Vec<Load> {
     let mut windows: Vec<Load> = Vec::new();
     for history in histories {
@@ -24,7 +24,8 @@ pub(super) fn merge<'a>(histories: impl Iterator<Item = &'a Vec<Load>>) -> Vec<L
     windows
 }
 
-/// With the limits of `volume`. They apply to reads and writes together, so the first series is the total.
+/// Draws the charts, with the QoS limits of `volume`. Those apply to reads and writes together, so the first series is
+/// the total.
 pub(super) fn charts(windows: &[Load], volume: Option<&VolumeView>) -> Markup {
     if windows.iter().all(|load| load.reads + load.writes == 0.0) {
         return html! { p .quiet { "No reads or writes were recorded in the last five minutes." } };

@@ -30,9 +30,9 @@ use crate::error::CliError;
 use crate::health::look::ClusterState;
 use crate::views::{ProblemView, span};
 
-/// Seconds after which what a page shows is marked as old.
+/// The age at which a page marks its data as stale.
 const STALE_S: u64 = 15;
-/// Where each leads, and what it is called.
+/// The navigation bar's entries: path and title.
 const SECTIONS: [(&str, &str); 9] = [
     ("./", "Overview"),
     ("volumes", "Volumes"),
@@ -45,7 +45,7 @@ const SECTIONS: [(&str, &str); 9] = [
     ("changes", "Audit log"),
 ];
 
-/// What a page is made from.
+/// The inputs for rendering a page: the cached cluster state, the request's fields and the user.
 struct Scene<'a> {
     dashboard: &'a Dashboard,
     seen: &'a Seen,
@@ -56,10 +56,10 @@ struct Scene<'a> {
 
 struct Page {
     title: String,
-    /// The one of [`SECTIONS`] that it belongs to.
+    /// The title of the entry in [`SECTIONS`] that is highlighted for this page.
     section: &'static str,
     status: StatusCode,
-    /// Whether it is fetched again every few seconds.
+    /// Whether the browser refreshes the page every few seconds.
     is_live: bool,
     body: Markup,
 }
@@ -108,7 +108,7 @@ pub(super) fn show(dashboard: &Dashboard, name: &str, query: &Fields) -> (Status
     render(dashboard, query, page)
 }
 
-/// For a form that cannot run.
+/// Renders the page for a submitted form that cannot run.
 pub(super) fn reject(dashboard: &Dashboard, form: &Fields) -> (StatusCode, String) {
     render(dashboard, form, action::rejected)
 }

@@ -14,7 +14,7 @@ use super::{Page, Scene, changes, load, replicas};
 use crate::health::look;
 use crate::views::{ProblemView, VolumeView, count};
 
-/// An outage has one for each node; the rest is a click away.
+/// Problems shown on one page. An outage causes one for each node, so the list is paginated.
 const PROBLEMS_MAX: usize = 12;
 const BUSIEST: usize = 8;
 

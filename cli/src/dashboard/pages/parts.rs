@@ -12,24 +12,24 @@ use super::Scene;
 use crate::dashboard::actions::{self, Action};
 use crate::views::{DiskStatus, DiskView, ProblemView, VolumeView};
 
-/// Where there is nothing to say.
+/// The placeholder for a missing value.
 pub(super) const NOTHING: &str = "–";
 
 pub(super) const WITNESS: &str = "A witness is the third vote of a volume with two replicas. It has no copy of the data, and stores only the writes that an offline replica misses.";
 
-/// A text in which backticks enclose code.
+/// Renders text, with the parts in backticks as code.
 pub(super) fn prose(text: &str) -> Markup {
     html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 0 { (part) } @else { code { (part) } } } }
 }
 
-/// A page with a query, less its empty fields.
+/// The relative URL of `page` with a query. Empty fields are left out.
 pub(super) fn link(page: &str, fields: &[(&str, &str)]) -> String {
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty()));
     format!("{page}?{}", query.finish()).trim_end_matches('?').to_owned()
 }
 
-/// With commas between thousands.
+/// Formats a number with commas between thousands.
 pub(super) fn number(value: usize) -> String {
     match value {
         ..1000 => value.to_string(),
@@ -71,7 +71,7 @@ pub(super) fn latency(seconds: f64) -> String {
     }
 }
 
-/// Seconds that a request took on average.
+/// The mean latency in seconds; `None` without requests.
 pub(super) fn mean(seconds: f64, requests: f64) -> Option<f64> {
     (requests > 0.0).then(|| seconds / requests)
 }
@@ -84,7 +84,7 @@ pub(super) fn or_nothing(text: Option<String>) -> String {
     text.unwrap_or_else(|| NOTHING.to_owned())
 }
 
-/// A word in a colour. The word says it, too.
+/// A coloured status label. The word carries the meaning even without the colour.
 pub(super) fn badge(tone: &str, word: &str) -> Markup {
     html! { span class={ "badge " (tone) } { (word) } }
 }
@@ -145,17 +145,17 @@ pub(super) fn disk_state(disk: &DiskView) -> Markup {
     html! { (badge(tone, word.trim_start_matches("ok, "))) @if !why.is_empty() { small { (why) } } }
 }
 
-/// A line may end at its slashes, so that it need not within a word.
+/// Renders a path with line break opportunities after its slashes.
 pub(super) fn path(text: &str) -> Markup {
     html! { @for part in text.split_inclusive('/') { (part) wbr; } }
 }
 
-/// By its claim, where it has one.
+/// A link to a volume's page, labelled with its PVC if it has one.
 pub(super) fn volume_link(volume: &VolumeView) -> Markup {
     html! { a href=(link("volume", &[("name", &volume.name)])) { (path(volume.title())) } }
 }
 
-/// A bar of parts, each with its tone. The text beside it has the figures.
+/// A stacked bar of `parts`, each with its colour class. It is decorative: the text beside it has the numbers.
 pub(super) fn bar(parts: &[(&str, u64)], whole: u64) -> Markup {
     let percent = |part: u64| format!("{:.1}%", part as f64 * 100.0 / whole.max(1) as f64);
     let starts = parts
@@ -168,7 +168,7 @@ pub(super) fn bar(parts: &[(&str, u64)], whole: u64) -> Markup {
     }
 }
 
-/// How full something is.
+/// A usage bar that changes colour at 80 % and at 90 %.
 pub(super) fn fullness(used: u64, capacity: u64) -> Markup {
     let tone: &str = match (used * 100).checked_div(capacity) {
         Some(90..) => "critical",
@@ -178,7 +178,7 @@ pub(super) fn fullness(used: u64, capacity: u64) -> Markup {
     bar(&[(tone, used)], capacity)
 }
 
-/// A figure with its name, and what belongs below it.
+/// A headline number with its label, and details below it.
 pub(super) fn figure(name: &str, value: &str, below: &Markup) -> Markup {
     html! { div { dt { (name) } dd { b { (value) } (below) } } }
 }
@@ -191,7 +191,7 @@ impl Scene<'_> {
             .map_or_else(|| line.to_owned(), |rest| format!("{} {rest}", self.dashboard.program));
         html! {
             div .command {
-                // No line ends within a word that fits.
+                // Each word is a span, so that lines break between words where possible.
                 code { @for (index, word) in line.split(' ').enumerate() { @if index > 0 { " " } span { (word) } } }
                 button type="button" data-copy aria-label={ "Copy " (line) } { "Copy" }
             }
@@ -203,7 +203,8 @@ impl Scene<'_> {
             .is_none_or(|identity| nature(action.call).is_for(identity.role))
     }
 
-    /// Leads to the page of an action, if the user's role allows it. `of` tells a screen reader which of several it is.
+    /// A button that opens an action's form, if the user's role allows the action. `of` names the subject for screen
+    /// readers.
     pub(super) fn action(&self, id: &str, label: &str, of: &str, fields: &[(&str, &str)]) -> Markup {
         let target: String = link("do", &[&[("action", id)], fields].concat());
         html! {
@@ -221,7 +222,7 @@ impl Scene<'_> {
             .map(|index| &volumes[index])
     }
 
-    /// Those that are not given up.
+    /// The cluster's disks, except removed ones and those of lost nodes.
     pub(super) fn disks(&self) -> impl Iterator<Item = &DiskView> {
         let nodes = self.look.cluster.nodes.iter().filter(|node| !node.gone);
         nodes
@@ -229,12 +230,12 @@ impl Scene<'_> {
             .filter(|disk| disk.status != DiskStatus::Removed)
     }
 
-    /// The mean of a disk's durable writes.
+    /// The mean latency of a disk's durable writes, in seconds.
     pub(super) fn disk_latency(&self, id: &str) -> Option<f64> {
         self.look.disks.get(id)?.write_seconds
     }
 
-    /// One page of a long list, and the links to its neighbours. `query` is what these keep.
+    /// One page of a long list, and the links to the previous and next pages. The links keep `query`.
     pub(super) fn page_of<'a, T>(
         &self,
         all: &'a [T],

@@ -7,7 +7,7 @@ use super::Scene;
 use super::parts::{NOTHING, WITNESS, badge, bar, latency, link, number, or_nothing, volume_link};
 use crate::views::{ReplicaState, ReplicaView, VolumeView};
 
-/// Rows of the overview's list.
+/// The most rebuilds that the overview page lists.
 const REBUILDS_MAX: usize = 10;
 
 fn state(volume: &VolumeView, replica: &ReplicaView) -> Markup {

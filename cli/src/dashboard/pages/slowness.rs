@@ -7,12 +7,12 @@ use super::Scene;
 use super::parts::{latency, mean};
 use crate::views::{ReplicaView, VolumeView};
 
-/// A durable write of a disk that takes longer is worth a word; an SSD takes a hundredth of it.
+/// A disk whose durable writes take longer is reported as slow. An SSD takes a hundredth of this.
 const DISK_SLOW_S: f64 = 0.02;
-/// Limits are named if they make this part of the time.
+/// QoS limits are reported as a cause if throttling exceeds this fraction of the requests' latency.
 const LIMITED_PART: f64 = 0.2;
 
-/// A sentence, and the command that helps or says more.
+/// A cause of slowness as a sentence, and the command that fixes or explains it.
 pub(super) type Cause = (String, String);
 
 fn standstill(volume: &VolumeView) -> Cause {
@@ -89,7 +89,8 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
     causes
 }
 
-/// A write waits for the leader's disk, and for the slowest of the quickest majority.
+/// The write latency and the replica of the disk that bounds the volume's writes. A write waits for the leader's disk,
+/// and for the slowest disk of the fastest quorum.
 fn deciding_disk<'a>(scene: &Scene<'_>, volume: &'a VolumeView) -> Option<(f64, &'a ReplicaView)> {
     let answering = volume.data_replicas().filter(|replica| replica.answering);
     let mut disks: Vec<(f64, &ReplicaView)> = answering

@@ -12,7 +12,7 @@ use crate::views::{VolumeView, count, size, span};
 
 const LENGTH: usize = 20;
 
-/// Of a volume, or of all for an empty name. The newest first.
+/// Lists the snapshots of `volume`, or of all volumes if it is empty. The newest come first.
 fn list(scene: &Scene<'_>, volume: &str) -> Result<Vec<Snapshot>, CliError> {
     let request = ListSnapshotsRequest {
         volume: volume.to_owned(),
@@ -40,7 +40,8 @@ pub(super) fn of(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
     }
 }
 
-/// Not live: the engines measure every snapshot for it.
+/// The page of deleted volumes' snapshots. It does not refresh automatically, because the engines measure every
+/// snapshot for it.
 pub(super) fn kept(scene: &Scene<'_>) -> Page {
     let is_kept = |own: &Snapshot| {
         scene
@@ -65,7 +66,7 @@ pub(super) fn kept(scene: &Scene<'_>) -> Page {
     }
 }
 
-/// On the page of `volume`, or on that of deleted ones.
+/// The snapshot table on the page of `volume`, or with `None` on the page of deleted volumes' snapshots.
 fn table(scene: &Scene<'_>, all: &[Snapshot], volume: Option<&str>) -> Markup {
     let page: &str = volume.map_or("kept", |_| "volume");
     let (shown, more): (&[Snapshot], Markup) =

@@ -16,15 +16,15 @@ use crate::views::{DiskView, VolumeView, count, size};
 
 const DAY_S: u64 = 86_400;
 const LISTED: usize = 10;
-/// Of a chart.
+/// The number of time steps in a chart of used space.
 const POINTS: u64 = 120;
 
-/// The space of some disks that answer.
+/// The total usage and capacity of a set of disks. Unreachable disks add nothing.
 #[derive(Default)]
 pub(super) struct Room {
     pub(super) used: u64,
     pub(super) capacity: u64,
-    /// Bytes a second, if any of them has a trend.
+    /// The growth in bytes per second, if any of the disks has a trend yet.
     growth: Option<f64>,
 }
 
@@ -48,7 +48,7 @@ impl Room {
         )
     }
 
-    /// None before there is a trend.
+    /// Says when the disks will be full; `None` until there is a trend.
     pub(super) fn forecast(&self) -> Option<String> {
         let days = |seconds: u64| usize::try_from(seconds / DAY_S).unwrap_or(usize::MAX);
         Some(
@@ -90,7 +90,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
     Page::new("Capacity", "Capacity", body)
 }
 
-/// What was used so long ago, between the samples around then. A disk counts from its first one.
+/// A disk's used bytes `ago_s` seconds ago, interpolated between its samples. It is 0 well before the first sample.
 fn used_at(samples: &[SpaceSample], now_bytes: u64, ago_s: u64) -> f64 {
     let place: usize = samples.partition_point(|sample| sample.s_ago < ago_s);
     let newer: (u64, u64) = place
@@ -102,7 +102,7 @@ fn used_at(samples: &[SpaceSample], now_bytes: u64, ago_s: u64) -> f64 {
             newer.1 as f64
                 + (older.used_bytes as f64 - newer.1 as f64) * (ago_s - newer.0) as f64 / (older.s_ago - newer.0) as f64
         }
-        // Engines take their samples at different minutes.
+        // Engines sample at different times, so the oldest sample is extended back by up to a day.
         None if ago_s - newer.0 < DAY_S => newer.1 as f64,
         None => 0.0,
     }

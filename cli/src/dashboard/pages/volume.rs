@@ -91,7 +91,7 @@ fn summary(volume: &VolumeView) -> String {
     Vec::from_iter(parts.into_iter().flatten()).join(" · ")
 }
 
-/// The list of all volumes, which pages are made from, has only the first ranges of each.
+/// The card of lost blocks. The cached volume list has only the first ranges of each volume.
 fn losses(scene: &Scene<'_>, lost: &LostView) -> Markup {
     let shown_bytes: u64 = lost.ranges.iter().map(|range| range.length_bytes).sum();
     html! {
@@ -126,7 +126,7 @@ fn charts(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
     load::charts(&load::merge(engines.iter().map(|engine| &engine.recent)), Some(volume))
 }
 
-/// Snapshots stand beside the data: together they may be more than the size.
+/// The bar of a volume's space. Snapshots add to the data, so the total may exceed the volume's size.
 fn space(volume: &VolumeView) -> Markup {
     let (data, kept): (u64, u64) = (volume.allocated_bytes.unwrap_or(0), volume.snapshot_bytes.unwrap_or(0));
     html! {

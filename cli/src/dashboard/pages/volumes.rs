@@ -14,10 +14,10 @@ use crate::views::VolumeView;
 const LENGTH: usize = 50;
 
 type Row<'a> = (&'a VolumeView, Option<&'a Load>);
-/// What a list may be sorted by, the largest first.
+/// Extracts a row's sort key. The largest value is listed first.
 type Key = fn(&Row<'_>) -> Option<f64>;
 
-/// Name in the query, heading, classes and key of the columns with figures.
+/// The numeric columns: name in the query, heading, CSS classes and sort key.
 const FIGURES: [(&str, &str, &str, Key); 5] = [
     ("requests", "IOPS", "number wide", |(_, load)| {
         load.map(|load| load.reads + load.writes)
@@ -34,7 +34,7 @@ const FIGURES: [(&str, &str, &str, Key); 5] = [
     }),
 ];
 
-/// Those that are asked for, in their order: without a wish, what is ill comes first.
+/// The rows that match the query's filters, in the requested order. By default, unhealthy volumes come first.
 fn select<'a>(scene: &'a Scene<'_>) -> Vec<Row<'a>> {
     let (text, wanted): (String, &str) = (scene.fields.get("q").to_lowercase(), scene.fields.get("health"));
     let has_text = |volume: &VolumeView| {

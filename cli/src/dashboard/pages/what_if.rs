@@ -1,4 +1,5 @@
-//! What would happen without a node. Each volume stands in one list of consequences, so that the figures add up.
+//! The page that shows what would happen without a node. Each volume is listed under only one outcome, so that the
+//! counts add up.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,11 @@ use super::{Page, Scene};
 use crate::commands::node;
 use crate::views::{FindingView, VolumeView, WhatIfView, count};
 
-/// Volumes that are named for each consequence.
+/// The most volumes that are listed by name for each consequence.
 const NAMED_MAX: usize = 50;
 
-/// Not live: each answer makes the meta leader ask every engine for all its replicas.
+/// This page does not refresh automatically, because each request makes the meta leader ask every engine for all its
+/// replicas.
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let name: &str = scene.fields.get("node");
     if scene.look.cluster.nodes.iter().all(|node| node.name != name) {
@@ -30,7 +32,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
     }
 }
 
-/// The names of volumes, by what they would suffer.
+/// Volume names, grouped by how the node's failure would affect them.
 #[derive(Default, PartialEq, Eq, Debug)]
 struct Fates<'a> {
     stopped: Vec<&'a str>,

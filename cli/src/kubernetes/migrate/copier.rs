@@ -1,4 +1,4 @@
-//! The pod that mounts both volumes, and `cairn copy` in it.
+//! The copy pod, which mounts the old and the new volume, and the `cairn copy` process in it.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -24,7 +24,8 @@ pub(super) struct Copier<'a> {
     exec: Child,
 }
 
-/// It runs as root, for the owners of files, within the baseline standard of Pod Security. Its own process only waits for input.
+/// The copy pod's manifest. It runs as root to preserve file owners, within the baseline Pod Security Standard. Its
+/// main process only waits for input.
 fn pod(claim: &Value, driver: &Value, users: &[Value]) -> Value {
     let own: String = plan::temporary_name(claim);
     let mut container: Value = json!({
@@ -53,13 +54,13 @@ fn pod(claim: &Value, driver: &Value, users: &[Value]) -> Value {
         let node: Value = json!({"key": "metadata.name", "operator": "In", "values": [user["spec"]["nodeName"]]});
         spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
             json!({"nodeSelectorTerms": [{"matchFields": [node]}]});
-        // With another label the files would be relabelled under the running pod.
+        // With a different SELinux label, the files would be relabelled under the running pod.
         spec["securityContext"]["seLinuxOptions"] = user["spec"]["securityContext"]["seLinuxOptions"].clone();
     }
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": own}, "spec": spec})
 }
 
-/// The same pod with the new volume alone.
+/// Removes the old volume from the copy pod's manifest.
 fn without_source(mut pod: Value) -> Value {
     for list in ["volumes", "containers/0/volumeMounts", "containers/0/volumeDevices"] {
         if let Some(Value::Array(volumes)) = pod.pointer_mut(&format!("/spec/{list}")) {
@@ -82,7 +83,8 @@ fn pull_secrets(given: &[String], holders: &[&Value]) -> Value {
 /// Refuses a namespace that does not admit the pod, or in which it could not see the `trusted.*` attributes to keep. Changes nothing.
 pub(super) fn check_admission(session: &Session, claim: &Value, users: &[Value]) -> Result<(), CliError> {
     let driver: Value = session.kubectl.pods_of("csi-node")?.swap_remove(0);
-    // An interrupted attempt may have left its pod, and its fence around the old PVC.
+    // The test pod has another name and omits the old PVC, since an interrupted attempt may have left its pod and its
+    // admission policy.
     let mut pod: Value = without_source(pod(claim, &driver, users));
     pod["metadata"]["name"] = json!(format!("{}-test", plan::temporary_name(claim)));
     trusted::check(&pod, trusted::are_kept(claim, &session.args), |pod| {
@@ -91,7 +93,7 @@ pub(super) fn check_admission(session: &Session, claim: &Value, users: &[Value])
     })
 }
 
-/// The flags of `cairn copy` that accept a loss.
+/// The flags that let `cairn copy` drop metadata that the user has agreed to lose.
 fn accepted_losses(args: &MigrateArgs) -> impl Iterator<Item = &'static str> {
     [
         args.ignore_system_attributes.then_some("--ignore-system-attributes"),
@@ -101,7 +103,7 @@ fn accepted_losses(args: &MigrateArgs) -> impl Iterator<Item = &'static str> {
     .flatten()
 }
 
-/// Creates the temporary claim and the pod, and waits until that runs.
+/// Creates the temporary PVC and the copy pod, and waits until the pod runs.
 fn launch(
     session: &Session,
     claim: &Value,
@@ -137,7 +139,7 @@ fn launch(
     Ok(())
 }
 
-/// Asks about the volumes that the running pod has.
+/// Runs `cairn copy` with the query flag `question` in the copy pod, and parses its answer.
 fn ask<T: DeserializeOwned>(session: &Session, claim: &Value, question: &str) -> Result<Option<T>, CliError> {
     let pod: [&str; 2] = [&plan::temporary_name(claim), "--container=copy"];
     sectors::ask(session, &pod, question, ["/source", "/target"])
@@ -150,7 +152,7 @@ pub(super) fn sector_sizes(session: &Session, claim: &Value) -> Sizes {
         .unwrap_or_default()
 }
 
-/// Proves that the pod can start, while the claim's only pod keeps running. Returns the new volume's sector size.
+/// Tests that the copy pod can start, while the PVC's only pod keeps running. Returns the new volume's sector size.
 pub(super) fn rehearse(
     session: &Session,
     claim: &Value,
@@ -166,7 +168,7 @@ pub(super) fn rehearse(
 }
 
 impl<'a> Copier<'a> {
-    /// On the node of the claim's users. The copy of an earlier attempt is built on.
+    /// Starts the copy pod on the node of the PVC's pods. Data that an earlier attempt has copied is reused.
     pub(super) fn start(session: &'a Session, claim: &Value, class: &str, users: &[Value]) -> Result<Self, CliError> {
         session.say("starting the copy pod");
         launch(session, claim, class, users, std::convert::identity)?;
@@ -229,7 +231,7 @@ impl<'a> Copier<'a> {
 
 impl Drop for Copier<'_> {
     fn drop(&mut self) {
-        // It may have ended already.
+        // Errors are ignored, since the process may have exited already.
         let _ = self.exec.kill();
         let _ = self.exec.wait();
     }

@@ -15,12 +15,12 @@ use crate::kubernetes::plugin::pod::Pod;
 
 /// The flag of `cairn copy` that prints whether the source's device encrypts.
 pub(super) const QUESTION: &str = "--is-encrypted";
-/// Parts of the parameters by which drivers turn encryption on, or name a key.
+/// Substrings of the parameter names by which CSI drivers turn encryption on, or name a key.
 const SIGNS: [&str; 4] = ["encrypt", "kms", "luks", "keyname"];
-/// Portworx's parameter.
+/// The parameter by which Portworx turns encryption on.
 const SECURE: &str = "secure";
 
-/// The parameter that shows encryption.
+/// The name of a parameter that indicates encryption at rest, if there is one.
 fn sign(parameters: &Value) -> Option<&str> {
     let shows = |(key, value): &(&String, &Value)| {
         let key: String = key.to_lowercase();
@@ -35,7 +35,7 @@ fn encrypts(class: &Value) -> bool {
     Switch::parse(text(&class["parameters"]["encrypted"])) == Ok(true)
 }
 
-/// What the new class would take from a volume with this old class.
+/// Describes the encryption or master key that the volume would lose in the new `class`, if any.
 fn loss(old_class: &Value, volume: &Value, class: &Value) -> Option<String> {
     let key = |class: &Value| Some(text(&class["parameters"]["keyName"]).to_owned()).filter(|key| !key.is_empty());
     if encrypts(class) {
@@ -64,7 +64,7 @@ fn refuse(session: &Session, loss: Option<String>) -> Result<(), CliError> {
     })
 }
 
-/// Judges by what is known before any pod starts.
+/// Refuses a migration that would lose encryption, as far as that is known before any pod starts.
 pub(super) fn check(session: &Session, claim: &Value, class: &Value) -> Result<(), CliError> {
     if session.args.ignore_encryption {
         return Ok(());
@@ -79,7 +79,7 @@ pub(super) fn check(session: &Session, claim: &Value, class: &Value) -> Result<(
     if source["driver"] != DRIVER || encrypts(class) {
         return Ok(());
     }
-    // A clone or a restored volume is encrypted in any class.
+    // A Cairn clone or restored volume can be encrypted whatever its class says, so ask an engine.
     let shown: Output = Pod::find(&session.kubectl, "engine", false)?
         .cairn(false)
         .args(["volume", "show", "--output=json", text(&source["volumeHandle"])])
@@ -98,7 +98,7 @@ pub(super) fn check(session: &Session, claim: &Value, class: &Value) -> Result<(
     refuse(session, is_encrypted.then(|| unencrypted("`cairn volume show`", class)))
 }
 
-/// Judges by the answer to [`QUESTION`].
+/// Refuses an unencrypted class if the answer to [`QUESTION`] says that the old volume's device is encrypted.
 pub(super) fn check_device(session: &Session, class: &str, is_encrypted: Option<bool>) -> Result<(), CliError> {
     if session.args.ignore_encryption || is_encrypted != Some(true) {
         return Ok(());

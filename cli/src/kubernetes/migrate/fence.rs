@@ -20,7 +20,7 @@ fn title(session: &Session) -> String {
     format!("cairn-migrate.{}.{}", session.namespace, session.claim)
 }
 
-/// Returns the policy once it is enforced.
+/// Creates the admission policy that fences the PVC, and returns it once it is enforced.
 pub(super) fn raise(session: &Session, claim: &Value) -> Result<Value, CliError> {
     let (title, own, origin): (String, String, &str) = (title(session), plan::temporary_name(claim), plan::ORIGIN);
     let (quoted, volume): (&Value, &Value) = (&claim["metadata"]["name"], &claim["spec"]["volumeName"]);
@@ -61,7 +61,7 @@ pub(super) fn raise(session: &Session, claim: &Value) -> Result<Value, CliError>
     session.require(POLICY, &title)
 }
 
-/// Ends the claim's pods as a drain would, within their disruption budgets, and returns their controllers.
+/// Evicts the PVC's pods, honouring their PodDisruptionBudgets, and returns their controllers.
 pub(super) fn evict(session: &Session, claim: &Value) -> Result<Vec<String>, CliError> {
     let users: Vec<Value> = session.users(claim)?;
     let owners: BTreeSet<String> = users.iter().map(plan::owner).collect::<Result<_, _>>()?;
@@ -75,7 +75,8 @@ pub(super) fn evict(session: &Session, claim: &Value) -> Result<Vec<String>, Cli
     Ok(owners.into_iter().collect())
 }
 
-/// Fails unless that very policy has stood all the time: a UID cannot be changed.
+/// Records the cutover in the policy, which commits the migration. The patch includes the immutable UID, so it fails if
+/// the policy was deleted or recreated meanwhile.
 pub(super) fn commit(session: &Session, policy: &Value, switch: &Switch) -> Result<(), CliError> {
     session.require(BINDING, name(policy))?;
     let record: String = json!(switch).to_string();
@@ -97,20 +98,20 @@ pub(super) fn committed(session: &Session) -> Result<Option<Switch>, CliError> {
     })
 }
 
-/// The policy goes first, for it has the record.
+/// Deletes the policy and its binding. The policy goes first, because it has the cutover record.
 pub(super) fn lift(session: &Session) -> Result<(), CliError> {
     [POLICY, BINDING]
         .iter()
         .try_for_each(|kind| session.kubectl.delete(kind, &title(session)))
 }
 
-/// Controllers whose pods were refused wait longer each time, unless their object changes.
+/// Touches the pods' controllers, which otherwise back off after their pods were refused.
 pub(super) fn wake(session: &Session, owners: &[String]) {
     for change in ["cairn.storage/migrated=true", "cairn.storage/migrated-"] {
-        // API servers look at their policies once a second.
+        // API servers reload their admission policies once a second.
         std::thread::sleep(std::time::Duration::from_secs(1));
         for owner in owners {
-            // It only saves time.
+            // Errors are ignored, since this only speeds up the restart.
             let _ = session.kubectl.run(&["annotate", "--overwrite", owner, change]);
         }
     }

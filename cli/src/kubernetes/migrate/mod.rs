@@ -135,7 +135,7 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
         copy_and_commit(session, &claim, &users, &variants).map_err(|error| retreat(session, &claim, error))?;
     view = finish(session, &switch, view)?;
     view.downtime_seconds = Some(stopped.elapsed().as_secs());
-    // The next claim may be that of the next member of a database.
+    // Waits before the next PVC, which may belong to the next member of the same database.
     if args.claims.last() != Some(&session.claim) && users.iter().any(is_ready) {
         session.until("a pod is ready with the new volume", || {
             Ok(session.users(&claim)?.iter().any(is_ready))
@@ -162,7 +162,7 @@ fn confirm_blind_eviction(session: &Session, claim: &Value, users: &[Value]) -> 
     ))
 }
 
-/// The claim's class, if it is one of these.
+/// The name of the PVC's StorageClass, if it is one of `classes`.
 fn class_among<'a>(claim: &Value, classes: &'a [Value]) -> Option<&'a str> {
     classes
         .iter()
@@ -170,7 +170,7 @@ fn class_among<'a>(claim: &Value, classes: &'a [Value]) -> Option<&'a str> {
         .find(|class| claim["spec"]["storageClassName"] == *class)
 }
 
-/// The class to use instead, if the sector sizes call for one.
+/// Compares the sector sizes, and returns another StorageClass if they call for one.
 fn compare(session: &Session, claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<Option<String>, CliError> {
     if !session.args.ignore_sector_size {
         match sectors::judge(claim, sizes, variants)? {
@@ -190,7 +190,7 @@ fn prepare<'a>(
     mut variants: &[Value],
 ) -> Result<(String, Option<Copier<'a>>), CliError> {
     let temporary: String = plan::temporary_name(claim);
-    // An earlier attempt may have chosen already.
+    // An earlier attempt may have chosen a class already.
     let earlier: Value = session.kubectl.get(&["pvc", &temporary])?;
     let mut class: String = class_among(&earlier, variants)
         .unwrap_or(&session.args.class)
@@ -213,13 +213,13 @@ fn prepare<'a>(
             )
         } else {
             let new: Option<u32> = copier::rehearse(session, claim, &class, users)?;
-            // If the old size is unknown, the copier compares them after the eviction.
+            // If the old sector size is unknown, the sizes are compared after the eviction.
             let Some(old) = sectors::of_volume_in_use(session, claim, users) else {
                 return Ok((class, None));
             };
             (None, [Some(old), new])
         };
-        // Without variants, the second round is the last.
+        // Taking `variants` leaves it empty, so the loop runs at most twice.
         let Some(other) = compare(session, claim, sizes, std::mem::take(&mut variants))? else {
             return Ok((class, copier));
         };
@@ -233,7 +233,7 @@ fn prepare<'a>(
     }
 }
 
-/// Also returns since when pods are kept out.
+/// Copies the data, evicts the pods and commits the cutover. Also returns when the downtime began.
 fn copy_and_commit(
     session: &Session,
     claim: &Value,
@@ -253,14 +253,14 @@ fn copy_and_commit(
     let mut copier: Copier<'_> = match early {
         Some(copier) => copier,
         None => {
-            // The evicted pods still say where the rehearsal ran, and with which Secrets.
+            // The evicted pods' specs still give the node and the pull Secrets that the test pod used.
             let copier: Copier<'_> = Copier::start(session, claim, &class, users)?;
-            // The old volume may not have been attached anywhere until now.
+            // The sector sizes are checked here, since the old volume may not have been attached anywhere until now.
             compare(session, claim, copier::sector_sizes(session, claim), &[])?;
             copier
         }
     };
-    // The times of a shared filesystem come from another machine's clock.
+    // A shared filesystem's timestamps come from another machine's clock, so all its files are compared again.
     copier.pass(if session.args.compare_all || plan::has_mode(claim, "ReadWriteMany") {
         Pass::LastOfAll
     } else {
@@ -280,7 +280,7 @@ fn copy_and_commit(
 }
 
 fn retreat(session: &Session, claim: &Value, error: CliError) -> CliError {
-    // The commit may have happened unanswered, but nothing was switched yet.
+    // Rolling back is safe even if the commit succeeded without a reply, since nothing was switched yet.
     let undone: Result<(), CliError> = session
         .kubectl
         .delete("pod", &plan::temporary_name(claim))

@@ -7,10 +7,10 @@ use crate::args::MigrateArgs;
 use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::{DRIVER, items, name, text};
 
-/// On the new claim: the PersistentVolume that it had.
+/// An annotation on the migrated PVC, which names its former PersistentVolume.
 pub(super) const ORIGIN: &str = "cairn.storage/migrated-from";
 
-/// Of the claim that is copied to, and of the pod that copies. It cannot be that of anything of the user's.
+/// The name of the temporary PVC and of the copy pod. It contains the PVC's UID, so it collides with no user's object.
 pub(super) fn temporary_name(claim: &Value) -> String {
     format!("{MIGRATION_PREFIX}{}", text(&claim["metadata"]["uid"]))
 }
@@ -27,7 +27,7 @@ pub(super) fn is_block(claim: &Value) -> bool {
     claim["spec"]["volumeMode"] == "Block"
 }
 
-/// What would make a pod again, as kubectl names it.
+/// The controller that would recreate `pod`, in kubectl's KIND.GROUP/NAME form. Fails if there is none.
 pub(super) fn owner(pod: &Value) -> Result<String, CliError> {
     let found: Option<&Value> = items(&pod["metadata"]["ownerReferences"])
         .iter()
@@ -95,7 +95,7 @@ pub(super) fn check(claim: &Value, class: &Value, users: &[Value]) -> Result<(),
     users.iter().try_for_each(|pod| owner(pod).map(drop))
 }
 
-/// What to change in Git, if a deployment tool applies the claim.
+/// A warning to update the manifest, if a GitOps or deployment tool manages the PVC.
 pub(super) fn manifest_warning(claim: &Value) -> Option<String> {
     let metadata: &Value = &claim["metadata"];
     claims::manifest_warning("storageClassName", |key| {
@@ -117,7 +117,8 @@ pub(super) fn temporary(claim: &Value, class: &str, args: &MigrateArgs) -> Value
     })
 }
 
-/// The claim with the volume of the temporary one, and without what Kubernetes has noted about its own.
+/// The manifest of the final PVC: the old one's metadata without Kubernetes' own annotations, and the temporary one's
+/// spec.
 pub(super) fn successor(claim: &Value, temporary: &Value) -> Value {
     let old: &Value = &claim["metadata"];
     let mut annotations: Map<String, Value> = old["annotations"].as_object().cloned().unwrap_or_default();

@@ -1,22 +1,22 @@
-//! What `cairn migrate` and `cairn copy` say to each other: a line of JSON each.
+//! The messages between `cairn migrate` and `cairn copy`: one line of JSON each.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pass {
-    /// The source may change meanwhile.
+    /// A pass during which the source may change.
     Live,
-    /// It stands still, and the target must be equal to it afterwards.
+    /// The final pass: the source is idle, and the target must equal it afterwards.
     Last,
-    /// The same, trusting no earlier comparison.
+    /// A final pass that compares every file again, instead of trusting earlier passes.
     LastOfAll,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Report {
-    /// What is being done, and how many of how many bytes.
+    /// The current step, the bytes done, and the bytes in total.
     Progress(String, u64, u64),
-    /// The pass has ended; so many bytes are verified.
+    /// The pass has ended, with this many bytes verified.
     Done(u64),
     Failed(String),
     /// The source has something that the target cannot store.

@@ -17,13 +17,13 @@ const PARAMETER: &str = "sectorSize";
 /// The flag of `cairn copy` that prints [`Sizes`].
 pub(super) const QUESTION: &str = "--sector-sizes";
 
-/// Of the old and the new volume, in bytes, where known.
+/// The sector sizes of the old and the new volume, in bytes, where known.
 pub(super) type Sizes = [Option<u32>; 2];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Fits,
-    /// This class fits instead.
+    /// The requested StorageClass does not fit, but this one does.
     Class(String),
 }
 
@@ -53,7 +53,7 @@ fn of_class(class: &Value) -> u32 {
 pub(super) fn judge(claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<Verdict, CliError> {
     let is_block: bool = plan::is_block(claim);
     let [Some(old), Some(new)] = sizes else {
-        // NFS has no sectors, and the smallest ones suit any files.
+        // NFS has no sectors, and 512-byte sectors suit any filesystem's files.
         if !is_block && (plan::has_mode(claim, "ReadWriteMany") || sizes[1] == Some(512)) {
             return Ok(Verdict::Fits);
         }
@@ -102,7 +102,7 @@ pub(super) fn preview(
     variants: &[Value],
 ) -> Result<(), CliError> {
     let new: u32 = of_class(class);
-    // Neither a shared filesystem nor one on the smallest sectors can be refused.
+    // A shared filesystem, or a filesystem on 512-byte sectors, is never refused.
     let is_safe: bool = !plan::is_block(claim) && (new == 512 || plan::has_mode(claim, "ReadWriteMany"));
     if session.args.ignore_sector_size || is_safe {
         return Ok(());
@@ -121,7 +121,8 @@ pub(super) fn preview(
     Ok(())
 }
 
-/// Asks `cairn copy` in a pod. `None` if it does not know the question: that of 0.1.0 knows only the one about sector sizes.
+/// Runs `cairn copy` with the query flag `question` in a pod. `None` if the flag is unknown there: release 0.1.0 only
+/// has the one for sector sizes.
 pub(super) fn ask<T: DeserializeOwned>(
     session: &Session,
     pod: &[&str],
@@ -144,7 +145,8 @@ pub(super) fn ask<T: DeserializeOwned>(
     })
 }
 
-/// kubectl passes the command's exit code on. A broken connection must not pass for an old release, which skips the check.
+/// Parses the answer. Only a usage error, whose exit code kubectl passes on, means an old release. A broken connection
+/// must not be mistaken for that, which would skip the check.
 fn answer<T: DeserializeOwned>(code: Option<i32>, printed: &[u8]) -> serde_json::Result<Option<T>> {
     if code == Some(i32::from(exit_code(Kind::Usage))) {
         return Ok(None);
@@ -157,7 +159,8 @@ pub(super) fn of_volume_in_use(session: &Session, claim: &Value, users: &[Value]
     ask_of_volume_in_use::<Sizes>(session, claim, users, QUESTION)?[0]
 }
 
-/// Asks about a `ReadWriteOncePod` claim, which no second pod can have: the node plugin beside its pod sees it.
+/// Runs a query on a `ReadWriteOncePod` PVC. No second pod can mount it, so the query runs in the CSI node plugin on
+/// its node.
 pub(super) fn ask_of_volume_in_use<T: DeserializeOwned>(
     session: &Session,
     claim: &Value,

@@ -45,7 +45,7 @@ impl Session {
             })
     }
 
-    /// The pods that name the claim, but for the one that copies.
+    /// The pods that use the PVC, except the copy pod.
     pub(super) fn users(&self, claim: &Value) -> Result<Vec<Value>, CliError> {
         let (mut pods, own): (Vec<Value>, String) = (self.kubectl.list(&["pods"])?, plan::temporary_name(claim));
         pods.retain(|pod| {
@@ -64,7 +64,7 @@ impl Session {
         })
     }
 
-    /// An error counts as "not yet", and is shown.
+    /// Polls `probe` until it returns true. An error counts as "not yet", and is shown.
     pub(super) fn until(&self, what: &str, probe: impl FnMut() -> Result<bool, CliError>) -> Result<(), CliError> {
         wait::until(&self.namespace, what, || self.go_on(), probe)
     }

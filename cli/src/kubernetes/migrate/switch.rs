@@ -10,15 +10,15 @@ use crate::kubernetes::kubectl::{Kubectl, name, text};
 
 const RECLAIM: &str = "persistentVolumeReclaimPolicy";
 
-/// All that is needed once the old claim is gone.
+/// The cutover record: all that is needed to finish the migration once the old PVC is deleted.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Switch {
     pub(super) old_volume: String,
     pub(super) owners: Vec<String>,
     temporary: String,
     successor: Value,
-    /// What the new volume gets in the end. It is `Retain`, because a forced apply of the old manifest deletes the claim; an earlier
-    /// release may have recorded `Delete`.
+    /// The new volume's final reclaim policy. It is `Retain`, because a forced apply of the old manifest deletes the
+    /// PVC. An earlier release may have recorded `Delete`.
     reclaim: String,
 }
 
@@ -52,7 +52,7 @@ impl Switch {
             )?;
         }
         session.until("the PVC is bound to the new volume", || match claim()? {
-            // A quota may still count the old one.
+            // The creation is retried, since a ResourceQuota may still count the old PVC.
             Value::Null => kubectl.send(&["create"], &self.successor).map(|_| false),
             claim => Ok(claim["status"]["phase"] == "Bound" && claim["spec"]["volumeName"] == new),
         })?;

@@ -11,7 +11,7 @@ use crate::args::MigrateArgs;
 use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::items;
 
-/// The flag of `cairn copy` that prints whether it can see them.
+/// The flag of `cairn copy` that prints whether it can see `trusted.*` attributes.
 pub(super) const QUESTION: &str = "--sees-trusted-attributes";
 const CAPABILITY: &str = "SYS_ADMIN";
 
@@ -19,13 +19,15 @@ pub(super) fn are_kept(claim: &Value, args: &MigrateArgs) -> bool {
     !plan::is_block(claim) && !args.ignore_trusted_attributes
 }
 
-/// Also allows device nodes, which CRI-O does not by default.
+/// Adds `CAP_SYS_ADMIN` to the pod, and `CAP_MKNOD` for device nodes, which CRI-O does not grant by default.
 pub(super) fn with_capability(mut pod: Value) -> Value {
     pod["spec"]["containers"][0]["securityContext"]["capabilities"]["add"] = json!([CAPABILITY, "MKNOD"]);
     pod
 }
 
-/// `admit` returns a pod as the API server would store it. If it refuses the unprivileged `pod` too, the flag would not help.
+/// Checks that the copy pod is admitted, with the capability if `keeps_them`. `admit` returns a pod as the API server
+/// would store it. If the unprivileged pod is refused too, that error is returned, since `--ignore-trusted-attributes`
+/// would not help.
 pub(super) fn check(
     pod: &Value,
     keeps_them: bool,
@@ -45,7 +47,8 @@ pub(super) fn check(
     }
 }
 
-/// Judges by the answer to [`QUESTION`]. The image of 0.1.0 gives none, and copies what it sees.
+/// Fails if the answer to [`QUESTION`] is no. The image of 0.1.0 gives no answer, and copies the attributes that it
+/// sees.
 pub(super) fn check_answer(sees_them: Option<bool>) -> Result<(), CliError> {
     if sees_them == Some(false) {
         return Err(refusal("it has no effect on that node, as in a user namespace"));

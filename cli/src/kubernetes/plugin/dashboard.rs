@@ -1,4 +1,5 @@
-//! `kubectl cairn dashboard`: the dashboard runs in an engine's pod for as long as this holds its input open, and kubectl forwards its port.
+//! `kubectl cairn dashboard`: runs the dashboard in an engine's pod for as long as this process keeps its stdin open,
+//! and forwards its port with kubectl.
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
@@ -11,7 +12,7 @@ use crate::kubernetes::kubectl::cannot_run;
 use crate::output::Output;
 use crate::views::DashboardView;
 
-/// Ends with this value.
+/// A child process that is killed when this value is dropped.
 struct Running(Child);
 
 impl Running {
@@ -31,7 +32,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended already.
+        // Errors are ignored, since the process may have exited already.
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
@@ -69,14 +70,14 @@ pub(super) fn forward(pod: &Pod, global: &GlobalArgs, args: &DashboardArgs) -> R
     server.0.wait().map_err(|error| cannot_run(&error))
 }
 
-/// The command in a pod of release 0.1.0 does not.
+/// Whether `cairn dashboard` in the pod has `--name`, which release 0.1.0 lacks.
 fn takes_name(pod: &Pod) -> bool {
     let help = pod.cairn(false).args(["dashboard", "--help"]).output();
     help.is_ok_and(|help| crate::compat::knows_flag(&String::from_utf8_lossy(&help.stdout), "--name <"))
 }
 
-/// Ctrl-C reaches every kubectl, but `kill` only this process, which would leave its port forwarded for good.
-/// Without the server the links end, and the forwarding with them.
+/// Kills the `server` process on SIGTERM. Ctrl-C reaches every kubectl child, but `kill` only this process, which would
+/// leave the port forwarded. Once the server's output ends, `forward` returns and stops the forwarding.
 #[cfg(unix)]
 fn pass_on_termination(server: u32) {
     use nix::sys::signal::{Signal, kill};
@@ -90,7 +91,7 @@ fn pass_on_termination(server: u32) {
     });
 }
 
-/// Says which port it is here.
+/// Starts `kubectl port-forward`, and returns it with the local port.
 fn forward_port(pod: &Pod, wanted: Option<u16>, remote: u16) -> Result<(Running, u16), CliError> {
     let ports: String = format!("{}:{remote}", wanted.map(|port| port.to_string()).unwrap_or_default());
     let (running, mut said) =
@@ -99,11 +100,11 @@ fn forward_port(pod: &Pod, wanted: Option<u16>, remote: u16) -> Result<(Running,
                 .kubectl
                 .command(&["port-forward", "--address=127.0.0.1", &pod.name, &ports]),
         )?;
-    // "Forwarding from 127.0.0.1:40000 -> 7480"
+    // kubectl's first line is like "Forwarding from 127.0.0.1:40000 -> 7480".
     let port: Option<u16> = said
         .next()
         .and_then(|line| line.ok()?.split_once(':')?.1.split(' ').next()?.parse().ok());
-    // It goes on with a line for each connection.
+    // kubectl prints a line for each connection, so its output must be drained.
     thread::spawn(move || said.map_while(Result::ok).count());
     Ok((
         running,

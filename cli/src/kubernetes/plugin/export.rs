@@ -21,7 +21,7 @@ use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::{Kubectl, cannot_run, name, obstacle, text};
 use crate::output::{Output, remark};
 
-/// The pod that reads. Dropping it cleans up.
+/// The pod that reads the disk. Dropping this deletes the pod.
 struct Reader {
     kubectl: Kubectl,
     node: String,
@@ -83,7 +83,8 @@ pub(super) fn run(kubectl: &Kubectl, global: &GlobalArgs, args: &DiskExportArgs)
     Ok(ExitCode::from(code))
 }
 
-/// The name of a PVC's volume, by Kubernetes: no engine may be there to ask. Any other word stays.
+/// Resolves a PVC to its volume through Kubernetes, since no engine may be running. Any other name is returned
+/// unchanged.
 fn volume_of(kubectl: &Kubectl, namespace: Option<&str>, word: &str) -> Result<String, CliError> {
     let (claim, snapshot): (&str, &str) = word.split_at(word.find('@').unwrap_or(word.len()));
     let Some((namespace, claim)) = claim.split_once('/').or(namespace.zip(Some(claim))) else {
@@ -104,7 +105,7 @@ fn volume_of(kubectl: &Kubectl, namespace: Option<&str>, word: &str) -> Result<S
     }
 }
 
-/// The command line in the pod.
+/// The `cairn disk export` command line that runs in the pod.
 fn words(args: &DiskExportArgs, path: &str, volume: Option<String>, is_json: bool) -> Vec<String> {
     let catalogues = args.catalogue.iter().map(|path| ("catalogue", path));
     let files = catalogues
@@ -124,7 +125,7 @@ fn words(args: &DiskExportArgs, path: &str, volume: Option<String>, is_json: boo
     words
 }
 
-/// Ctrl-C then ends only `kubectl`, and this process cleans up.
+/// Catches Ctrl-C, so that it ends only `kubectl`, and this process can clean up.
 fn outlive_interrupts() {
     thread::spawn(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -132,7 +133,8 @@ fn outlive_interrupts() {
     });
 }
 
-/// An engine's pod that runs no engine, and that nothing takes for one. Its own process only waits for input.
+/// The export pod's manifest: the engines' template without the engine and without its labels. Its main process only
+/// waits for input.
 fn pod(engines: &Value, node: &str) -> Value {
     let template: &Value = &engines["spec"]["template"];
     let mut spec: Value = template["spec"].clone();
@@ -192,7 +194,7 @@ impl Reader {
         Ok(reader)
     }
 
-    /// How the export ended, and its JSON result if it came to the end of an image.
+    /// Runs the export in the pod. Returns its exit status, and its JSON result if it has written a complete image.
     fn export(&self, words: &[String], image: Option<&mut Image>) -> Result<(ExitStatus, Option<Value>), CliError> {
         let mut exec: Child = self
             .kubectl
@@ -220,7 +222,7 @@ impl Reader {
                 .zip(bytes)
                 .map_or(Ok(()), |(image, bytes)| image.receive(bytes, count));
             if stored.is_err() {
-                // It may have ended already.
+                // Errors are ignored, since the process may have exited already.
                 let _ = exec.kill();
             }
             (stored, listening.join().unwrap_or_default())
@@ -229,7 +231,8 @@ impl Reader {
         stored.map(|()| (status, result))
     }
 
-    /// Passes the export's messages on, but for its result, and stops the engine when it waits for the disk.
+    /// Relays the export's stderr, except for the JSON result, which is returned. With `--stop-engine`, restarts the
+    /// engine when the export waits for the disk.
     fn listen(&self, messages: impl Read, arrival: &Mutex<Arrival>) -> Option<Value> {
         let mut result: Option<Value> = None;
         let mut lines = BufReader::new(messages).lines().map_while(Result::ok);
@@ -267,11 +270,12 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        // The disk is free only when the pod has ended.
+        // This waits for the deletion, because the disk is free only when the pod has ended.
         if let Err(error) = self.kubectl.run(&["delete", "pod", &self.pod, "--timeout=1m"]) {
             remark(&format!("warning: delete the pod {}: {}", self.pod, error.what));
         }
-        // Also if the disk was free: the engine may have started meanwhile, and found it in use.
+        // The engine is restarted even if the disk was free at first: it may have started meanwhile, and found the disk
+        // in use.
         if self.may_stop_engine {
             self.restart_engine();
         }

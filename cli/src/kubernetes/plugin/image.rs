@@ -11,12 +11,12 @@ use tempfile::NamedTempFile;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 
-/// The longest read. One that has only zeros becomes a hole.
+/// The size of the read buffer. A read that returns only zeros becomes a hole in the file.
 const PIECE_BYTES: usize = 64 << 10;
 
 pub(super) struct Image {
     name: PathBuf,
-    /// `None` for standard output.
+    /// The temporary file that receives the image; `None` for standard output.
     partial: Option<NamedTempFile>,
     replaces: bool,
     received_bytes: u64,
@@ -87,7 +87,7 @@ impl Image {
         })
     }
 
-    /// `count` is told how many bytes have arrived.
+    /// Stores all of `bytes`, and calls `count` with the total received after each read.
     pub(super) fn receive(&mut self, mut bytes: impl Read, count: impl Fn(u64)) -> Result<(), CliError> {
         let mut buffer: Vec<u8> = vec![0; PIECE_BYTES];
         let mut copy = || -> io::Result<()> {
@@ -111,7 +111,7 @@ impl Image {
         copy().map_err(|error| cannot_write(&self.name, &error))
     }
 
-    /// `result` is what the export has reported.
+    /// Checks the received size against `result`, the export's JSON report, and gives the file its final name.
     pub(super) fn finish(self, mut result: Value, is_json: bool) -> Result<(), CliError> {
         let (size, is_file): (ByteSize, bool) = (ByteSize(self.received_bytes), self.partial.is_some());
         if result["size_bytes"] != size.0 {

@@ -1,4 +1,5 @@
-//! `kubectl cairn`: this program under the name `kubectl-cairn`. Commands for engines run in a pod of Cairn, which has the certificate for them.
+//! `kubectl cairn`: this program under the name `kubectl-cairn`. Commands that talk to engines run in one of Cairn's
+//! pods, which has the certificate for that.
 
 mod dashboard;
 mod export;
@@ -25,7 +26,7 @@ pub(crate) fn is_active() -> bool {
     })
 }
 
-/// This process's command line. Ends the process if it is wrong, or asks for help.
+/// Parses this process's command line. Exits after a usage error, or after printing help.
 pub fn parse() -> Cli {
     let parsed = |words: Vec<OsString>| help::parse(&words).unwrap_or_else(|error| error.exit());
     if !is_active() {
@@ -42,7 +43,7 @@ pub fn parse() -> Cli {
     cli
 }
 
-/// Whether the command is to run in a pod.
+/// Whether this process is the kubectl plugin, and the command must run in one of Cairn's pods.
 pub fn forwards(command: &Command) -> bool {
     use Command::{Audit, Backup, Bin, Cluster, Dashboard, Disk, Key, Node, Snapshot, Status, Volume, WhatIf};
     is_active()
@@ -66,10 +67,7 @@ pub fn forwards(command: &Command) -> bool {
         )
 }
 
-/// Runs this process's command line there.
-///
-/// # Errors
-/// If no pod answers.
+/// Runs this process's command line in one of Cairn's pods, and returns its exit code. Fails if no pod responds.
 pub fn forward(cli: &Cli) -> Result<ExitCode, CliError> {
     let kubectl: Kubectl = Kubectl::new(&cli.global).pinned();
     if let Command::Disk(DiskCommand::Export(args)) = &cli.command {

@@ -12,9 +12,9 @@ use serde_json::Value;
 use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::{Kubectl, cannot_run, name, text};
 
-/// After so long the next pod is tried beside those that have not answered yet.
+/// After this long without an answer, the next pod is probed in parallel.
 const STAGGER: Duration = Duration::from_secs(3);
-/// How long the last one is waited for.
+/// How long to wait for an answer once all pods have been probed.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const TRIED_MAX: usize = 8;
 const ON_BEHALF_OF: &str = "--on-behalf-of";
@@ -22,7 +22,7 @@ const ON_BEHALF_OF: &str = "--on-behalf-of";
 pub(crate) struct Pod {
     pub(super) kubectl: Kubectl,
     pub(super) name: String,
-    /// For the audit log.
+    /// The Kubernetes user, who is passed on for the audit log.
     user: Option<String>,
 }
 
@@ -55,7 +55,7 @@ impl Pod {
             }
         }
         for mut probe in probes {
-            // Most have ended.
+            // Errors are ignored, since most probes have exited already.
             let _ = probe.kill().and_then(|()| probe.wait());
         }
         let what: String = format!("no {component} pod of Cairn runs a command{refusal}");
@@ -69,7 +69,7 @@ impl Pod {
         })
     }
 
-    /// Answers whether its command prints its help, and otherwise with what kubectl says.
+    /// Runs `cairn --help` in the pod, and sends to `answer` either success or kubectl's error.
     fn probe(&self, index: usize, answer: Sender<(usize, Result<(), String>)>) -> Result<Child, CliError> {
         let started = self
             .cairn(false)
@@ -82,7 +82,7 @@ impl Pod {
         let pipes = child.stdout.take().zip(child.stderr.take());
         thread::spawn(move || {
             let (mut help, mut complaint): (String, String) = Default::default();
-            // What cannot be read was not said, and nobody may wait for it any more.
+            // A read error counts as no output. The send may fail, since the receiver may have stopped waiting.
             let _ = pipes
                 .map(|(mut out, mut error)| out.read_to_string(&mut help).and(error.read_to_string(&mut complaint)));
             let why = || complaint.lines().last().unwrap_or("it produced no output").to_owned();
@@ -91,7 +91,7 @@ impl Pod {
         Ok(child)
     }
 
-    /// `cairn` in it, still without arguments.
+    /// A command that runs `cairn` in this pod. The caller adds the arguments.
     pub(crate) fn cairn(&self, has_input: bool) -> Command {
         let mut command: Command = self.kubectl.command(&[
             "exec",

@@ -1,8 +1,8 @@
-//! A plugin's command line, which has flags of kubectl among those of `cairn`.
+//! Splits the plugin's command line into the flags for kubectl and the arguments for `cairn`.
 
 use std::ffi::OsString;
 
-/// They choose the cluster, and who asks.
+/// The kubectl flags that select the cluster and the credentials.
 const OF_KUBECTL: [&str; 2] = ["--context", "--kubeconfig"];
 const NAMESPACE: [&str; 2] = ["--namespace", "-n"];
 /// Flags of `cairn` whose value may stand before the command.
@@ -23,7 +23,7 @@ pub(super) struct Words {
 impl Words {
     pub(super) fn sort(mut words: impl Iterator<Item = OsString>) -> Self {
         let (mut for_kubectl, mut for_cairn): (Vec<String>, Vec<OsString>) = Default::default();
-        // The first two words that are no flags.
+        // `command` collects the first two arguments that are not flags.
         let (mut command, mut namespace): (Vec<String>, Option<String>) = Default::default();
         while let Some(word) = words.next() {
             let text: String = word.to_string_lossy().into_owned();
@@ -37,7 +37,7 @@ impl Words {
                 {
                     Some(value) if NAMESPACE.contains(&flag) => namespace = Some(value),
                     Some(value) => for_kubectl.push(format!("{flag}={value}")),
-                    // To be refused.
+                    // A flag without its value goes to `cairn`, whose parser refuses it.
                     None => for_cairn.push(word),
                 }
                 continue;

@@ -24,9 +24,9 @@ use super::{flags, is_nfs};
 const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 /// The NFSv4 ACLs, each with the bytes of flags before its entries (RFC 8881, sections 6.2.1 and 6.4.3.2).
 const NFS4_ACLS: [(&str, usize); 3] = [("system.nfs4_acl", 0), ("system.nfs4_dacl", 4), ("system.nfs4_sacl", 4)];
-/// Linux has no longer value, and no longer list of a file's names.
+/// Linux's limit on an attribute's value, and on the list of a file's attribute names.
 const BYTES_MAX: usize = 64 << 10;
-/// How filesystems refuse an attribute. ext4 reports one that exceeds a block as a lack of space.
+/// The errors by which filesystems refuse an attribute. ext4 reports one that exceeds a block as `ENOSPC`.
 const REFUSALS: [Errno; 7] = [
     Errno::NOTSUP,
     Errno::NOSPC,
@@ -37,7 +37,7 @@ const REFUSALS: [Errno; 7] = [
     Errno::ACCESS,
 ];
 
-/// The losses that the user has accepted.
+/// The kinds of metadata that the user has agreed to lose.
 #[derive(Clone, Copy, Default)]
 pub(super) struct MayDrop {
     pub(super) system_attributes: bool,
@@ -50,15 +50,16 @@ struct Attribute {
 }
 
 impl Attribute {
-    /// As rsync's filters decide.
+    /// Whether rsync's filters let this attribute through.
     fn is_copied(&self) -> bool {
         ACLS.iter().any(|acl| self.name == *acl) || !self.name.as_encoded_bytes().starts_with(b"system.")
     }
 
-    /// An NFS server shows an ACL for every file, which it derives from the mode unless one was set.
+    /// Whether this is an NFSv4 ACL that only restates the file's mode. An NFS server shows one for every file without
+    /// an explicit ACL.
     fn repeats_mode(&self) -> bool {
         let acl: Option<(&str, usize)> = NFS4_ACLS.into_iter().find(|(name, _)| self.name == *name);
-        // The entries follow their number.
+        // The entries follow the flags and a 4-byte count.
         acl.is_some_and(|(_, flags_bytes)| has_only_mode_entries(self.value.get(flags_bytes + 4..).unwrap_or_default()))
     }
 }
@@ -114,8 +115,8 @@ pub(super) fn check(source: &Path, target: &Path, may_drop: MayDrop) -> io::Resu
     Ok(())
 }
 
-/// All but the SELinux label, which is set again for each pod, and XFS's second names for ACLs. What cannot be read here has vanished,
-/// or fails the copy itself.
+/// Reads a file's attributes, except the SELinux label, which is set again for each pod, and XFS's aliases of ACLs.
+/// Errors are ignored: the file has vanished, or the copy will fail on it.
 fn read(path: &Path, buffer: &mut [u8]) -> Vec<Attribute> {
     let length: usize = llistxattr(path, &mut *buffer).unwrap_or(0);
     let names = buffer[..length].split(|byte| *byte == 0);
@@ -130,7 +131,7 @@ fn read(path: &Path, buffer: &mut [u8]) -> Vec<Attribute> {
     names.into_iter().filter_map(with_value).collect()
 }
 
-/// Those that rsync copies. Fails if the file would lose something with the others.
+/// Keeps the attributes that rsync copies. Fails if dropping the others would lose information.
 fn to_copy(file: &Path, all: Vec<Attribute>, may_drop_system: bool) -> io::Result<Vec<Attribute>> {
     let (copied, dropped): (Vec<Attribute>, Vec<Attribute>) = all.into_iter().partition(Attribute::is_copied);
     match dropped.iter().find(|own| !may_drop_system && !own.repeats_mode()) {
@@ -139,14 +140,15 @@ fn to_copy(file: &Path, all: Vec<Attribute>, may_drop_system: bool) -> io::Resul
     }
 }
 
-/// If the copier is killed meanwhile, the next pass deletes the scratch directory.
+/// Tries to set `attributes` on a scratch directory in `target`. If this process is killed meanwhile, the next pass
+/// deletes that directory.
 fn try_on(target: &Path, file: &Path, attributes: &[Attribute]) -> io::Result<()> {
     let scratch: TempDir = tempfile::tempdir_in(target)?;
     for inherited in ACLS {
-        // They would take room. Most targets have none.
+        // Inherited ACLs would use up attribute space. Most targets have none, so errors are ignored.
         let _ = removexattr(scratch.path(), inherited);
     }
-    // A shared filesystem stores none, whatever its client reports.
+    // Cairn's shared filesystem stores no attributes, whatever the NFS client reports.
     let is_shared: bool = is_nfs(target);
     for attribute in attributes {
         let stored: Result<(), Errno> = match is_shared {
@@ -159,7 +161,7 @@ fn try_on(target: &Path, file: &Path, attributes: &[Attribute]) -> io::Result<()
 }
 
 fn refusal(file: &Path, Attribute { name, value }: &Attribute, error: Errno) -> io::Error {
-    // Any other error is one of the volume, and removing the attribute would not help.
+    // Any other error is a failure of the volume, and removing the attribute would not help.
     if !REFUSALS.contains(&error) {
         return error.into();
     }

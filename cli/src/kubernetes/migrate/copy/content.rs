@@ -1,4 +1,4 @@
-//! The bytes of two files or devices. The target is read from its media, not from the page cache.
+//! Compares and updates the content of a file or device. The target is read from its media, not from the page cache.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek as _, SeekFrom};
@@ -8,9 +8,9 @@ use std::path::Path;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::libc::{O_NOFOLLOW, O_NONBLOCK};
 
-/// Read at once, and written between two flushes.
+/// How much is compared at a time, and written at most between two flushes.
 const CHUNK_BYTES: usize = 16 << 20;
-/// Written if any of it differs: zeros stay holes.
+/// The unit of writing. Only pieces that differ are written, so zeros stay holes.
 const PIECE_BYTES: usize = 64 << 10;
 
 pub(super) struct Pair {
@@ -22,7 +22,7 @@ pub(super) fn length(mut file: &File) -> io::Result<u64> {
     file.seek(SeekFrom::End(0))
 }
 
-/// Of what was flushed.
+/// Evicts the file's clean pages from the page cache. Flush it first.
 pub(super) fn drop_cache(file: &File) -> io::Result<()> {
     Ok(posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
 }
@@ -74,7 +74,7 @@ impl Pair {
         }
     }
 
-    /// Whether all chunks are equal, once `mend` has had those that differ.
+    /// Whether all chunks are equal, after `fix` has been called on each one that differs.
     fn compare(
         &self,
         bytes: u64,

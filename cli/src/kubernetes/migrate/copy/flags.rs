@@ -22,9 +22,11 @@ const FLAGS: [(u32, &str); 8] = [
     (0x4000_0000, "case-insensitive (F)"),
 ];
 
-/// Fails with [`ErrorKind::Unsupported`] if the regular file or directory at `path` has one, and calls it `file`.
+/// Fails with [`ErrorKind::Unsupported`] if the file or directory at `path` has one of [`FLAGS`]. The error names it as
+/// `file`.
 pub(super) fn check(path: &Path, file: &Path) -> io::Result<()> {
-    // It may have become a link or a pipe since it was listed. What cannot be opened has vanished, or fails the copy itself.
+    // The file may have become a link or a pipe since it was listed. If it cannot be opened, it has vanished, or the
+    // copy will fail on it.
     let opened: Option<File> = OpenOptions::new()
         .read(true)
         .custom_flags(O_NOFOLLOW | O_NONBLOCK)

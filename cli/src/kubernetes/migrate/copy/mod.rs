@@ -25,7 +25,7 @@ use crate::error::CliError;
 use content::Pair;
 use tree::Tree;
 
-/// Is told what is being done, and how many of how many bytes are done.
+/// A progress callback: the current step, the bytes done, and the bytes in total.
 type Progress<'a> = &'a dyn Fn(&str, u64, u64);
 
 pub(crate) fn run(source: &Path, target: &Path, args: &CopyArgs) -> Result<(), CliError> {
@@ -42,7 +42,8 @@ pub(crate) fn run(source: &Path, target: &Path, args: &CopyArgs) -> Result<(), C
     writeln!(io::stdout(), "{answer}").map_err(|error| CliError::failed(error.to_string(), ""))
 }
 
-/// Where the kernel describes a device, or the one that holds a directory. ZFS, Btrfs and network filesystems name no device.
+/// The sysfs directory of the block device at `path`, or of the one that stores it. ZFS, Btrfs and network filesystems
+/// have none.
 fn folder(devices: &Path, path: &Path) -> Option<PathBuf> {
     let found: Metadata = fs::metadata(path).ok()?;
     let number: u64 = if found.file_type().is_block_device() {
@@ -56,13 +57,14 @@ fn folder(devices: &Path, path: &Path) -> Option<PathBuf> {
 /// The logical sector size.
 fn sector_bytes(devices: &Path, path: &Path) -> Option<u32> {
     let device: PathBuf = folder(devices, path)?;
-    // A partition has the queue of its disk.
+    // A partition has no `queue` directory, so its disk's is used.
     ["queue", "../queue"]
         .iter()
         .find_map(|queue| sysfs::text(&device.join(queue).join("logical_block_size")).parse().ok())
 }
 
-/// Whether a device, or any below it, is one of dm-crypt. cryptsetup also sets up some that only verify.
+/// Whether this device, or any below it, is a dm-crypt device. cryptsetup also creates verity and integrity devices,
+/// which do not encrypt.
 fn is_encrypted(device: &Path) -> bool {
     let uuid: String = sysfs::text(&device.join("dm/uuid"));
     let kind: Option<&str> = uuid.strip_prefix("CRYPT-").and_then(|rest| rest.split('-').next());
@@ -71,9 +73,9 @@ fn is_encrypted(device: &Path) -> bool {
         || sysfs::names(&below).iter().any(|name| is_encrypted(&below.join(name)))
 }
 
-/// Makes a pass for each line of the input.
+/// Runs one copy pass for each line on stdin, and reports on stdout.
 fn serve(source: &Path, target: &Path, args: &CopyArgs) -> Result<(), CliError> {
-    // If nobody listens, the input ends, too.
+    // A write error is ignored: if the reader is gone, stdin ends too.
     let tell = |report: Report| drop(writeln!(io::stdout(), "{}", json!(report)));
     let due: Cell<Instant> = Cell::new(Instant::now());
     let progress = |what: &str, done: u64, all: u64| {
@@ -110,7 +112,7 @@ fn is_nfs(dir: &Path) -> bool {
     rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == rustix::fs::NFS_SUPER_MAGIC)
 }
 
-/// Nothing tells what has changed on a device, so each pass reads all of it.
+/// Copies a block device. Changes to it are not tracked, so each pass reads all of it.
 fn device(source: &Path, target: &Path, progress: Progress<'_>) -> io::Result<u64> {
     let pair = Pair::open(source, target)?;
     let (bytes, room): (u64, u64) = (content::length(&pair.source)?, content::length(&pair.target)?);

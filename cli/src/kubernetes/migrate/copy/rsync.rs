@@ -10,7 +10,7 @@ fn rsync(source: &Path, target: &Path) -> Command {
     let mut command = Command::new("rsync");
     // With one X, rsync drops the attributes in which another rsync has stored owners and modes (`--fake-super`).
     command.args(["-aHAXXS", "--numeric-ids", "--delete-before", "--modify-window=-1"]);
-    // The runtime relabels a volume for each pod.
+    // The SELinux label is left out, since the container runtime relabels a volume for each pod.
     command.args(["--filter=-x security.selinux", "--filter=-x system.*"]);
     // XFS shows its ACLs a second time under these names. Deleting one from the target would delete the ACL.
     command.arg("--filter=-x trusted.SGI_ACL_*");
@@ -22,7 +22,8 @@ fn rsync(source: &Path, target: &Path) -> Command {
     command
 }
 
-/// While the source is in use, files that the target has are left alone: rsync would copy each of them whole.
+/// Runs rsync. While the source is in use (`is_live`), existing files are skipped, since rsync would copy each of them
+/// in full.
 pub(super) fn copy(source: &Path, target: &Path, is_live: bool, progress: Progress<'_>) -> io::Result<()> {
     let mut child: Child = rsync(source, target)
         .args(["--info=progress2", "--no-human-readable"])
@@ -45,7 +46,7 @@ pub(super) fn copy(source: &Path, target: &Path, is_live: bool, progress: Progre
         }
     }
     let status: ExitStatus = child.wait()?;
-    // Files have shrunk or vanished meanwhile.
+    // Exit codes 23 and 24 mean that files have shrunk or vanished, which is expected in a live pass.
     if status.success() || (is_live && matches!(status.code(), Some(23 | 24))) {
         Ok(())
     } else {
@@ -53,7 +54,7 @@ pub(super) fn copy(source: &Path, target: &Path, is_live: bool, progress: Progre
     }
 }
 
-/// Fails if anything differs, contents aside.
+/// Fails if any metadata differs. File contents are not compared.
 pub(super) fn compare(source: &Path, target: &Path) -> io::Result<()> {
     let output: Output = rsync(source, target)
         .args(["--dry-run", "--itemize-changes"])

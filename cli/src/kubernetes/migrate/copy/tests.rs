@@ -37,7 +37,7 @@ fn the_last_pass_finds_every_change_and_reads_little_else() {
     std::thread::sleep(Duration::from_secs(SETTLED_AFTER_S + 1));
     let mut tree = Tree::new(&source, &target);
     assert!(tree.pass(Pass::Live, &|_, _, _| {}).unwrap() > 3_000_000);
-    // Sizes and times of modification give little of this away.
+    // Most of these changes keep the files' sizes and modification times.
     sh(
         &source,
         "mv a c; mv b a; mv c b; echo 5 >sly; rm two link ./-go*; echo 6 >two; touch -d @1000 sly two

@@ -18,7 +18,8 @@ use super::attributes::MayDrop;
 use super::content::Pair;
 use super::{Pass, Progress, attributes, rsync};
 
-/// More than the coarsest time of a filesystem.
+/// A file that has changed within this time is not cached as equal. It exceeds the coarsest timestamp granularity of
+/// filesystems.
 pub(super) const SETTLED_AFTER_S: u64 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -36,14 +37,15 @@ fn stamp(file: &Metadata) -> Stamp {
     }
 }
 
-/// What is done with a file that both sides have, given its path and size. Returns whether they are equal then.
+/// An operation on a file that both trees have, given the copy's path and the size. Returns whether both are equal
+/// afterwards.
 type Step = fn(&Pair, &Path, u64, &dyn Fn(u64)) -> io::Result<bool>;
 
 pub(super) struct Tree<'a> {
     source: &'a Path,
     target: &'a Path,
     equal: HashSet<[Stamp; 2]>,
-    /// While the source is in use: from which second on a change is too recent.
+    /// During a live pass: the Unix time from which a ctime is too recent to be trusted.
     unsettled_from: Option<i64>,
     pub(super) may_drop: MayDrop,
 }
@@ -59,7 +61,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Returns the bytes of the files that are known to be equal.
+    /// Runs one pass. Returns the total size of the files that are known to be equal.
     pub(super) fn pass(&mut self, pass: Pass, progress: Progress<'_>) -> io::Result<u64> {
         let flush = |dir: &Path| -> io::Result<()> { Ok(nix::unistd::syncfs(File::open(dir)?)?) };
         let now_s: u64 = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
@@ -68,7 +70,7 @@ impl<'a> Tree<'a> {
             self.equal.clear();
             revalidate(self.source)?;
         }
-        // Also in the last pass: rsync does not compare the attributes that it leaves out.
+        // This also runs in the last pass, because rsync does not compare the attributes that it leaves out.
         attributes::check(self.source, self.target, self.may_drop)?;
         flush(self.source)?;
         flush(self.target)?;
@@ -93,7 +95,7 @@ impl<'a> Tree<'a> {
         Ok(bytes)
     }
 
-    /// `None` for a file that has gone or shrunk, while that may happen.
+    /// During a live pass, turns the error for a file that has vanished or shrunk into `None`.
     fn tolerate<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
         use ErrorKind::{IsADirectory, NotADirectory, NotFound, UnexpectedEof};
         match result {
@@ -109,7 +111,8 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// The files of both sides that are not known to be equal, and the bytes of the others. No link is followed on either side.
+    /// The files in both trees that are not known to be equal, and the total size of those that are. Symbolic links are
+    /// not followed.
     fn unverified(&self) -> io::Result<(Vec<(PathBuf, u64)>, u64)> {
         let (mut files, mut dirs, mut bytes): (Vec<(PathBuf, u64)>, Vec<PathBuf>, u64) =
             (Vec::new(), vec![PathBuf::new()], 0);
@@ -152,7 +155,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// Replaces the attributes that this node has cached of a network filesystem, which lack other nodes' last changes.
+/// Refreshes this node's cached file attributes of a network filesystem, which may lack other nodes' last changes.
 fn revalidate(root: &Path) -> io::Result<()> {
     let mut paths: Vec<PathBuf> = vec![root.to_owned()];
     while let Some(path) = paths.pop() {
@@ -172,7 +175,8 @@ fn revalidate(root: &Path) -> io::Result<()> {
 }
 
 fn update(pair: &Pair, copy: &Path, bytes: u64, progress: &dyn Fn(u64)) -> io::Result<bool> {
-    // Its other names may be other files in the source by now.
+    // A copy with hard links is removed for rsync to recreate, since its other names may be separate files in the
+    // source by now.
     if pair.target.metadata()?.nlink() > 1 {
         return fs::remove_file(copy).map(|()| false);
     }
