@@ -138,7 +138,7 @@ pub(crate) fn refuse_if_too_full(directory: &Path, paths: &[PathBuf], size: Byte
 }
 
 /// Identifies a local disk's content. A read error is recorded in the result, so that a list can continue.
-pub(crate) fn look(path: &PathBuf) -> LocalDiskView {
+pub(crate) fn inspect(path: &PathBuf) -> LocalDiskView {
     let mut view = LocalDiskView {
         path: path.display().to_string(),
         content: "unreadable".to_owned(),

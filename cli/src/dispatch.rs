@@ -75,7 +75,7 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         Command::Dev(args) => dev::run(&cli.global, args).await,
         #[cfg(target_os = "linux")]
         Command::Disk(DiskCommand::List(args)) => output.show(&LocalDiskListView {
-            disks: args.paths.iter().map(local::look).collect(),
+            disks: args.paths.iter().map(local::inspect).collect(),
         }),
         #[cfg(target_os = "linux")]
         Command::Disk(DiskCommand::Format(args)) => format(output, args),

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 pub mod args;
+mod cluster_state;
 mod commands;
 mod compat;
 mod context;
@@ -15,7 +16,6 @@ mod disk;
 mod disk_export;
 mod dispatch;
 pub mod error;
-mod health;
 mod kubernetes;
 mod moments;
 mod output;

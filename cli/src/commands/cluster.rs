@@ -5,9 +5,9 @@ use cairn_client::{bootstrap, joining};
 
 use super::node;
 use crate::args::{GlobalArgs, InitArgs, RebuildsArgs, RemoveArgs};
+use crate::cluster_state::ClusterState;
 use crate::context::{Context, remember_engines};
 use crate::error::{CliError, Kind};
-use crate::health::look::ClusterState;
 use crate::views::{ClusterStatusView, ClusterView, FindingView, InitView, RebuildsView, RemovedView, ReplacementView};
 
 /// `cairn cluster remove`.
@@ -32,7 +32,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
 
 /// `cairn cluster rebuilds`.
 pub(crate) async fn rebuilds(context: &Context, args: &RebuildsArgs) -> Result<(), CliError> {
-    let request: control::SetRebuildsRequest = control::SetRebuildsRequest {
+    let request = control::SetRebuildsRequest {
         bytes_per_s: args.rate.map(|rate| rate.0).or(args.unlimited.then_some(0)),
         paused: (args.pause || args.resume).then_some(args.pause),
     };

@@ -40,8 +40,8 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Cli
             drain: true,
             retire: args.retire,
         };
-        let told: WhatIfView = forecast(&context.engines, request).await?;
-        return context.output.show(&told.with_claims(&context.claims().await));
+        let prediction: WhatIfView = forecast(&context.engines, request).await?;
+        return context.output.show(&prediction.with_claims(&context.claims().await));
     }
     let request = control::DrainNodeRequest {
         node: node.to_owned(),
@@ -94,8 +94,8 @@ pub(crate) async fn end_drain(context: &Context, node: &str) -> Result<(), CliEr
 
 /// `cairn what-if`.
 pub(crate) async fn what_if(context: &Context, args: &WhatIfArgs) -> Result<(), CliError> {
-    let told: WhatIfView = without(&context.engines, args.without.clone()).await?;
-    context.output.show(&told.with_claims(&context.claims().await))
+    let prediction: WhatIfView = without(&context.engines, args.without.clone()).await?;
+    context.output.show(&prediction.with_claims(&context.claims().await))
 }
 
 /// Evaluates the loss of the given nodes, zones and racks.

@@ -86,7 +86,7 @@ async fn wait(context: &Context, begun: ReplacementView) -> Result<ReplacementVi
         pauses.next().await;
         // Other errors are ignored, since an engine may be briefly unreachable or out of date.
         match get(context, &view.old_disk_id).await {
-            Ok(look) => view = ReplacementView::new(&look),
+            Ok(polled) => view = ReplacementView::new(&polled),
             Err(error) if error.kind == Kind::NotFound => {
                 return Err(CliError::failed(
                     format!("the replacement of disk {} was cancelled", view.old_disk_id),

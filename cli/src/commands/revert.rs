@@ -100,15 +100,15 @@ async fn warn_of_losses(context: &Context, name: &str) {
 
 async fn complete(context: &Context, name: &str, plan: &RevertPlan, undo: &str) -> Result<(), CliError> {
     let mut progress: RevertProgress = revert::begin(&context.engines, name, plan, undo).await?;
-    let (waiting, mut pauses, mut told): (Waiting, Pauses, Vec<String>) =
+    let (waiting, mut pauses, mut reported): (Waiting, Pauses, Vec<String>) =
         (Waiting::start(), Pauses::start(), vec![String::new()]);
     while !progress.done {
-        if !told.contains(&progress.obstacle) {
+        if !reported.contains(&progress.obstacle) {
             remark(&format!(
                 "The revert waits: {}. `cairn volume revert {name} --cancel` takes it back.",
                 progress.obstacle
             ));
-            told.push(progress.obstacle);
+            reported.push(progress.obstacle);
         }
         waiting.say(format!(
             "reverting, at {}%",
@@ -140,7 +140,7 @@ async fn preview(context: &Context, args: &RevertArgs, plan: &RevertPlan, new: &
             "name another with --preview",
         ));
     }
-    let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
+    let request = control::CreateVolumeRequest {
         source_volume: source.to_owned(),
         source_snapshot: plan.to.clone(),
         keep_source: plan.is_point,
@@ -163,7 +163,7 @@ async fn preview(context: &Context, args: &RevertArgs, plan: &RevertPlan, new: &
 
 /// Releases a volume that the operator has reserved for a revert, for when no operator is left to do so.
 async fn end_reservation(context: &Context, name: &str, record: &control::RevertRecord) -> Result<(), CliError> {
-    let request: control::ProtectVolumeRequest = control::ProtectVolumeRequest {
+    let request = control::ProtectVolumeRequest {
         name: name.to_owned(),
         revert: Some(control::RevertRecord {
             uid: record.uid.clone(),
@@ -190,7 +190,7 @@ async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
     {
         return end_reservation(context, name, record).await;
     }
-    let request: control::CancelRevertRequest = control::CancelRevertRequest {
+    let request = control::CancelRevertRequest {
         name: name.to_owned(),
         recorded: false,
     };
@@ -201,7 +201,7 @@ async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
         )
         .await?;
     remark("The revert is cancelled. Restoring the content that it began with.");
-    let mut pauses: Pauses = Pauses::start();
+    let mut pauses = Pauses::start();
     loop {
         let volume: control::Volume = context.renewed().volume(name).await?;
         if !volume.leader.is_empty() && volume.attachment() != AttachedTo::Revert {

@@ -35,13 +35,13 @@ pub(crate) async fn scrub(context: &Context, args: &ScrubArgs) -> Result<(), Cli
         .into(),
         bytes_per_s: args.rate.map_or(0, |rate| rate.0),
     };
-    let asked: Instant = Instant::now();
+    let asked = Instant::now();
     let mut view = ask(context, &request).await?;
     if args.wait {
         view = wait(context, view).await?;
         require_ended(&view, asked)?;
     }
-    let one: ScrubListView = ScrubListView { disks: vec![view] };
+    let one = ScrubListView { disks: vec![view] };
     context.output.show(&one)?;
     if args.wait {
         refuse_differences(&one)?;
@@ -125,7 +125,7 @@ async fn list(context: &Context) -> Result<ScrubListView, CliError> {
         for disk in &node.disks {
             // Disks of unreachable nodes are skipped, so that they do not delay the list.
             let seen = match node.reachable {
-                true => look(context, &disk.disk_id).await.map_err(|error| report(&error)),
+                true => poll(context, &disk.disk_id).await.map_err(|error| report(&error)),
                 false => Err(format!(
                     "disk {} of node {} is left out: the node's engine does not answer",
                     disk.disk_id, node.name
@@ -151,7 +151,7 @@ async fn list(context: &Context) -> Result<ScrubListView, CliError> {
 }
 
 /// Fetches one disk's scrub progress, without retries.
-async fn look(context: &Context, disk: &str) -> Result<ScrubView, CliError> {
+async fn poll(context: &Context, disk: &str) -> Result<ScrubView, CliError> {
     let request = control::ScrubDiskRequest {
         disk_id: disk.to_owned(),
         ..control::ScrubDiskRequest::default()
@@ -201,7 +201,7 @@ async fn wait(context: &Context, begun: ScrubView) -> Result<ScrubView, CliError
         }
         pauses.next().await;
         // Errors are ignored, since an engine may be briefly unreachable.
-        if let Ok(seen) = look(context, &view.disk_id).await {
+        if let Ok(seen) = poll(context, &view.disk_id).await {
             view = seen;
         }
     }

@@ -54,7 +54,7 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
         pauses.next().await;
         match get(context, volume, name).await {
             Err(_) if context.engines.is_over() => {}
-            look => snapshot = look?,
+            polled => snapshot = polled?,
         }
     }
     drop(waiting);
@@ -137,10 +137,10 @@ pub(crate) async fn diff(context: &Context, args: &SnapshotDiffArgs) -> Result<(
         Some(from) => format!("cannot list the changes from snapshot '{from}' of volume '{volume}' to '{to}'"),
         None => format!("cannot list the allocated blocks of snapshot '{to}' of volume '{volume}'"),
     };
-    let told: RefCell<Vec<control::DiffSnapshotsReply>> = RefCell::default();
+    let received: RefCell<Vec<control::DiffSnapshotsReply>> = RefCell::default();
     let all = context.engines.call(&what, async |client| {
         // The parts received before an engine failed are valid, so a retry resumes after them.
-        let first_byte = told.borrow().last().map_or(0, |part| part.next_byte);
+        let first_byte = received.borrow().last().map_or(0, |part| part.next_byte);
         let request = control::DiffSnapshotsRequest {
             volume: volume.to_owned(),
             from: from.unwrap_or_default().to_owned(),
@@ -149,12 +149,12 @@ pub(crate) async fn diff(context: &Context, args: &SnapshotDiffArgs) -> Result<(
         };
         let mut parts = client.diff_snapshots(request).await?.into_inner();
         while let Some(part) = parts.message().await? {
-            told.borrow_mut().push(part);
+            received.borrow_mut().push(part);
         }
         Ok(())
     });
     all.await.map_err(list_remedy)?;
-    let view = SnapshotDiffView::new(volume, from, to, &told.into_inner());
+    let view = SnapshotDiffView::new(volume, from, to, &received.into_inner());
     context.output.show(&view)
 }
 
@@ -199,7 +199,7 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
 
 /// The IDs of the volume and of its snapshot, if an engine answers without retries.
 async fn present_ids(context: &Context, volume: &str, name: &str) -> Option<(u64, u64)> {
-    let request: control::GetSnapshotRequest = control::GetSnapshotRequest {
+    let request = control::GetSnapshotRequest {
         volume: volume.to_owned(),
         name: name.to_owned(),
     };

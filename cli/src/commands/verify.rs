@@ -36,12 +36,12 @@ pub(crate) async fn verify(context: &Context, name: &str) -> Result<(), CliError
     let view: VerificationView = VerificationView::new(name, found);
     context.output.show(&view)?;
     refuse_differences([(name, view.nodes(|own| own.set_aside))].into_iter())?;
-    let (silent, wanted): (String, u32) = (
+    let (unreachable, wanted): (String, u32) = (
         view.nodes(|own| own.version.is_none()),
         context.volume(name).await?.replicas_wanted,
     );
     let problem: String = match view.replicas.len() {
-        _ if !silent.is_empty() => format!("volume '{name}' was not compared on {silent}"),
+        _ if !unreachable.is_empty() => format!("volume '{name}' was not compared on {unreachable}"),
         count if count < wanted as usize => format!("volume '{name}' has only {count} of its {wanted} replicas"),
         _ => return Ok(()),
     };
@@ -92,7 +92,7 @@ mod tests {
             ..Default::default()
         };
         let is_refused = |set_aside: &[&str]| {
-            let volume: control::Volume = control::Volume {
+            let volume = control::Volume {
                 replicas: [("a", false), ("b", false), ("c", true)].map(replica).into(),
                 set_aside_nodes: set_aside.iter().map(|node| (*node).to_owned()).collect(),
                 ..Default::default()

@@ -23,7 +23,7 @@ pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), C
     if args.keep_existing {
         creation::refuse_own_limits(context, &args.name, &spec).await?;
     }
-    let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
+    let request = control::CreateVolumeRequest {
         near: args.near.clone(),
         near_only: !args.near.is_empty(),
         request_id: creation::volume_request(context, &args.name, args.keep_existing).await?,
@@ -57,19 +57,19 @@ pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), Cli
         volume = wait_until_ready(context, volume).await?;
     }
     if args.wait {
-        volume = wait_until_whole(context, volume).await?;
+        volume = wait_until_flattened(context, volume).await?;
     }
     context.show_volume(&volume).await
 }
 
 /// Waits until a clone is flattened, which makes it independent of its source.
-async fn wait_until_whole(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
+async fn wait_until_flattened(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let unfinished = format!("volume '{}' is ready but not flattened", volume.name);
     let remedy = "check `cairn volume show`; to keep waiting, run the command with --keep-existing";
-    wait::until(context, volume, missing_for_whole, &unfinished, remedy).await
+    wait::until(context, volume, missing_for_flattened, &unfinished, remedy).await
 }
 
-fn missing_for_whole(volume: &control::Volume) -> Option<String> {
+fn missing_for_flattened(volume: &control::Volume) -> Option<String> {
     let origin = volume.origin.as_ref().filter(|origin| !origin.whole)?;
     let (filled, size) = (ByteSize(origin.filled_bytes), ByteSize(origin.size_bytes));
     Some(format!("{filled} of {size} are copied"))
@@ -150,7 +150,7 @@ pub(crate) async fn set(context: &Context, name: &str, change: &VolumeSpec) -> R
         .await
         .map_err(list_volumes_remedy)?;
     if change.limits().is_some() {
-        wait_until_heard(context, name, volume.revision).await?;
+        wait_until_applied(context, name, volume.revision).await?;
     }
     context.show_volume(&volume).await
 }
@@ -173,15 +173,15 @@ pub(crate) async fn resize(context: &Context, args: &ResizeArgs) -> Result<(), C
         accepted
     } else {
         let revision = accepted.revision;
-        let grown = wait_until_grown(context, accepted).await?;
-        wait_until_heard(context, name, revision).await?;
-        grown
+        let expanded = wait_until_expanded(context, accepted).await?;
+        wait_until_applied(context, name, revision).await?;
+        expanded
     };
     context.show_volume(&volume).await
 }
 
 /// Waits until the leader of `volume` serves the new size.
-async fn wait_until_grown(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
+async fn wait_until_expanded(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let wanted = volume.size_bytes;
     let missing = |volume: &control::Volume| {
         (volume.served_bytes < wanted).then(|| {
@@ -198,7 +198,7 @@ async fn wait_until_grown(context: &Context, volume: control::Volume) -> Result<
 }
 
 /// Waits until every reachable engine has applied this revision of the catalogue to its I/O path.
-async fn wait_until_heard(context: &Context, name: &str, revision: u64) -> Result<(), CliError> {
+async fn wait_until_applied(context: &Context, name: &str, revision: u64) -> Result<(), CliError> {
     let waiting = Waiting::start();
     let mut pauses = Pauses::start();
     loop {
@@ -317,7 +317,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
 
 /// The ID of the volume with this name, if an engine answers without retries.
 async fn present_id(context: &Context, name: &str) -> Option<u64> {
-    let request: control::GetVolumeRequest = control::GetVolumeRequest { name: name.to_owned() };
+    let request = control::GetVolumeRequest { name: name.to_owned() };
     let get = async |client: &mut Client| client.get_volume(request.clone()).await;
     Some(context.engines.glance(get).await?.get_ref().volume_id)
 }

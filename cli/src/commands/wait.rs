@@ -29,7 +29,7 @@ pub(super) async fn until(
         pauses.next().await;
         match context.volume(&volume.name).await {
             Err(_) if context.engines.is_over() => {}
-            look => volume = look?,
+            polled => volume = polled?,
         }
     }
     Ok(volume)

@@ -4,9 +4,9 @@ use cairn_api::control;
 use cairn_client::{Engines, problems};
 
 use crate::args::AuditArgs;
+use crate::cluster_state::ClusterState;
 use crate::context::Context;
 use crate::error::{CliError, Kind};
-use crate::health::look::ClusterState;
 use crate::output::Output;
 use crate::views::{AlertsView, ChangeListView, ClaimNames, RebuildsView, RunbookListView, StatusView, count};
 

@@ -62,7 +62,7 @@ impl Form {
                 Err(why) => Outcome::Refused(Complaint::new(&why)),
             };
             if !matches!(outcome, Outcome::Refused(_)) {
-                source.look_anew();
+                source.refresh_now();
             }
             Sent {
                 fields: draft.fields,

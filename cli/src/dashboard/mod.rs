@@ -34,9 +34,9 @@ use axum::response::{Html, IntoResponse as _, Redirect, Response};
 use tokio::net::TcpListener;
 
 use crate::args::{DashboardArgs, GlobalArgs};
+use crate::cluster_state::ClusterState;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::health::look::ClusterState;
 use crate::output::Output;
 use crate::views::DashboardView;
 use access::{Access, Verdict};
@@ -164,8 +164,8 @@ impl Dashboard {
     }
 
     /// Most clusters have the default name, so the beginning of the id tells those apart.
-    fn cluster_name(&self, look: &ClusterState) -> String {
-        let (name, id): (&str, &str) = (&look.cluster.cluster_name, &look.cluster.cluster_id);
+    fn cluster_name(&self, state: &ClusterState) -> String {
+        let (name, id): (&str, &str) = (&state.cluster.cluster_name, &state.cluster.cluster_id);
         match &self.name {
             Some(name) => name.clone(),
             None if name == "cairn" => format!("{name} {}", id.get(..8).unwrap_or(id)),

@@ -12,11 +12,11 @@ use cairn_tls::Identity;
 use tokio::runtime::Handle;
 
 use crate::args::GlobalArgs;
+use crate::cluster_state::ClusterState;
 use crate::commands::watch;
 use crate::context::Context;
 use crate::contexts::{self, Contexts};
 use crate::error::CliError;
-use crate::health::look::ClusterState;
 
 /// The cached state is refreshed once it is older than this.
 const FRESH: Duration = Duration::from_secs(4);
@@ -29,15 +29,15 @@ const CHANGES_FRESH: Duration = Duration::from_secs(30);
 
 /// The cached cluster state, and when it was fetched.
 #[derive(Clone)]
-pub(super) struct Seen {
-    pub(super) look: Arc<ClusterState>,
+pub(super) struct Cached {
+    pub(super) state: Arc<ClusterState>,
     pub(super) at: Instant,
     /// The newest audit entries of the last day.
     changes: Arc<api::ListChangesReply>,
     changes_at: Instant,
 }
 
-impl Seen {
+impl Cached {
     /// The cached audit entries, with their ages advanced to the present.
     pub(super) fn changes(&self) -> api::ListChangesReply {
         let (mut reply, since_ms): (api::ListChangesReply, u64) =
@@ -48,20 +48,20 @@ impl Seen {
 }
 
 #[derive(Default)]
-struct State {
-    seen: Option<Seen>,
+struct Cache {
+    cached: Option<Cached>,
     /// Why the last refresh failed.
     error: Option<CliError>,
     /// When the last refresh ended; `None` before the first.
     tried: Option<Instant>,
-    is_looking: bool,
+    is_refreshing: bool,
 }
 
 pub(super) struct Source {
     global: GlobalArgs,
     runtime: Handle,
-    state: Mutex<State>,
-    looked: Condvar,
+    state: Mutex<Cache>,
+    refreshed: Condvar,
 }
 
 impl Source {
@@ -71,14 +71,14 @@ impl Source {
             global: global.with_engines(&global.engines_named(), TIMEOUT),
             runtime: Handle::current(),
             state: Mutex::default(),
-            looked: Condvar::new(),
+            refreshed: Condvar::new(),
         });
-        source.look().await;
+        source.refresh().await;
         let error: Option<CliError> = source.state().error.clone().filter(|_| !is_unattended);
         error.map_or(Ok(source), Err)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Cache> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -104,22 +104,26 @@ impl Source {
         self.runtime.block_on(question(&self.engines()?))
     }
 
-    async fn look(&self) {
-        let earlier: Option<Seen> = self
+    async fn refresh(&self) {
+        let earlier: Option<Cached> = self
             .state()
-            .seen
+            .cached
             .clone()
-            .filter(|seen| seen.changes_at.elapsed() < CHANGES_FRESH);
+            .filter(|cached| cached.changes_at.elapsed() < CHANGES_FRESH);
         let taken = async {
             let engines: Engines = self.engines()?;
             let history = api::GetActivityRequest {
                 with_total: true,
                 ..Default::default()
             };
-            let (look, at): (Arc<ClusterState>, Instant) =
+            let (polled, at): (Arc<ClusterState>, Instant) =
                 (ClusterState::take_with(&engines, history).await?.into(), Instant::now());
             if let Some(earlier) = earlier {
-                return Ok(Seen { look, at, ..earlier });
+                return Ok(Cached {
+                    state: polled,
+                    at,
+                    ..earlier
+                });
             }
             let request = api::ListChangesRequest {
                 entries_max: 5,
@@ -128,50 +132,53 @@ impl Source {
             };
             let changes: Arc<api::ListChangesReply> =
                 watch::changes(&engines, request).await.unwrap_or_default().into();
-            Ok(Seen {
-                look,
+            Ok(Cached {
+                state: polled,
                 at,
                 changes,
                 changes_at: at,
             })
         };
-        let taken: Result<Seen, CliError> = taken.await;
+        let taken: Result<Cached, CliError> = taken.await;
         let mut state = self.state();
-        (state.error, state.tried, state.is_looking) = (taken.as_ref().err().cloned(), Some(Instant::now()), false);
+        (state.error, state.tried, state.is_refreshing) = (taken.as_ref().err().cloned(), Some(Instant::now()), false);
         // The old state is dropped outside the lock, since freeing thousands of volumes takes a while.
-        let before: Option<Seen> = taken.ok().and_then(|seen| state.seen.replace(seen));
+        let before: Option<Cached> = taken.ok().and_then(|cached| state.cached.replace(cached));
         drop(state);
-        self.looked.notify_all();
+        self.refreshed.notify_all();
         drop(before);
     }
 
     /// Returns the cached state, and the error of the last refresh. Starts a refresh if one is due.
-    pub(super) fn seen(self: &Arc<Self>) -> (Option<Seen>, Option<CliError>) {
+    pub(super) fn cached(self: &Arc<Self>) -> (Option<Cached>, Option<CliError>) {
         let mut state = self.state();
-        if !state.is_looking && state.tried.is_none_or(|at| at.elapsed() >= FRESH) {
-            state.is_looking = true;
+        if !state.is_refreshing && state.tried.is_none_or(|at| at.elapsed() >= FRESH) {
+            state.is_refreshing = true;
             let source: Arc<Self> = Arc::clone(self);
-            std::thread::spawn(move || source.runtime.block_on(source.look()));
+            std::thread::spawn(move || source.runtime.block_on(source.refresh()));
             state = self.wait(state, PAGE_TIMEOUT);
         }
-        (state.seen.clone(), state.error.clone())
+        (state.cached.clone(), state.error.clone())
     }
 
-    fn wait<'a>(&self, state: MutexGuard<'a, State>, patience: Duration) -> MutexGuard<'a, State> {
+    fn wait<'a>(&self, state: MutexGuard<'a, Cache>, timeout: Duration) -> MutexGuard<'a, Cache> {
         let waited = self
-            .looked
-            .wait_timeout_while(state, patience, |state| state.is_looking);
+            .refreshed
+            .wait_timeout_while(state, timeout, |state| state.is_refreshing);
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
     /// Refreshes the cache after an action, so that the next page shows its effect.
-    pub(super) fn look_anew(&self) {
+    pub(super) fn refresh_now(&self) {
         let mut state = self.wait(self.state(), TIMEOUT);
-        state.is_looking = true;
-        if let Some(seen) = &mut state.seen {
-            seen.changes_at = seen.changes_at.checked_sub(CHANGES_FRESH).unwrap_or(seen.changes_at);
+        state.is_refreshing = true;
+        if let Some(cached) = &mut state.cached {
+            cached.changes_at = cached
+                .changes_at
+                .checked_sub(CHANGES_FRESH)
+                .unwrap_or(cached.changes_at);
         }
         drop(state);
-        self.runtime.block_on(self.look());
+        self.runtime.block_on(self.refresh());
     }
 }

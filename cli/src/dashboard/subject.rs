@@ -299,10 +299,10 @@ pub(super) fn node(source: &Arc<Source>, fields: &Fields) -> Result<Subject, Cli
 
 /// Looks a disk up in the cached state. That is safe, because the command names the disk by its unique ID.
 pub(super) fn disk(source: &Arc<Source>, fields: &Fields) -> Result<Subject, CliError> {
-    let (seen, _) = source.seen();
-    let mut disks = seen
+    let (cached, _) = source.cached();
+    let mut disks = cached
         .iter()
-        .flat_map(|seen| &seen.look.cluster.nodes)
+        .flat_map(|cached| &cached.state.cluster.nodes)
         .flat_map(|node| &node.disks);
     let disk = disks
         .find(|disk| disk.disk_id == fields.get("disk"))

@@ -24,21 +24,21 @@ use crate::output::remark;
 /// How long engines get to hand over leadership and stop. They are designed to need less than 10 s.
 const STOP_TIME: Duration = Duration::from_secs(12);
 /// The pause before an engine that died is started again.
-const REVIVAL_PAUSE: Duration = Duration::from_secs(1);
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// An engine that exits sooner than this after its start counts as a failed start.
-const LIFE_MIN: Duration = Duration::from_secs(5);
+const UPTIME_MIN: Duration = Duration::from_secs(5);
 /// After this many failed starts in a row, an engine is not restarted.
-const FUTILE_LIVES_MAX: u32 = 5;
+const FAILED_STARTS_MAX: u32 = 5;
 /// How much of the end of an engine's log is searched for its last line.
 const LOG_TAIL_BYTES: u64 = 4096;
 
 /// Describes how an engine's process has ended.
-pub(super) struct Death {
+pub(super) struct Exit {
     index: usize,
     pub(super) name: String,
     pub(super) how: String,
     pub(super) log: PathBuf,
-    pub(super) last_words: String,
+    pub(super) last_output: String,
 }
 
 struct Member {
@@ -47,8 +47,8 @@ struct Member {
     pid: Option<u32>,
     started: Instant,
     /// When the engine is due to be restarted.
-    revival: Option<Instant>,
-    futile_lives: u32,
+    restart_at: Option<Instant>,
+    failed_starts: u32,
 }
 
 /// The engine processes of a development cluster.
@@ -64,8 +64,8 @@ impl Fleet {
             plan: plan.clone(),
             pid: None,
             started: Instant::now(),
-            revival: None,
-            futile_lives: 0,
+            restart_at: None,
+            failed_starts: 0,
         };
         let mut fleet = Self {
             program: program.to_owned(),
@@ -111,7 +111,7 @@ impl Fleet {
         pidfile::write(plan, pid);
         member.pid = Some(pid);
         member.started = Instant::now();
-        member.revival = None;
+        member.restart_at = None;
         self.ends.spawn(async move { (index, child.wait().await) });
         Ok(pid)
     }
@@ -122,7 +122,7 @@ impl Fleet {
     }
 
     /// Waits for an engine to end. Never returns while none runs.
-    pub(super) async fn next_death(&mut self) -> Death {
+    pub(super) async fn next_exit(&mut self) -> Exit {
         let (index, status) = loop {
             match self.ends.join_next().await {
                 Some(Ok(end)) => break end,
@@ -134,58 +134,58 @@ impl Fleet {
         let member = &mut self.members[index];
         member.pid = None;
         pidfile::remove(&member.plan);
-        Death {
+        Exit {
             index,
             name: member.plan.name.clone(),
             how: status.map_or_else(|error| error.to_string(), how_it_ended),
             log: member.plan.log.clone(),
-            last_words: last_line(&member.plan.log),
+            last_output: last_line(&member.plan.log),
         }
     }
 
     /// Reports an engine's exit, and schedules its restart if that is wanted. Fails once no engine is left.
-    pub(super) fn bury(&mut self, death: &Death, restart: bool) -> Result<(), CliError> {
-        let member = &mut self.members[death.index];
-        let futile = member.started.elapsed() < LIFE_MIN;
-        member.futile_lives = if futile { member.futile_lives + 1 } else { 0 };
-        let died = format!("engine {} ended ({})", death.name, death.how);
+    pub(super) fn handle_exit(&mut self, exit: &Exit, restart: bool) -> Result<(), CliError> {
+        let member = &mut self.members[exit.index];
+        let is_failed_start = member.started.elapsed() < UPTIME_MIN;
+        member.failed_starts = if is_failed_start { member.failed_starts + 1 } else { 0 };
+        let died = format!("engine {} ended ({})", exit.name, exit.how);
         if !restart {
             let by_hand = format!("{} --config {}", self.program.display(), member.plan.config.display());
             remark(&format!(
                 "{died}; --restart would start it again, or by hand: {by_hand}"
             ));
-        } else if member.futile_lives >= FUTILE_LIVES_MAX {
+        } else if member.failed_starts >= FAILED_STARTS_MAX {
             remark(&format!(
-                "{died} for the {FUTILE_LIVES_MAX}th time in a row and is left alone; see {}",
-                death.log.display()
+                "{died} for the {FAILED_STARTS_MAX}th time in a row and is left alone; see {}",
+                exit.log.display()
             ));
         } else {
             remark(&format!("{died}; it is started again"));
-            member.revival = Some(Instant::now() + REVIVAL_PAUSE);
+            member.restart_at = Some(Instant::now() + RESTART_PAUSE);
         }
         if self
             .members
             .iter()
-            .all(|member| member.pid.is_none() && member.revival.is_none())
+            .all(|member| member.pid.is_none() && member.restart_at.is_none())
         {
             return Err(CliError::failed(
-                format!("every engine has exited; the last was {} ({})", death.name, death.how),
-                format!("see {}; the same command starts them again", death.log.display()),
+                format!("every engine has exited; the last was {} ({})", exit.name, exit.how),
+                format!("see {}; the same command starts them again", exit.log.display()),
             ));
         }
         Ok(())
     }
 
     /// When the next engine is due to be started again, if one is.
-    pub(super) fn next_revival(&self) -> Option<Instant> {
-        self.members.iter().filter_map(|member| member.revival).min()
+    pub(super) fn next_restart(&self) -> Option<Instant> {
+        self.members.iter().filter_map(|member| member.restart_at).min()
     }
 
     /// Starts the engines that are due.
-    pub(super) fn revive(&mut self) {
+    pub(super) fn restart_due(&mut self) {
         let now = Instant::now();
         for index in 0..self.members.len() {
-            if self.members[index].revival.is_none_or(|due| due > now) {
+            if self.members[index].restart_at.is_none_or(|due| due > now) {
                 continue;
             }
             match self.spawn(index) {
@@ -195,7 +195,7 @@ impl Fleet {
                 )),
                 Err(error) => {
                     remark(&report(&error));
-                    self.members[index].revival = Some(now + REVIVAL_PAUSE);
+                    self.members[index].restart_at = Some(now + RESTART_PAUSE);
                 }
             }
         }
@@ -204,7 +204,7 @@ impl Fleet {
     /// Stops every engine: sends SIGTERM, waits, and kills what is left. A second signal cuts the wait short.
     pub(super) async fn stop(&mut self, signals: &mut Signals) {
         for member in &mut self.members {
-            member.revival = None;
+            member.restart_at = None;
         }
         self.signal_all(Signal::SIGTERM);
         // An engine that was suspended with SIGSTOP could not handle SIGTERM.
@@ -212,7 +212,7 @@ impl Fleet {
         let deadline = Instant::now() + STOP_TIME;
         while self.members.iter().any(|member| member.pid.is_some()) {
             tokio::select! {
-                _ = self.next_death() => {}
+                _ = self.next_exit() => {}
                 () = signals.any() => break,
                 () = tokio::time::sleep_until(deadline) => break,
             }
@@ -222,7 +222,7 @@ impl Fleet {
         }
         self.signal_all(Signal::SIGKILL);
         while self.members.iter().any(|member| member.pid.is_some()) {
-            self.next_death().await;
+            self.next_exit().await;
         }
     }
 

@@ -17,7 +17,7 @@ use cairn_api::units::ByteSize;
 use cairn_client::{Engines, bootstrap};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use self::fleet::{Death, Fleet};
+use self::fleet::{Exit, Fleet};
 use self::layout::{EnginePlan, Layout};
 use crate::args::{DevArgs, FormatArgs, GlobalArgs};
 use crate::commands::volume::{request_volume, wait_until_ready};
@@ -61,13 +61,13 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DevArgs) -> Result<(), CliEr
 
     let mut signals = Signals::listen()?;
     let mut fleet = Fleet::start(&program, layout.engines())?;
-    let result = live(global, args, output, &layout, &mut fleet, &mut signals).await;
+    let result = supervise(global, args, output, &layout, &mut fleet, &mut signals).await;
     fleet.stop(&mut signals).await;
     result
 }
 
 /// Bootstraps the cluster, and supervises its engines until a signal or a failure ends it.
-async fn live(
+async fn supervise(
     global: &GlobalArgs,
     args: &DevArgs,
     output: Output,
@@ -77,16 +77,16 @@ async fn live(
 ) -> Result<(), CliError> {
     tokio::select! {
         () = signals.any() => return Ok(()),
-        death = fleet.next_death() => return Err(died_at_start(&death)),
+        exit = fleet.next_exit() => return Err(died_at_start(&exit)),
         up = bring_up(global, args, layout.engines()) => up?,
     }
     output.show_line(&view(args, layout, fleet))?;
     loop {
-        let revival = fleet.next_revival();
+        let restart_at = fleet.next_restart();
         tokio::select! {
             () = signals.any() => return Ok(()),
-            death = fleet.next_death() => fleet.bury(&death, args.restart)?,
-            () = fleet::until(revival) => fleet.revive(),
+            exit = fleet.next_exit() => fleet.handle_exit(&exit, args.restart)?,
+            () = fleet::until(restart_at) => fleet.restart_due(),
         }
     }
 }
@@ -157,14 +157,14 @@ async fn wait_until_answering(asked: &Engines, engines: &[EnginePlan]) -> Result
     Ok(())
 }
 
-fn died_at_start(death: &Death) -> CliError {
-    let log = death.log.display();
-    let said = match death.last_words.as_str() {
+fn died_at_start(exit: &Exit) -> CliError {
+    let log = exit.log.display();
+    let said = match exit.last_output.as_str() {
         "" => "its log is empty".to_owned(),
         words => format!("its last output was: {words}"),
     };
     CliError::failed(
-        format!("engine {} ended while it started ({}); {said}", death.name, death.how),
+        format!("engine {} ended while it started ({}); {said}", exit.name, exit.how),
         format!("see {log}"),
     )
 }

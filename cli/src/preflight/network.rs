@@ -27,8 +27,8 @@ struct Measured {
     clock_ahead_s: f64,
 }
 
-pub(super) fn checks(args: &PreflightArgs, patience: Duration) -> Result<Vec<Check>, CliError> {
-    let deadline: Instant = Instant::now() + patience;
+pub(super) fn checks(args: &PreflightArgs, timeout: Duration) -> Result<Vec<Check>, CliError> {
+    let deadline = Instant::now() + timeout;
     let ring: Vec<IpAddr> = ring(args)?;
     let ports = args.port..=args.port + 2;
     let bound: Result<Vec<TcpListener>, String> = ports
@@ -37,7 +37,7 @@ pub(super) fn checks(args: &PreflightArgs, patience: Duration) -> Result<Vec<Che
         .collect();
     let mut listeners: Vec<TcpListener> = match bound {
         Ok(listeners) => listeners,
-        Err(_) if has_engine(ring[0], args.port, patience) => {
+        Err(_) if has_engine(ring[0], args.port, timeout) => {
             let found: String = format!("{} to {} are used by Cairn's engine", ports.start(), ports.end());
             return Ok(vec![Check::new("ports", found)]);
         }
@@ -58,7 +58,7 @@ pub(super) fn checks(args: &PreflightArgs, patience: Duration) -> Result<Vec<Che
     for peer in &ring[1..] {
         match measure(*peer, args.port, deadline) {
             Ok(measured) => checks.extend(judge(*peer, &measured)),
-            Err(_) if has_engine(*peer, args.port, patience) => {
+            Err(_) if has_engine(*peer, args.port, timeout) => {
                 checks.push(Check::new(
                     "network",
                     format!("to {peer}: not measured, Cairn's engine runs there"),
@@ -79,17 +79,17 @@ pub(super) fn checks(args: &PreflightArgs, patience: Duration) -> Result<Vec<Che
 }
 
 /// Whether an engine answers on its metrics port, the only one that needs no certificate.
-fn has_engine(host: IpAddr, port: u16, patience: Duration) -> bool {
+fn has_engine(host: IpAddr, port: u16, timeout: Duration) -> bool {
     const METRICS_BYTES_MAX: u64 = 64 << 20;
     let host: IpAddr = if host.is_unspecified() {
         Ipv4Addr::LOCALHOST.into()
     } else {
         host
     };
-    let patience: Duration = patience.min(SILENCE_MAX);
+    let timeout: Duration = timeout.min(SILENCE_MAX);
     let ask = || -> io::Result<bool> {
-        let mut stream: TcpStream = TcpStream::connect_timeout(&(host, port + 2).into(), patience)?;
-        stream.set_read_timeout(Some(patience))?;
+        let mut stream: TcpStream = TcpStream::connect_timeout(&(host, port + 2).into(), timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
         let lines = io::BufReader::new(stream.take(METRICS_BYTES_MAX)).lines();
         Ok(lines

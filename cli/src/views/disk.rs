@@ -36,7 +36,7 @@ pub(crate) struct DiskView {
     /// Absent if the engine does not support pools.
     pub(crate) pool: Option<String>,
     /// The disk's replacement, if one is running or complete.
-    pub(crate) given_up: Option<GivenUpView>,
+    pub(crate) given_up: Option<ReplacementProgressView>,
     /// Whether the disk is being emptied for its removal.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) leaving: bool,
@@ -53,7 +53,7 @@ pub(crate) struct DiskView {
 
 /// The progress of replacing a disk.
 #[derive(Serialize, Clone, PartialEq, Debug)]
-pub(crate) struct GivenUpView {
+pub(crate) struct ReplacementProgressView {
     /// The ID of the new disk; empty if the replicas go to several disks.
     pub(crate) replaced_by: String,
     /// The number of Raft groups that had a replica on the old disk.
@@ -115,7 +115,7 @@ impl DiskView {
                 "removed".clone_into(&mut self.state);
                 self.status = DiskStatus::Removed;
             }
-            self.given_up = Some(GivenUpView {
+            self.given_up = Some(ReplacementProgressView {
                 replaced_by: replacement.new_disk_id.clone(),
                 groups: replacement.groups,
                 groups_done: replacement.groups_done,
@@ -141,17 +141,17 @@ impl DiskView {
                 let health: Option<String> = self.health.as_ref().map(DiskHealthView::words);
                 self.state.clone() + &String::from_iter([regions, leaving, grown, health].into_iter().flatten())
             }
-            Some(given_up) if given_up.replaced_by.is_empty() => match given_up.done {
+            Some(progress) if progress.replaced_by.is_empty() => match progress.done {
                 true => "removed".to_owned(),
                 false => format!(
                     "lost; {} of {} replicas rebuilt on other disks",
-                    given_up.groups_done, given_up.groups
+                    progress.groups_done, progress.groups
                 ),
             },
-            Some(given_up) if given_up.done => format!("removed, replaced by {}", given_up.replaced_by),
-            Some(given_up) => format!(
+            Some(progress) if progress.done => format!("removed, replaced by {}", progress.replaced_by),
+            Some(progress) => format!(
                 "{}, being replaced by {} ({} of {} done)",
-                self.state, given_up.replaced_by, given_up.groups_done, given_up.groups
+                self.state, progress.replaced_by, progress.groups_done, progress.groups
             ),
         }
     }

@@ -222,7 +222,7 @@ fn replace_fails_while_the_old_disk_may_have_a_last_copy() {
 }
 
 #[test]
-fn replace_that_takes_too_long_goes_on_by_itself() {
+fn replace_that_takes_too_long_continues_in_the_background() {
     let fake = member();
     fake.state().replacement_is_stuck = true;
     let ran = run(&format!(
@@ -340,7 +340,7 @@ fn scrub_lists_the_disks_whose_engines_answer_and_waits_for_no_other() {
 }
 
 #[test]
-fn scrub_that_takes_too_long_goes_on_by_itself() {
+fn scrub_that_takes_too_long_continues_in_the_background() {
     let fake = member();
     fake.state().scrub_is_stuck = true;
     let ran = run(&format!(

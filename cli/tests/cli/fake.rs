@@ -24,7 +24,7 @@ pub(crate) struct State {
     pub(crate) master_version: u32,
     pub(crate) keys: KeyStatus,
     /// The number of polls after which a new volume is ready.
-    pub(crate) looks_until_ready: u32,
+    pub(crate) polls_until_ready: u32,
     /// Calls that are answered with "not now" before one is served.
     pub(crate) not_now: u32,
     /// How the next creations of volumes end, the last one first.
@@ -470,7 +470,7 @@ impl Control for Service {
             key_version: 1,
             erased: false,
         });
-        if state.looks_until_ready > 0 {
+        if state.polls_until_ready > 0 {
             volume.set_state(VolumeState::Creating);
         }
         state.volumes.insert(request.name, volume.clone());
@@ -487,8 +487,8 @@ impl Control for Service {
     async fn get_volume(&self, request: Request<GetVolumeRequest>) -> Answer<Volume> {
         let mut state = self.enter()?;
         let name = request.into_inner().name;
-        state.looks_until_ready = state.looks_until_ready.saturating_sub(1);
-        let ready = state.looks_until_ready == 0;
+        state.polls_until_ready = state.polls_until_ready.saturating_sub(1);
+        let ready = state.polls_until_ready == 0;
         let volume = state.volume(&name)?;
         if ready {
             // Those that take another's place have numbers.
@@ -551,7 +551,7 @@ impl Control for Service {
         let mut state = self.enter()?;
         let CreateSnapshotRequest { volume, name, .. } = request.into_inner();
         let size_bytes = state.volume(&volume)?.size_bytes;
-        let made = state.looks_until_ready == 0;
+        let made = state.polls_until_ready == 0;
         let snapshot = Snapshot {
             volume: volume.clone(),
             name: name.clone(),
@@ -625,8 +625,8 @@ impl Control for Service {
 
     async fn get_snapshot(&self, request: Request<GetSnapshotRequest>) -> Answer<Snapshot> {
         let mut state = self.enter()?;
-        state.looks_until_ready = state.looks_until_ready.saturating_sub(1);
-        let ready = state.looks_until_ready == 0;
+        state.polls_until_ready = state.polls_until_ready.saturating_sub(1);
+        let ready = state.polls_until_ready == 0;
         let GetSnapshotRequest { volume, name, .. } = request.into_inner();
         let key = (volume.clone(), name.clone());
         let snapshot = state

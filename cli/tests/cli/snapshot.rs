@@ -20,7 +20,7 @@ fn a_snapshot_is_waited_for_shown_listed_and_deleted() {
         cairn("snapshot list").ok(),
         "No snapshots yet: `cairn snapshot create VOLUME --name NAME` makes one.\n"
     );
-    fake.state().looks_until_ready = 3;
+    fake.state().polls_until_ready = 3;
     let made = cairn("snapshot create data --name monday").ok();
     assert_eq!(
         made,
@@ -152,7 +152,7 @@ fn a_snapshot_that_is_deleted_before_it_is_ready_is_an_error() {
         .snapshots
         .values_mut()
         .for_each(|snapshot| snapshot.set_state(cairn_api::control::SnapshotState::Deleting));
-    fake.state().looks_until_ready = u32::MAX;
+    fake.state().polls_until_ready = u32::MAX;
     let ran = run(&line);
     assert!(
         ran.code == 1 && ran.stderr.contains("it was deleted meanwhile"),

@@ -9,9 +9,9 @@ use crate::run::{run, run_within};
 #[test]
 fn create_waits_until_the_volume_is_ready_and_shows_it() {
     let fake = member();
-    fake.state().looks_until_ready = 3;
+    fake.state().polls_until_ready = 3;
     let text = run(&format!("--engine {} volume create data --size 10GiB", fake.address)).ok();
-    assert_eq!(fake.state().looks_until_ready, 0);
+    assert_eq!(fake.state().polls_until_ready, 0);
     assert_eq!(
         text,
         "\
@@ -147,7 +147,7 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
 #[test]
 fn create_that_is_not_ready_in_time_says_what_is_missing() {
     let fake = member();
-    fake.state().looks_until_ready = u32::MAX;
+    fake.state().polls_until_ready = u32::MAX;
     let ran = run(&format!(
         "--engine {} volume create data --size 1GiB --no-wait",
         fake.address
@@ -214,7 +214,7 @@ fn resize_waits_until_the_leader_serves_the_size() {
     let fake = member();
     fake.state().volumes = [("v".to_owned(), volume("v", 1 << 30, 3))].into();
     let resize = |rest: &str| run(&format!("--engine {} volume resize {rest}", fake.address));
-    fake.state().looks_until_ready = u32::MAX;
+    fake.state().polls_until_ready = u32::MAX;
     let ran = resize("v --size 2GiB --no-wait");
     assert!(
         ran.ok()
@@ -228,9 +228,9 @@ fn resize_waits_until_the_leader_serves_the_size() {
         "{}",
         ran.stderr
     );
-    fake.state().looks_until_ready = 2;
+    fake.state().polls_until_ready = 2;
     assert!(resize("v --size 2GiB").ok().contains("Size:         2 GiB\n"));
-    assert_eq!(fake.state().looks_until_ready, 0);
+    assert_eq!(fake.state().polls_until_ready, 0);
     for (rest, code, words) in [
         ("v --size 1GiB", 1, "cannot resize volume 'v': a volume cannot shrink"),
         ("v --size 5000", 2, "not a multiple of the block of 4096"),
@@ -256,14 +256,14 @@ fn replicas_waits_until_they_are_there() {
     let fake = member();
     fake.state().volumes = [("v".to_owned(), volume("v", 1 << 30, 1))].into();
     let replicas = |rest: &str| run(&format!("--engine {} volume replicas {rest}", fake.address));
-    fake.state().looks_until_ready = u32::MAX;
+    fake.state().polls_until_ready = u32::MAX;
     let ran = replicas("v --count 3 --timeout 900ms");
     assert_eq!(ran.code, 5);
     let words = "accepted but not reached within 900ms: 2 replicas are being built";
     assert!(ran.stderr.contains(words), "{}", ran.stderr);
-    fake.state().looks_until_ready = 2;
+    fake.state().polls_until_ready = 2;
     replicas("v --count 3").ok();
-    assert_eq!(fake.state().looks_until_ready, 0);
+    assert_eq!(fake.state().polls_until_ready, 0);
     assert_eq!(replicas("v --count 4").code, 2);
     assert_eq!(replicas("w --count 3").code, 3);
 }

@@ -142,7 +142,7 @@ const CLI_ROWS: Rows = &[
     &["error", "moments", "progress", "redact"],
     &["args", "contexts", "prices"],
     &["views"],
-    &["disk", "health", "output"],
+    &["cluster_state", "disk", "output"],
     &["context"],
     &["compat"],
     &["commands", "kubernetes"],

@@ -17,7 +17,7 @@ fn page(scene: &Scene<'_>, action: &Action, subject: &str, status: StatusCode, c
     let body: Markup = html! {
         div .narrow {
             h1 { (action.title) }
-            p .lead { @if subject.is_empty() { "In" } @else { (subject) ", in" } " cluster " (scene.dashboard.cluster_name(scene.look)) }
+            p .lead { @if subject.is_empty() { "In" } @else { (subject) ", in" } " cluster " (scene.dashboard.cluster_name(scene.state)) }
             (content)
         }
     };

@@ -63,7 +63,7 @@ pub(super) fn age(volume: &VolumeView) -> Option<String> {
 }
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
-    let (volumes, now_s): (&[VolumeView], u64) = (&scene.look.cluster.volumes, now_unix_s());
+    let (volumes, now_s): (&[VolumeView], u64) = (&scene.state.cluster.volumes, now_unix_s());
     let mut rows: Vec<(State, &VolumeView)> = volumes
         .iter()
         .map(|volume| (State::of(volume, now_s), volume))

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::chart::{Chart, Series, Unit};
 use super::parts::mean_of;
-use crate::health::look;
+use crate::cluster_state;
 use crate::views::VolumeView;
 
 /// The length of the intervals in which engines measure load.
@@ -19,7 +19,7 @@ pub(super) fn merge<'a>(histories: impl Iterator<Item = &'a Vec<Load>>) -> Vec<L
         windows
             .iter_mut()
             .zip(history)
-            .for_each(|(sum, more)| look::add(sum, more));
+            .for_each(|(sum, more)| cluster_state::add_load(sum, more));
     }
     windows
 }

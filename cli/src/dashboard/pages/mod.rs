@@ -7,7 +7,7 @@ mod changes;
 mod chart;
 mod load;
 mod nodes;
-mod now;
+mod overview;
 mod parts;
 mod problem;
 mod replicas;
@@ -24,10 +24,10 @@ use axum::http::StatusCode;
 use cairn_tls::Identity;
 use maud::{DOCTYPE, Markup, html};
 
-use super::source::Seen;
+use super::source::Cached;
 use super::{Dashboard, Fields};
+use crate::cluster_state::ClusterState;
 use crate::error::CliError;
-use crate::health::look::ClusterState;
 use crate::views::{ProblemView, span};
 
 /// The age at which a page marks its data as stale.
@@ -48,8 +48,8 @@ const SECTIONS: [(&str, &str); 9] = [
 /// The inputs for rendering a page: the cached cluster state, the request's fields and the user.
 struct Scene<'a> {
     dashboard: &'a Dashboard,
-    seen: &'a Seen,
-    look: &'a ClusterState,
+    cached: &'a Cached,
+    state: &'a ClusterState,
     fields: &'a Fields,
     identity: Option<&'a Identity>,
 }
@@ -87,7 +87,7 @@ impl Page {
 
 pub(super) fn show(dashboard: &Dashboard, name: &str, query: &Fields) -> (StatusCode, String) {
     let page: fn(&Scene<'_>) -> Page = match name {
-        "" => now::page,
+        "" => overview::page,
         "problem" => problem::page,
         "volumes" => volumes::page,
         "volume" => volume::page,
@@ -114,23 +114,23 @@ pub(super) fn reject(dashboard: &Dashboard, form: &Fields) -> (StatusCode, Strin
 }
 
 fn render(dashboard: &Dashboard, fields: &Fields, make: fn(&Scene<'_>) -> Page) -> (StatusCode, String) {
-    let (seen, error): (Option<Seen>, Option<CliError>) = dashboard.source.seen();
+    let (cached, error): (Option<Cached>, Option<CliError>) = dashboard.source.cached();
     let identity: Option<Identity> = dashboard.source.identity();
-    let page: Page = match &seen {
-        Some(seen) => make(&Scene {
+    let page: Page = match &cached {
+        Some(cached) => make(&Scene {
             dashboard,
-            seen,
-            look: &seen.look,
+            cached,
+            state: &cached.state,
             fields,
             identity: identity.as_ref(),
         }),
         None => Page::new("Overview", "No cluster", html! { h1 { "No cluster answers yet" } }),
     };
-    let cluster: String = seen
+    let cluster: String = cached
         .as_ref()
-        .map(|seen| dashboard.cluster_name(&seen.look))
+        .map(|cached| dashboard.cluster_name(&cached.state))
         .unwrap_or_default();
-    let whole: Markup = frame(&page, &cluster, identity.as_ref(), seen.as_ref(), error.as_ref());
+    let whole: Markup = frame(&page, &cluster, identity.as_ref(), cached.as_ref(), error.as_ref());
     (page.status, whole.into_string())
 }
 
@@ -138,12 +138,12 @@ fn frame(
     page: &Page,
     cluster: &str,
     identity: Option<&Identity>,
-    seen: Option<&Seen>,
+    cached: Option<&Cached>,
     error: Option<&CliError>,
 ) -> Markup {
-    let found: &[ProblemView] = seen.map_or(&[], |seen| &seen.look.problems);
+    let found: &[ProblemView] = cached.map_or(&[], |cached| &cached.state.problems);
     let problems: usize = found.len();
-    let age_s: u64 = seen.map_or(0, |seen| seen.at.elapsed().as_secs());
+    let age_s: u64 = cached.map_or(0, |cached| cached.at.elapsed().as_secs());
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -169,7 +169,7 @@ fn frame(
                             }
                         }
                     }
-                    @if page.is_live && seen.is_some() { p .age { "as of " span #age { (span(age_s)) } " ago" } }
+                    @if page.is_live && cached.is_some() { p .age { "as of " span #age { (span(age_s)) } " ago" } }
                 }
                 div #trouble role="status" {
                     @if let Some(error) = error { p .banner { b { "The engines do not answer. " } (error.what) } }

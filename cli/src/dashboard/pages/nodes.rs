@@ -12,7 +12,7 @@ const LENGTH: usize = 20;
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let name: &str = scene.fields.get("name");
     let mut nodes: Vec<&NodeView> = scene
-        .look
+        .state
         .cluster
         .nodes
         .iter()
@@ -32,7 +32,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
 }
 
 fn card(scene: &Scene<'_>, node: &NodeView) -> Markup {
-    let health = scene.look.health_of(node).cloned().unwrap_or_default();
+    let health = scene.state.health_of(node).cloned().unwrap_or_default();
     let state: Markup = match () {
         () if !node.reachable && health.silent_ms > 0 => badge(
             "critical",
@@ -45,7 +45,7 @@ fn card(scene: &Scene<'_>, node: &NodeView) -> Markup {
         () if !health.holders.is_empty() => badge("notice", "being drained"),
         () => badge(if node.state == "ready" { "good" } else { "notice" }, &node.state),
     };
-    let leads: bool = scene.look.cluster.meta_leader.as_ref() == Some(&node.name);
+    let leads: bool = scene.state.cluster.meta_leader.as_ref() == Some(&node.name);
     let facts: [Option<String>; 5] = [
         Some(node.control_address.clone()),
         (!health.zone.is_empty()).then(|| format!("zone {}", health.zone)),

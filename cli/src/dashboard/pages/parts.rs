@@ -215,7 +215,7 @@ impl Scene<'_> {
     }
 
     pub(super) fn volume(&self, name: &str) -> Option<&VolumeView> {
-        let volumes: &[VolumeView] = &self.look.cluster.volumes;
+        let volumes: &[VolumeView] = &self.state.cluster.volumes;
         volumes
             .binary_search_by(|volume| volume.name.as_str().cmp(name))
             .ok()
@@ -224,7 +224,7 @@ impl Scene<'_> {
 
     /// The cluster's disks, except removed ones and those of lost nodes.
     pub(super) fn disks(&self) -> impl Iterator<Item = &DiskView> {
-        let nodes = self.look.cluster.nodes.iter().filter(|node| !node.gone);
+        let nodes = self.state.cluster.nodes.iter().filter(|node| !node.gone);
         nodes
             .flat_map(|node| &node.disks)
             .filter(|disk| disk.status != DiskStatus::Removed)
@@ -232,7 +232,7 @@ impl Scene<'_> {
 
     /// The mean latency of a disk's durable writes, in seconds.
     pub(super) fn disk_latency(&self, id: &str) -> Option<f64> {
-        self.look.disks.get(id)?.write_seconds
+        self.state.disks.get(id)?.write_seconds
     }
 
     /// One page of a long list, and the links to the previous and next pages. The links keep `query`.

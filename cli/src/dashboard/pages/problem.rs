@@ -15,7 +15,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         return Page::missing("such problem");
     };
     let found: Vec<&ProblemView> = scene
-        .look
+        .state
         .problems
         .iter()
         .filter(|problem| problem.id == runbook.id)

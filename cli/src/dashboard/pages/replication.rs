@@ -13,7 +13,7 @@ const LENGTH: usize = 50;
 type Row<'a> = (&'a Replication, &'a VolumeView);
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
-    let volumes = scene.look.cluster.volumes.iter();
+    let volumes = scene.state.cluster.volumes.iter();
     let mut rows: Vec<Row<'_>> = volumes
         .filter_map(|own| Some((own.replication.as_ref()?, own)))
         .collect();

@@ -75,7 +75,7 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
         let sentence: String = format!("It is {}, and reads the rest from {}.", origin.progress(), origin.name);
         causes.push((sentence, format!("cairn volume show {name}")));
     }
-    let is_node = |name: &&String| scene.look.cluster.nodes.iter().any(|node| node.name == **name);
+    let is_node = |name: &&String| scene.state.cluster.nodes.iter().any(|node| node.name == **name);
     if let Some((user, leader)) = volume.attached_to.as_ref().filter(is_node).zip(volume.leader.as_ref())
         && volume.data_replicas().all(|replica| replica.node != *user)
     {

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use super::chart::{Chart, Unit};
 use super::parts::{NOTHING, bytes, figure, fullness, link, or_nothing, path, volume_link};
 use super::{Page, Scene};
-use crate::health::look;
+use crate::cluster_state;
 use crate::views::{DiskView, VolumeView, count, size};
 
 const DAY_S: u64 = 86_400;
@@ -21,17 +21,21 @@ const POINTS: u64 = 120;
 
 /// The total usage and capacity of a set of disks. Unreachable disks add nothing.
 #[derive(Default)]
-pub(super) struct Room {
+pub(super) struct Space {
     pub(super) used: u64,
     pub(super) capacity: u64,
     /// The growth in bytes per second, if any of the disks has a trend yet.
     growth: Option<f64>,
 }
 
-impl Room {
+impl Space {
     pub(super) fn of<'a>(scene: &Scene<'_>, disks: impl IntoIterator<Item = &'a DiskView>) -> Self {
         disks.into_iter().fold(Self::default(), |sum, disk| {
-            let growth: Option<f64> = scene.look.disks.get(&disk.disk_id).and_then(|it| it.growth_bytes_per_s);
+            let growth: Option<f64> = scene
+                .state
+                .disks
+                .get(&disk.disk_id)
+                .and_then(|it| it.growth_bytes_per_s);
             Self {
                 used: sum.used + disk.used_bytes.unwrap_or(0),
                 capacity: sum.capacity + disk.capacity_bytes.unwrap_or(0),
@@ -70,7 +74,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
     let activity = scene
         .dashboard
         .source
-        .ask(async |engines| Ok(look::activity(engines, request).await));
+        .ask(async |engines| Ok(cluster_state::activity(engines, request).await));
     let disks = activity
         .unwrap_or_default()
         .engines
@@ -110,12 +114,12 @@ fn used_at(samples: &[SpaceSample], now_bytes: u64, ago_s: u64) -> f64 {
 
 fn pool(scene: &Scene<'_>, name: Option<&str>, history: &BTreeMap<String, Vec<SpaceSample>>) -> Markup {
     let disks: Vec<&DiskView> = scene.disks().filter(|disk| disk.pool.as_deref() == name).collect();
-    let (room, silent): (Room, usize) = (
-        Room::of(scene, disks.iter().copied()),
+    let (space, unreachable): (Space, usize) = (
+        Space::of(scene, disks.iter().copied()),
         disks.iter().filter(|disk| disk.used_bytes.is_none()).count(),
     );
     let volumes = scene
-        .look
+        .state
         .cluster
         .volumes
         .iter()
@@ -144,18 +148,18 @@ fn pool(scene: &Scene<'_>, name: Option<&str>, history: &BTreeMap<String, Vec<Sp
         section .card {
             h2 { "Pool " (name.unwrap_or("default")) }
             dl .figures {
-                (figure("Used", &room.percent(), &html! { small { (ByteSize(room.used)) " of " (ByteSize(room.capacity)) } }))
+                (figure("Used", &space.percent(), &html! { small { (ByteSize(space.used)) " of " (ByteSize(space.capacity)) } }))
                 (figure("Provisioned", &ByteSize(promised).to_string(), &html! { small { "if all were written in full" } }))
-                @match (room.growth, room.forecast()) {
+                @match (space.growth, space.forecast()) {
                     (Some(growth), Some(forecast)) => {
                         (figure("Growth per day", &format!("{}{}", if growth < 0.0 { "−" } else { "" }, bytes(growth.abs() * DAY_S as f64)), &html! { small { (forecast) } }))
                     }
                     _ => (figure("Growth per day", NOTHING, &html! { small { "known after six hours" } })),
                 }
             }
-            (fullness(room.used, room.capacity))
-            @if silent > 0 { p { "Without " (count(silent, "disk")) " that cannot be asked now." } }
-            @if span_s >= 3600 { (Chart { title: "Used space", span_s, top: Some(room.capacity as f64), limit: None, unit: Unit::Bytes, series: &series }.render()) }
+            (fullness(space.used, space.capacity))
+            @if unreachable > 0 { p { "Without " (count(unreachable, "disk")) " that cannot be asked now." } }
+            @if span_s >= 3600 { (Chart { title: "Used space", span_s, top: Some(space.capacity as f64), limit: None, unit: Unit::Bytes, series: &series }.render()) }
         }
     }
 }
@@ -168,10 +172,10 @@ fn fullest(scene: &Scene<'_>) -> Markup {
             thead { tr { th scope="col" { "Disk" } th scope="col" { "Used" } } }
             tbody {
                 @for disk in disks.into_iter().take(LISTED) {
-                    @let room = Room::of(scene, [disk]);
+                    @let space = Space::of(scene, [disk]);
                     tr {
                         th scope="row" { a href=(link("nodes", &[("name", &disk.node)])) { (disk.node) } small { (path(&disk.path)) } }
-                        td .gauge { (room.percent()) @if let Some(forecast) = room.forecast() { span .quiet { ", " (forecast) } } (fullness(room.used, room.capacity)) }
+                        td .gauge { (space.percent()) @if let Some(forecast) = space.forecast() { span .quiet { ", " (forecast) } } (fullness(space.used, space.capacity)) }
                     }
                 }
             }
@@ -180,7 +184,7 @@ fn fullest(scene: &Scene<'_>) -> Markup {
 }
 
 fn largest(scene: &Scene<'_>) -> Markup {
-    let mut volumes: Vec<&VolumeView> = scene.look.cluster.volumes.iter().collect();
+    let mut volumes: Vec<&VolumeView> = scene.state.cluster.volumes.iter().collect();
     volumes.sort_by_key(|volume| Reverse(volume.allocated_bytes.unwrap_or(0) + volume.snapshot_bytes.unwrap_or(0)));
     html! {
         @if volumes.is_empty() { p .quiet { "There are no volumes yet." } } @else {

@@ -9,15 +9,15 @@ use maud::{Markup, html};
 
 use super::parts::{bar, figure, health, latency, link, mean, or_nothing, rate, throughput};
 use super::{Page, Scene, backups, load, replicas, slowness, snapshots};
+use crate::cluster_state;
 use crate::error::CliError;
-use crate::health::look;
 use crate::views::{LostView, VolumeView, count, size};
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let Some(volume) = scene.volume(scene.fields.get("name")) else {
         return Page::missing("such volume");
     };
-    let load: Load = scene.look.loads.get(&volume.volume_id).copied().unwrap_or_default();
+    let load: Load = scene.state.loads.get(&volume.volume_id).copied().unwrap_or_default();
     let id: String = volume.volume_id.to_string();
     let (causes, own) = (
         slowness::causes(scene, volume, &load),
@@ -121,7 +121,7 @@ fn charts(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
     let activity = scene
         .dashboard
         .source
-        .ask(async |engines| Ok(look::activity(engines, request).await));
+        .ask(async |engines| Ok(cluster_state::activity(engines, request).await));
     let engines: Vec<EngineActivity> = activity.unwrap_or_default().engines;
     load::charts(&load::merge(engines.iter().map(|engine| &engine.recent)), Some(volume))
 }
@@ -146,7 +146,7 @@ fn points(scene: &Scene<'_>, volume: &VolumeView, own: &[(&str, &str)]) -> Marku
             (scene.action("points", "Turn them on", "", own))
         };
     }
-    let request: GetVolumeRequest = GetVolumeRequest {
+    let request = GetVolumeRequest {
         name: volume.name.clone(),
     };
     let listed: Result<Vec<RecoveryPoint>, CliError> = scene.dashboard.source.ask(async |engines| {

@@ -45,10 +45,10 @@ fn select<'a>(scene: &'a Scene<'_>) -> Vec<Row<'a>> {
             .any(|name| name.contains(&text))
             || nodes.chain(&volume.attached_to).any(|node| *node == text)
     };
-    let all = scene.look.cluster.volumes.iter();
+    let all = scene.state.cluster.volumes.iter();
     let mut rows: Vec<Row<'a>> = all
         .filter(|volume| (wanted.is_empty() || volume.health == wanted) && has_text(volume))
-        .map(|volume| (volume, scene.look.loads.get(&volume.volume_id)))
+        .map(|volume| (volume, scene.state.loads.get(&volume.volume_id)))
         .collect();
     rows.sort_by_key(|(volume, _)| volume.title());
     match (
@@ -105,7 +105,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         }
         div .card {
             @if rows.is_empty() {
-                p .quiet { @if scene.look.cluster.volumes.is_empty() { "There are no volumes yet." } @else { "No volume matches." } }
+                p .quiet { @if scene.state.cluster.volumes.is_empty() { "There are no volumes yet." } @else { "No volume matches." } }
             } @else {
                 table {
                     thead { tr {

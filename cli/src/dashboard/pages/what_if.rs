@@ -17,7 +17,7 @@ const NAMED_MAX: usize = 50;
 /// replicas.
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let name: &str = scene.fields.get("node");
-    if scene.look.cluster.nodes.iter().all(|node| node.name != name) {
+    if scene.state.cluster.nodes.iter().all(|node| node.name != name) {
         return Page::missing("such node");
     }
     let title: String = format!("If node {name} fails now");
@@ -46,14 +46,14 @@ fn volumes(findings: &[FindingView]) -> impl Iterator<Item = &str> {
 }
 
 impl<'a> Fates<'a> {
-    fn new(told: &'a WhatIfView, loses_witness: impl Fn(&str) -> bool) -> Self {
-        let unrestorable: BTreeSet<&str> = volumes(&told.unrestorable).collect();
+    fn new(prediction: &'a WhatIfView, loses_witness: impl Fn(&str) -> bool) -> Self {
+        let unrestorable: BTreeSet<&str> = volumes(&prediction.unrestorable).collect();
         let (without_witness, others): (Vec<&str>, Vec<&str>) =
-            volumes(&told.degraded).partition(|name| loses_witness(name));
+            volumes(&prediction.degraded).partition(|name| loses_witness(name));
         let (degraded, rebuilt): (Vec<&str>, Vec<&str>) =
             others.into_iter().partition(|name| unrestorable.contains(name));
         Self {
-            stopped: volumes(&told.stopped).collect(),
+            stopped: volumes(&prediction.stopped).collect(),
             degraded,
             rebuilt,
             without_witness,
@@ -63,7 +63,7 @@ impl<'a> Fates<'a> {
 
 fn attached_to<'a>(scene: &'a Scene<'_>, node: &str) -> Vec<&'a str> {
     let is_here = |holder: &str| holder.trim_start_matches(cairn_api::client::FILE_SERVER_PREFIX) == node;
-    let all = scene.look.cluster.volumes.iter();
+    let all = scene.state.cluster.volumes.iter();
     all.filter(|volume| volume.attached_to.as_deref().is_some_and(is_here))
         .map(|volume| volume.name.as_str())
         .collect()
@@ -83,12 +83,12 @@ pub(super) fn consequences(scene: &Scene<'_>, node: &str) -> Markup {
         .dashboard
         .source
         .ask(async |engines| node::without(engines, vec![node.to_owned()]).await);
-    let told: WhatIfView = match asked {
-        Ok(told) => told,
+    let prediction: WhatIfView = match asked {
+        Ok(prediction) => prediction,
         Err(error) => return html! { p .card .critical { (error.what) } },
     };
     let has_witness = |volume: &VolumeView| volume.replicas.iter().any(|own| own.witness && own.node == node);
-    let fates = Fates::new(&told, |name| scene.volume(name).is_some_and(has_witness));
+    let fates = Fates::new(&prediction, |name| scene.volume(name).is_some_and(has_witness));
     let witness: String = format!("Both replicas stay, but neither may fail until there is a witness again. {WITNESS}");
     let attached: Vec<&str> = attached_to(scene, node);
     let kinds: [(&str, &str, &str, &[&str]); 5] = [
@@ -119,16 +119,16 @@ pub(super) fn consequences(scene: &Scene<'_>, node: &str) -> Markup {
         ),
     ];
     let hit: BTreeSet<&str> = kinds.iter().flat_map(|kind| kind.3).copied().collect();
-    let all = scene.look.cluster.volumes.iter();
+    let all = scene.state.cluster.volumes.iter();
     let unharmed: usize = all.filter(|volume| !hit.contains(volume.name.as_str())).count();
     let has_meta_group = |findings: &[FindingView]| findings.iter().any(|finding| finding.volume.is_none());
     html! {
         p .lead {
-            @if told.stopped.is_empty() { "Nothing would stop." } @else { b { "Do not stop it without a drain." } }
+            @if prediction.stopped.is_empty() { "Nothing would stop." } @else { b { "Do not stop it without a drain." } }
             @if unharmed > 0 { " " (count(unharmed, "volume")) " would not be affected." }
-            @if has_meta_group(&told.stopped) {
+            @if has_meta_group(&prediction.stopped) {
                 " The meta group, which keeps the cluster's catalogue, would stop: nothing could be created, changed or rebuilt."
-            } @else if has_meta_group(&told.degraded) {
+            } @else if has_meta_group(&prediction.degraded) {
                 " The meta group, which keeps the cluster's catalogue, would go on with one member less."
             }
         }
@@ -154,7 +154,7 @@ mod tests {
             };
             names.iter().map(finding).collect()
         };
-        let told = WhatIfView::new(WhatIfReply {
+        let prediction = WhatIfView::new(WhatIfReply {
             stopped: found(&["single"]),
             degraded: found(&["", "large", "small", "pair"]),
             unrestorable: found(&["", "large", "pair"]),
@@ -166,6 +166,6 @@ mod tests {
             rebuilt: vec!["small"],
             without_witness: vec!["pair"],
         };
-        assert_eq!(Fates::new(&told, |name| name == "pair"), expected);
+        assert_eq!(Fates::new(&prediction, |name| name == "pair"), expected);
     }
 }

@@ -79,7 +79,7 @@ impl Pair {
         &self,
         bytes: u64,
         progress: &dyn Fn(u64),
-        mend: impl Fn(u64, &[u8], &mut [u8]) -> io::Result<()>,
+        fix: impl Fn(u64, &[u8], &mut [u8]) -> io::Result<()>,
     ) -> io::Result<bool> {
         let chunk_at = |offset: u64| usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(CHUNK_BYTES);
         let (mut new, mut old): (Vec<u8>, Vec<u8>) = (vec![0; chunk_at(0)], vec![0; chunk_at(0)]);
@@ -89,7 +89,7 @@ impl Pair {
             self.source.read_exact_at(new, offset)?;
             self.target.read_exact_at(old, offset)?;
             if new != old {
-                mend(offset, new, old)?;
+                fix(offset, new, old)?;
                 if new != old {
                     return Ok(false);
                 }

@@ -115,10 +115,10 @@ fn is_nfs(dir: &Path) -> bool {
 /// Copies a block device. Changes to it are not tracked, so each pass reads all of it.
 fn device(source: &Path, target: &Path, progress: Progress<'_>) -> io::Result<u64> {
     let pair = Pair::open(source, target)?;
-    let (bytes, room): (u64, u64) = (content::length(&pair.source)?, content::length(&pair.target)?);
-    if room < bytes {
+    let (bytes, capacity): (u64, u64) = (content::length(&pair.source)?, content::length(&pair.target)?);
+    if capacity < bytes {
         return Err(io::Error::other(format!(
-            "the old device has {bytes} bytes, the new one only {room}"
+            "the old device has {bytes} bytes, the new one only {capacity}"
         )));
     }
     pair.source.sync_all()?;

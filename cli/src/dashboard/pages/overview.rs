@@ -9,9 +9,9 @@ use super::parts::{
     badge, fullness, health_tone, latency, link, mean_of, number, or_nothing, problem_tone, rate, severity, throughput,
     volume_link, worst_tone,
 };
-use super::space::Room;
+use super::space::Space;
 use super::{Page, Scene, changes, load, replicas};
-use crate::health::look;
+use crate::cluster_state;
 use crate::views::{ProblemView, VolumeView, count};
 
 /// Problems shown on one page. An outage causes one for each node, so the list is paginated.
@@ -19,7 +19,7 @@ const PROBLEMS_MAX: usize = 12;
 const BUSIEST: usize = 8;
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
-    let problems: &[ProblemView] = &scene.look.problems;
+    let problems: &[ProblemView] = &scene.state.problems;
     let (shown, more): (&[ProblemView], Markup) = scene.page_of(problems, PROBLEMS_MAX, "./", &[]);
     let body: Markup = html! {
         @if let Some(tone) = worst_tone(problems) {
@@ -31,16 +31,16 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             p .lead { "All nodes are online, and no volume is degraded." }
         }
         (tiles(scene))
-        (replicas::rebuilds(&scene.look.cluster.volumes))
+        (replicas::rebuilds(&scene.state.cluster.volumes))
         section .card {
             h2 { "Load" }
-            (load::charts(&load::merge(scene.look.engines.iter().map(|engine| &engine.total)), None))
+            (load::charts(&load::merge(scene.state.engines.iter().map(|engine| &engine.total)), None))
         }
         div .columns {
             section .card { h2 { "Busiest volumes" } (busiest(scene)) }
             section .card {
                 h2 { "Changes of the last day" }
-                (changes::list(scene, scene.seen.changes()))
+                (changes::list(scene, scene.cached.changes()))
                 p { a href="changes" { "Full audit log" } }
             }
         }
@@ -59,7 +59,7 @@ fn problem(scene: &Scene<'_>, problem: &ProblemView) -> Markup {
 }
 
 fn tiles(scene: &Scene<'_>) -> Markup {
-    let volumes: &[VolumeView] = &scene.look.cluster.volumes;
+    let volumes: &[VolumeView] = &scene.state.cluster.volumes;
     let states: Vec<Markup> = VolumeHealth::ALL
         .iter()
         .map(|health| health.name())
@@ -67,16 +67,20 @@ fn tiles(scene: &Scene<'_>) -> Markup {
         .filter(|(found, _)| *found > 0)
         .map(|(found, health)| badge(health_tone(health), &format!("{} {health}", number(found))))
         .collect();
-    let nodes = || scene.look.cluster.nodes.iter().filter(|node| !node.gone);
-    let (room, mut load): (Room, Load) = (Room::of(scene, scene.disks()), Load::default());
-    scene.look.loads.values().for_each(|more| look::add(&mut load, more));
+    let nodes = || scene.state.cluster.nodes.iter().filter(|node| !node.gone);
+    let (space, mut load): (Space, Load) = (Space::of(scene, scene.disks()), Load::default());
+    scene
+        .state
+        .loads
+        .values()
+        .for_each(|more| cluster_state::add_load(&mut load, more));
     let tile = |to: &str, name: &str, value: &str, below: Markup| html! { li { a .card .tile href=(to) { span { (name) } b { (value) } (below) } } };
     html! {
         ul .tiles {
             (tile("volumes", "Volumes", &number(volumes.len()), html! { small { @for state in &states { (state) " " } } }))
-            (tile("space", "Capacity used", &room.percent(), html! {
-                (fullness(room.used, room.capacity))
-                small { (room.forecast().unwrap_or_else(|| format!("{} of {}", ByteSize(room.used), ByteSize(room.capacity)))) }
+            (tile("space", "Capacity used", &space.percent(), html! {
+                (fullness(space.used, space.capacity))
+                small { (space.forecast().unwrap_or_else(|| format!("{} of {}", ByteSize(space.used), ByteSize(space.capacity)))) }
             }))
             (tile("nodes", "Nodes online", &format!("{} of {}", nodes().filter(|node| node.reachable).count(), nodes().count()), html! {
                 small { (count(scene.disks().count(), "disk")) }
@@ -89,9 +93,9 @@ fn tiles(scene: &Scene<'_>) -> Markup {
 }
 
 fn busiest(scene: &Scene<'_>) -> Markup {
-    let all = scene.look.cluster.volumes.iter();
+    let all = scene.state.cluster.volumes.iter();
     let mut busy: Vec<(&VolumeView, &Load)> = all
-        .filter_map(|volume| Some((volume, scene.look.loads.get(&volume.volume_id)?)))
+        .filter_map(|volume| Some((volume, scene.state.loads.get(&volume.volume_id)?)))
         .collect();
     busy.sort_by(|(_, one), (_, other)| (other.reads + other.writes).total_cmp(&(one.reads + one.writes)));
     html! {

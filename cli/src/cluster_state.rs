@@ -24,7 +24,7 @@ pub(crate) struct ClusterState {
 }
 
 /// Adds one engine's load to `sum`. Percentiles do not add up, so the higher one is kept as an upper bound.
-pub(crate) fn add(sum: &mut api::Load, more: &api::Load) {
+pub(crate) fn add_load(sum: &mut api::Load, more: &api::Load) {
     sum.reads += more.reads;
     sum.writes += more.writes;
     sum.read_bytes += more.read_bytes;
@@ -49,7 +49,7 @@ impl ClusterState {
         for engine in &mut seen.engines {
             disks.extend(engine.disks.drain(..).map(|disk| (disk.disk_id.clone(), disk)));
             for (volume, load) in &engine.volumes {
-                add(loads.entry(*volume).or_default(), load);
+                add_load(loads.entry(*volume).or_default(), load);
             }
         }
         Ok(Self {
