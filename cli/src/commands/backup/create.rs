@@ -48,8 +48,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
     let bar = ByteBar::start(0, "making a snapshot");
     let cluster: Cluster = job.cluster()?;
     let made: Vec<Made> = cluster
-        // The scrub runs after the snapshots, which it must not delay, and before the upload, which replaces the
-        // corrupt data that it finds.
+        // Scrub after the snapshots, so as not to delay them, and before the upload, which replaces corrupt data.
         .back_up_with(
             &repository,
             &order,
