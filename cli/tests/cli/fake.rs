@@ -419,11 +419,12 @@ impl Control for Service {
         let mut state = self.enter()?;
         let mut request = request.into_inner();
         if let Some(settings) = request.settings.take() {
-            request = CreateVolumeRequest {
-                source_volume: request.source_volume,
-                source_snapshot: request.source_snapshot,
-                ..VolumeSpec::read_known(&settings.named).creation_with_fields(&request.name)
-            };
+            let spec = VolumeSpec::read_known(&settings.named);
+            request.size_bytes = spec.size_bytes.unwrap_or_default();
+            request.replicas = spec.replicas.unwrap_or_default();
+            request.limits = spec.limits();
+            request.encrypted = spec.encrypted.unwrap_or_default();
+            request.key_name = spec.key_name.unwrap_or_default();
         }
         if let Some(code) = state.creation_errors.pop() {
             return Err(Status::new(code, "as the test wants"));

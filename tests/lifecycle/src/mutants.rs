@@ -29,7 +29,7 @@ const MUTANTS: &[(Mutant, &[(Site, Operation)])] = &[
         &[(West, DeleteNow), (West, CreateEncrypted), (West, CopyCreate), (West, Round), (East, Round)]),
     (["restore-gets-no-settings", "backup/worker/src/settings.rs", "read(&subject.labels)", "None"],
         &[(West, Limit), (West, BackUp), (East, Restore)]),
-    (["clone-gets-no-settings", "engine/src/control/inheritance.rs", "inherited_by_clone(&catalogue, base)", "VolumeSpec::default()"],
+    (["clone-gets-no-settings", "engine/src/control/inheritance.rs", "inherited_by_clone(catalogue, base)", "VolumeSpec::default()"],
         &[(West, ProtectBin), (West, Clone)]),
     (["quota-refuses-own-step", "engine/src/peers/exempt.rs", "actor == Actor::Cairn", "false"],
         &[(West, SetTenant), (West, CopyCreate), (West, Round), (East, Round), (West, SetQuota), (West, Demote), (West, Promote)]),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cairn_api::control as api;
 use cairn_api::features::require_supported;
 use cairn_api::ids::{DiskId, NodeId, REGIONS_MAX, ReplicaId};
-use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
+use cairn_api::limits::VolumeLimits;
 use cairn_api::notes::SECTOR_SIZE;
 use cairn_api::status::{MemberRole, VolumeHealth};
 use cairn_catalogue::Terms;
@@ -105,16 +105,6 @@ pub fn node_record(spec: &api::NodeSpec) -> Result<NodeRecord, Status> {
             rack: spec.rack.clone(),
         },
         ..NodeRecord::default()
-    })
-}
-
-/// Limits from the API: those that are absent are the default, and 0 is none.
-pub fn limits(message: Option<&api::VolumeLimits>) -> VolumeLimits {
-    let some = |value: u64| (value > 0).then_some(value);
-    message.map_or_else(VolumeLimits::default, |limits| VolumeLimits {
-        iops: some(limits.iops),
-        bytes_per_s: some(limits.bytes_per_s),
-        burst_ms: limits.burst_ms.unwrap_or(BURST_MS_DEFAULT),
     })
 }
 
@@ -559,28 +549,4 @@ fn terms_message(terms: Terms) -> Option<api::VolumeTerms> {
         sleep_after_s,
     })
     .filter(|own| *own != api::VolumeTerms::default())
-}
-
-/// Terms as they are stored, with sorted zones.
-pub(crate) fn terms(message: Option<&api::VolumeTerms>) -> Terms {
-    let api::VolumeTerms {
-        tenant,
-        mut zones,
-        follows,
-        cold_pool,
-        cold_after_s,
-        sleep_target,
-        sleep_after_s,
-    } = message.cloned().unwrap_or_default();
-    zones.sort();
-    zones.dedup();
-    Terms {
-        tenant,
-        zones,
-        follows,
-        cold_pool,
-        cold_after_s,
-        sleep_target,
-        sleep_after_s,
-    }
 }
