@@ -188,11 +188,7 @@ fn a_backup_avoids_condemned_packs_even_of_its_base() {
 fn a_restore_keeps_its_data_while_its_hold_is_not_listed() {
     let mut scene = Scene::new();
     let made: Committed = scene.back_up().unwrap();
-    let pin = Pin {
-        backup: made.id.clone(),
-        id: scene.world.new_id(),
-    };
-    scene.repository.pin(&pin, &made.manifest).unwrap();
+    let pin = scene.pin(&made);
     scene.repository.delete(&made.id).unwrap();
     scene.take("holds/");
     scene.collect();
@@ -277,11 +273,7 @@ fn a_default_retention_keeps_only_what_is_young() {
 fn one_step_of_the_clock_ends_no_backup_and_no_restore() {
     let mut scene = Scene::new();
     let made: Committed = scene.back_up().unwrap();
-    let pin = Pin {
-        backup: made.id.clone(),
-        id: scene.world.new_id(),
-    };
-    scene.repository.pin(&pin, &made.manifest).unwrap();
+    scene.pin(&made);
     let running = BackupId {
         session: scene.world.new_id(),
         ..made.id

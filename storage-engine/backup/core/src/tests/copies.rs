@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::sites::{Clusters, Content, Disk, Model, content, roles};
 use super::volume::LOST;
@@ -52,22 +52,30 @@ impl Run {
             world: World::new(seed),
             clusters: Mutex::default(),
         };
-        run.clusters
-            .lock()
-            .unwrap()
-            .disks
-            .extend(volumes().into_iter().map(|volume| {
-                (
-                    ("east", volume),
-                    Disk {
-                        since: 1,
-                        ..Disk::default()
-                    },
-                )
-            }));
+        for volume in volumes() {
+            run.clusters().disks.insert(("east", volume), Disk::of_primary());
+        }
         (0..12).for_each(|_| run.write("east", 30));
         run.at("east", 0, |copy| copy.create(&settings(fence_after_s))).unwrap();
         run
+    }
+
+    pub(super) fn synced(seed: u64) -> Self {
+        let run = Self::new(seed);
+        run.sync();
+        run
+    }
+
+    pub(super) fn clusters(&self) -> MutexGuard<'_, Clusters> {
+        self.clusters.lock().unwrap()
+    }
+
+    pub(super) fn with_disk<T>(&self, site: &'static str, volume: &str, work: impl FnOnce(&mut Disk) -> T) -> T {
+        work(self.clusters().disks.get_mut(&(site, volume.to_owned())).unwrap())
+    }
+
+    pub(super) fn violation(&self) -> Option<String> {
+        self.world.state().violations.first().cloned()
     }
 
     fn pick(&self, bound: usize) -> usize {
@@ -96,9 +104,59 @@ impl Run {
         })
     }
 
+    pub(super) fn step(&self, site: &'static str) -> Result<()> {
+        self.at(site, 0, |copy| copy.step(true))
+    }
+
+    pub(super) fn promote(&self, site: &'static str, force: bool) {
+        self.at(site, 0, |copy| promote(copy, force)).unwrap();
+    }
+
+    /// Kills the worker of `job` at its request number `life`.
+    pub(super) fn killed_at(&self, life: u64, job: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
+        self.world.state().lives.insert(0, life);
+        let result = job(self);
+        self.world.state().lives.clear();
+        result
+    }
+
+    /// Runs `job` with a hook before each of its calls to the cluster.
+    pub(super) fn hooked(
+        &self,
+        site: &'static str,
+        before_call: &(dyn Fn() + Sync),
+        job: impl FnOnce(Replicator<'_>) -> Result<()>,
+    ) -> Result<()> {
+        job(Replicator {
+            journal: &Journal::new(self.world.repository(0), "shop").unwrap(),
+            site: &Model {
+                before_call,
+                ..self.model(site, 0)
+            },
+        })
+    }
+
+    /// Runs `job`, with `meanwhile` before its call number `pause`. Returns whether it got so far.
+    pub(super) fn interleave(
+        &self,
+        site: &'static str,
+        pause: usize,
+        job: impl FnOnce(Replicator<'_>) -> Result<()>,
+        meanwhile: impl Fn() + Sync,
+    ) -> bool {
+        let calls = AtomicUsize::new(0);
+        let count = || {
+            if calls.fetch_add(1, Relaxed) == pause {
+                meanwhile();
+            }
+        };
+        drop(self.hooked(site, &count, job));
+        calls.load(Relaxed) > pause
+    }
+
     /// Clients write wherever they are let in.
     pub(super) fn write(&self, site: &str, blocks: usize) {
-        let mut clusters = self.clusters.lock().unwrap();
+        let mut clusters = self.clusters();
         for (_, disk) in clusters
             .disks
             .iter_mut()
@@ -114,7 +172,7 @@ impl Run {
     }
 
     pub(super) fn contents(&self, site: &'static str) -> [Content; 2] {
-        VOLUMES.map(|volume| content(&self.clusters.lock().unwrap().disks[&(site, volume.to_owned())].head))
+        VOLUMES.map(|volume| content(&self.clusters().disks[&(site, volume.to_owned())].head))
     }
 
     fn work(&self, client: usize) {
@@ -159,7 +217,7 @@ impl Run {
             ..
         }) = roles(&self.world).pop()
         {
-            let clusters = self.clusters.lock().unwrap();
+            let clusters = self.clusters();
             let mut disks = clusters.disks.iter().filter(|(key, _)| key.0 == site);
             model.check(
                 disks.all(|(key, disk)| clusters.content_of(&round, &key.1) == Some(&content(&disk.head))),
@@ -186,21 +244,18 @@ impl Run {
     }
 
     pub(super) fn sync(&self) {
-        SITES
-            .repeat(3)
-            .into_iter()
-            .for_each(|site| self.at(site, 0, |copy| copy.step(true)).unwrap());
+        SITES.repeat(3).into_iter().for_each(|site| self.step(site).unwrap());
     }
 
     /// Without faults both clusters agree, and keep one round each.
     fn finish(&self) {
         while self.world.state().land_late_request() {}
         let site: &str = SITES[usize::from(roles(&self.world).pop().unwrap().site == "west")];
-        self.at(site, 0, |copy| promote(copy, false)).unwrap();
+        self.promote(site, false);
         self.sync();
         let model: Model<'_> = self.model(site, 0);
         model.check(self.contents("east") == self.contents("west"), "the clusters differ");
-        for (key, disk) in &self.clusters.lock().unwrap().disks {
+        for (key, disk) in &self.clusters().disks {
             model.check(
                 disk.token.is_none() == (key.0 == site),
                 "a fence does not match the role",
@@ -244,8 +299,7 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> (Option<String>, usize) {
         .iter()
         .filter(|role| role.phase == Phase::Promoting)
         .count();
-    let violation: Option<String> = run.world.state().violations.first().cloned();
-    (violation, promotions)
+    (run.violation(), promotions)
 }
 
 #[test]
@@ -284,30 +338,26 @@ fn seeded_mistakes_are_caught() {
 
 #[test]
 fn a_failback_writes_only_what_either_side_has_changed() {
-    let run: Run = Run::new(1);
-    run.sync();
+    let run = Run::synced(1);
     run.write("east", 3);
-    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+    run.promote("west", true);
     run.write("west", 2);
-    run.clusters.lock().unwrap().copied_blocks = 0;
+    run.clusters().copied_blocks = 0;
     run.finish();
-    assert!(run.clusters.lock().unwrap().copied_blocks <= VOLUMES.len() * (3 + 2));
-    assert_eq!(run.world.state().violations.first(), None);
+    assert!(run.clusters().copied_blocks <= VOLUMES.len() * (3 + 2));
+    assert_eq!(run.violation(), None);
 }
 
 #[test]
 fn a_release_gives_a_whole_round_wherever_the_download_was_killed() {
     for life in 1.. {
-        let run: Run = Run::new(2);
-        run.sync();
+        let run = Run::synced(2);
         run.write("east", 100);
         let rounds: [[Content; 2]; 2] = SITES.map(|site| run.contents(site));
-        run.at("east", 0, |copy| copy.step(true)).unwrap();
-        run.world.state().lives.insert(0, life);
-        let followed: Result<()> = run.at("west", 0, |copy| copy.step(true));
-        run.world.state().lives.clear();
+        run.step("east").unwrap();
+        let followed = run.killed_at(life, |run| run.step("west"));
         run.world.state().objects.clear();
-        for disk in run.clusters.lock().unwrap().disks.values_mut() {
+        for disk in run.clusters().disks.values_mut() {
             disk.snapshots.retain(|name, _| !name.ends_with(".partial"));
         }
         release(&run.model("west", 0), &volumes()).unwrap();
@@ -321,14 +371,11 @@ fn a_release_gives_a_whole_round_wherever_the_download_was_killed() {
 #[test]
 fn a_release_gives_the_round_that_the_status_shows_once_a_killed_worker_is_back() {
     for life in 1.. {
-        let run: Run = Run::new(2);
-        run.sync();
+        let run = Run::synced(2);
         run.write("east", 100);
-        run.at("east", 0, |copy| copy.step(true)).unwrap();
-        run.world.state().lives.insert(0, life);
-        let followed: Result<()> = run.at("west", 0, |copy| copy.step(true));
-        run.world.state().lives.clear();
-        run.at("west", 0, |copy| copy.step(true)).unwrap();
+        run.step("east").unwrap();
+        let followed = run.killed_at(life, |run| run.step("west"));
+        run.step("west").unwrap();
         release(&run.model("west", 0), &volumes()).unwrap();
         assert!(run.contents("west") == run.contents("east"), "killed at request {life}");
         if followed.is_ok() {
@@ -339,12 +386,11 @@ fn a_release_gives_the_round_that_the_status_shows_once_a_killed_worker_is_back(
 
 #[test]
 fn a_release_keeps_the_unsent_writes_of_a_former_primary_that_has_no_newer_round_to_follow() {
-    let run: Run = Run::new(7);
-    run.sync();
+    let run = Run::synced(7);
     run.write("east", 9);
     let [unsent, _] = run.contents("east");
-    run.at("west", 0, |copy| promote(copy, true)).unwrap();
-    run.at("east", 0, |copy| copy.step(true)).unwrap();
+    run.promote("west", true);
+    run.step("east").unwrap();
     release(&run.model("east", 0), &volumes()).unwrap();
     assert!(run.contents("east")[0] == unsent);
 }
@@ -355,13 +401,10 @@ fn a_promotion_outlasts_the_lease_wherever_a_change_of_it_was_killed() {
         for life in 1.. {
             let run: Run = Run::leased(8, before);
             run.sync();
-            run.world.state().lives.insert(0, life);
-            let changed: Result<()> = run.at("east", 0, |copy| copy.configure(&settings(after)));
-            run.world.state().lives.clear();
+            let changed = run.killed_at(life, |run| run.at("east", 0, |copy| copy.configure(&settings(after))));
             while run.world.state().land_late_request() {}
-            run.at("west", 0, |copy| promote(copy, true)).unwrap();
-            let violation: Option<String> = run.world.state().violations.first().cloned();
-            assert_eq!(violation, None, "{before} to {after}, killed at request {life}");
+            run.promote("west", true);
+            assert_eq!(run.violation(), None, "{before} to {after}, killed at request {life}");
             if changed.is_ok() {
                 break;
             }
@@ -371,37 +414,18 @@ fn a_promotion_outlasts_the_lease_wherever_a_change_of_it_was_killed() {
 
 /// Pauses a worker of the east before each call to its cluster in turn, and has the west promoted by force afterwards.
 fn first_violation_with_a_pause(before: fn(&Run), during: fn(&Run), after: fn(&Run)) -> Option<String> {
-    (0..12).find_map(|pause_at: u32| {
-        let (run, calls): (Run, AtomicU32) = (Run::leased(9, 30), AtomicU32::new(0));
+    (0..12).find_map(|pause| {
+        let run = Run::leased(9, 30);
         run.sync();
         before(&run);
-        let has_paused = || calls.load(Relaxed) > pause_at;
-        let site: Model<'_> = Model {
-            before_call: &|| {
-                if calls.fetch_add(1, Relaxed) == pause_at {
-                    during(&run);
-                }
-            },
-            ..run.model("east", 0)
-        };
-        let journal: Journal = Journal::new(run.world.repository(0), "shop").unwrap();
-        drop(
-            Replicator {
-                journal: &journal,
-                site: &site,
-            }
-            .guard(),
-        );
-        has_paused().then(|| after(&run))?;
-        run.world.state().violations.first().cloned()
+        let has_paused = run.interleave("east", pause, |copy| copy.guard().map(drop), || during(&run));
+        has_paused.then(|| after(&run))?;
+        run.violation()
     })
 }
 
 #[test]
 fn a_paused_worker_neither_extends_nor_ends_a_lease() {
-    fn force(run: &Run, site: &'static str) {
-        run.at(site, 0, |copy| promote(copy, true)).unwrap();
-    }
     // The worker has read that it is the primary. Meanwhile the west takes the role, and waits for most of the lease.
     let extends = || {
         first_violation_with_a_pause(
@@ -413,13 +437,7 @@ fn a_paused_worker_neither_extends_nor_ends_a_lease() {
             },
             |run| {
                 run.model("west", 0).wait(25);
-                let is_open: bool = run
-                    .clusters
-                    .lock()
-                    .unwrap()
-                    .disks
-                    .values()
-                    .any(|disk| disk.token.is_none());
+                let is_open: bool = run.clusters().disks.values().any(|disk| disk.token.is_none());
                 run.model("east", 0)
                     .check(!is_open, "the lease outlasts the promotion's wait");
             },
@@ -428,13 +446,13 @@ fn a_paused_worker_neither_extends_nor_ends_a_lease() {
     // The worker has read that it is the standby. Meanwhile its cluster is promoted, which takes no time if it is planned.
     let ends = || {
         first_violation_with_a_pause(
-            |run| force(run, "west"),
+            |run| run.promote("west", true),
             |run| {
                 run.at("west", 0, |copy| copy.demote(true).and_then(|()| copy.step(true)))
                     .unwrap();
-                run.at("east", 0, |copy| promote(copy, false)).unwrap();
+                run.promote("east", false);
             },
-            |run| force(run, "west"),
+            |run| run.promote("west", true),
         )
     };
     assert_eq!((extends(), ends()), (None, None));
@@ -446,29 +464,20 @@ fn a_paused_worker_neither_extends_nor_ends_a_lease() {
 
 #[test]
 fn a_second_worker_does_not_delete_the_round_that_the_first_hands_over() {
-    for pause_at in 0.. {
-        let (run, calls): (Run, AtomicU32) = (Run::new(10), AtomicU32::new(0));
-        run.sync();
+    for pause in 0.. {
+        let run = Run::synced(10);
         // With a lost block, each round has a backup of its own.
-        for (_, disk) in run.clusters.lock().unwrap().disks.iter_mut().take(1) {
+        for (_, disk) in run.clusters().disks.iter_mut().take(1) {
             disk.head.write(0..1, LOST);
             disk.seen = content(&disk.head);
         }
         run.at("east", 0, |copy| copy.demote(false)).unwrap();
-        let site: Model<'_> = Model {
-            before_call: &|| {
-                if calls.fetch_add(1, Relaxed) == pause_at {
-                    run.world.state().losing = ("copies/shop/roles/", 1);
-                    assert!(run.at("east", 0, |copy| copy.step(true)).is_err());
-                }
-            },
-            ..run.model("east", 0)
+        let hand_over = |copy: Replicator<'_>| copy.step(true).map(|()| run.promote("west", false));
+        let second_worker = || {
+            run.world.state().losing = ("copies/shop/roles/", 1);
+            assert!(run.step("east").is_err());
         };
-        let journal: &Journal = &Journal::new(run.world.repository(0), "shop").unwrap();
-        if (Replicator { journal, site: &site }).step(true).is_ok() {
-            run.at("west", 0, |copy| promote(copy, false)).unwrap();
-        }
-        if calls.load(Relaxed) <= pause_at {
+        if !run.interleave("east", pause, hand_over, second_worker) {
             break;
         }
     }
@@ -480,23 +489,16 @@ fn lost_objects_are_sent_again_or_a_promotion_takes_the_round_before() {
         .into_iter()
         .flat_map(|folder| [(folder, false), (folder, true)])
     {
-        let run: Run = Run::new(3);
-        run.sync();
+        let run = Run::synced(3);
         (0..5).for_each(|_| run.write("east", 20));
         let expected: [Content; 2] = run.contents(SITES[usize::from(promotes)]);
-        run.at("east", 0, |copy| copy.step(true)).unwrap();
+        run.step("east").unwrap();
         run.world.state().objects.retain(|key, _| !key.starts_with(folder));
-        assert!(matches!(
-            run.at("west", 0, |copy| copy.step(true)),
-            Err(Error::Damaged { .. })
-        ));
+        assert!(matches!(run.step("west"), Err(Error::Damaged { .. })));
         if promotes {
-            run.at("west", 0, |copy| promote(copy, true)).unwrap();
+            run.promote("west", true);
         }
-        SITES
-            .repeat(6)
-            .into_iter()
-            .for_each(|site| drop(run.at(site, 0, |copy| copy.step(true))));
+        SITES.repeat(6).into_iter().for_each(|site| drop(run.step(site)));
         assert!(
             SITES.iter().all(|site| run.contents(site) == expected),
             "{folder} {promotes}"
@@ -506,20 +508,13 @@ fn lost_objects_are_sent_again_or_a_promotion_takes_the_round_before() {
 
 #[test]
 fn a_new_volume_of_the_same_name_does_not_erase_the_standbys() {
-    let run: Run = Run::new(4);
-    run.sync();
+    let run = Run::synced(4);
     let [before, _] = run.contents("west");
-    run.clusters.lock().unwrap().disks.insert(
-        ("east", "data".to_owned()),
-        Disk {
-            since: 1,
-            ..Disk::default()
-        },
-    );
+    run.with_disk("east", "data", |disk| *disk = Disk::of_primary());
     run.write("east", 1);
     run.finish();
-    assert_eq!(run.world.state().violations.first(), None);
-    let disk: &Disk = &run.clusters.lock().unwrap().disks[&("west", "data".to_owned())];
+    assert_eq!(run.violation(), None);
+    let disk: &Disk = &run.clusters().disks[&("west", "data".to_owned())];
     assert!(disk.snapshots.values().any(|(_, kept)| content(kept) == before));
 }
 
@@ -533,14 +528,9 @@ fn a_former_primary_is_fenced_although_the_copy_was_deleted() {
     run.sync();
     run.at("west", 0, |copy| promote(copy, true).and_then(|()| copy.delete(false)))
         .unwrap();
-    assert!(matches!(
-        run.at("east", 0, |copy| copy.step(true)),
-        Err(Error::NotFound(_))
-    ));
+    assert!(matches!(run.step("east"), Err(Error::NotFound(_))));
     assert!(
-        run.clusters
-            .lock()
-            .unwrap()
+        run.clusters()
             .disks
             .iter()
             .all(|(key, disk)| disk.token.is_some() == (key.0 == "east"))
@@ -549,14 +539,13 @@ fn a_former_primary_is_fenced_although_the_copy_was_deleted() {
 
 #[test]
 fn a_promotion_whose_round_expires_while_it_is_confirmed_takes_the_newer_one() {
-    let run: Run = Run::new(6);
-    run.sync();
+    let run = Run::synced(6);
     let prepared = run.at("west", 0, |copy| copy.prepare_promotion(true)).unwrap().unwrap();
     run.write("east", 9);
     run.sync();
     let newer: [Content; 2] = run.contents("east");
     run.at("west", 0, |copy| copy.promote(prepared)).unwrap();
     run.finish();
-    assert_eq!(run.world.state().violations.first(), None);
+    assert_eq!(run.violation(), None);
     assert_eq!(run.contents("west"), newer);
 }

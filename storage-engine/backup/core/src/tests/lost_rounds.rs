@@ -2,31 +2,25 @@
 
 use std::ops::Range;
 
-use super::copies::{Run, promote};
-use super::sites::Disk;
+use super::copies::Run;
 use super::volume::LOST;
 use crate::mutation::{Mutation, SEEDED};
 
 const BLOCKS: Range<usize> = 300..304;
 const REPAIRED: u16 = 77;
 
-fn with_disk<T>(run: &Run, site: &'static str, work: impl FnOnce(&mut Disk) -> T) -> T {
-    let mut clusters = run.clusters.lock().unwrap();
-    work(clusters.disks.get_mut(&(site, "data".to_owned())).unwrap())
-}
-
 fn write(run: &Run, site: &'static str, blocks: Range<usize>, value: u16) {
-    with_disk(run, site, |disk| disk.head.write(blocks, value));
+    run.with_disk(site, "data", |disk| disk.head.write(blocks, value));
 }
 
 fn read(run: &Run, site: &'static str) -> Vec<u16> {
-    with_disk(run, site, |disk| disk.head.values[BLOCKS].to_vec())
+    run.with_disk(site, "data", |disk| disk.head.values[BLOCKS].to_vec())
 }
 
 fn fail_over(run: &Run, from: &'static str, to: &'static str) {
     run.at(from, 0, |copy| copy.demote(false).and_then(|()| copy.step(true)))
         .unwrap();
-    run.at(to, 0, |copy| promote(copy, false)).unwrap();
+    run.promote(to, false);
 }
 
 /// East loses the blocks, hands over to west, and is then repaired. A repair is no write, and reaches the snapshots too.
@@ -35,7 +29,7 @@ fn repaired_after_failover() -> Run {
     write(&run, "east", BLOCKS, LOST);
     run.sync();
     fail_over(&run, "east", "west");
-    with_disk(&run, "east", |disk| {
+    run.with_disk("east", "data", |disk| {
         let snapshots = disk.snapshots.values_mut().map(|(_, own)| own);
         for volume in snapshots.chain([&mut disk.head]) {
             volume.values[BLOCKS].fill(REPAIRED);
@@ -46,10 +40,10 @@ fn repaired_after_failover() -> Run {
 
 /// The blocks that the standby writes for the primary's next round.
 fn copied_blocks(run: &Run) -> usize {
-    run.at("west", 0, |copy| copy.step(true)).unwrap();
-    run.clusters.lock().unwrap().copied_blocks = 0;
-    run.at("east", 0, |copy| copy.step(true)).unwrap();
-    run.clusters.lock().unwrap().copied_blocks
+    run.step("west").unwrap();
+    run.clusters().copied_blocks = 0;
+    run.step("east").unwrap();
+    run.clusters().copied_blocks
 }
 
 #[test]
@@ -73,7 +67,7 @@ fn further_losses_of_the_new_primary_undo_no_repair() {
         let run: Run = repaired_after_failover();
         for block in [BLOCKS.start - 1, BLOCKS.start + 1, BLOCKS.start - 2] {
             write(&run, "west", block..block + 1, LOST);
-            run.at("west", 0, |copy| copy.step(true)).unwrap();
+            run.step("west").unwrap();
             if does_standby_keep_up {
                 run.sync();
             }
@@ -91,7 +85,7 @@ fn a_block_that_is_written_and_lost_again_never_reads_as_its_older_version() {
     let block_after = |skipped_rounds: usize| {
         let run: Run = repaired_after_failover();
         write(&run, "west", 300..301, LOST);
-        (0..skipped_rounds).for_each(|_| run.at("west", 0, |copy| copy.step(true)).unwrap());
+        (0..skipped_rounds).for_each(|_| run.step("west").unwrap());
         run.sync();
         read(&run, "east")[0]
     };

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::copies::{Run, promote, settings};
+use super::copies::{Run, settings};
 use super::sites::{Disk, Model, content, roles};
 use crate::replication::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings};
 use crate::{Error, Result};
@@ -22,7 +22,7 @@ const REMOVALS: [Request; 2] = [
 ];
 
 fn wal(run: &Run, site: &'static str) -> Disk {
-    run.clusters.lock().unwrap().disks[&(site, "wal".to_owned())].clone()
+    run.clusters().disks[&(site, "wal".to_owned())].clone()
 }
 
 /// Kills each removal at each of its requests in turn.
@@ -31,9 +31,7 @@ fn after_each_kill(check: impl Fn(&Run, Request, &str)) {
         for life in 1.. {
             let run: Run = Run::leased(8, 30);
             run.sync();
-            run.world.state().lives.insert(0, life);
-            let removed: Result<()> = run.at("east", 0, removal);
-            run.world.state().lives.clear();
+            let removed = run.killed_at(life, |run| run.at("east", 0, removal));
             while run.world.state().land_late_request() {}
             check(&run, removal, &format!("removal {number}, killed at request {life}"));
             if removed.is_ok() {
@@ -47,10 +45,9 @@ fn after_each_kill(check: impl Fn(&Run, Request, &str)) {
 fn a_volume_keeps_its_lease_for_as_long_as_the_role_promises_it() {
     after_each_kill(|run, _, case| {
         if roles(&run.world).pop().is_some_and(|role| role.phase != Phase::Deleted) {
-            run.at("west", 0, |copy| promote(copy, true)).unwrap();
+            run.promote("west", true);
         }
-        let violation: Option<String> = run.world.state().violations.first().cloned();
-        assert_eq!(violation, None, "{case}");
+        assert_eq!(run.violation(), None, "{case}");
     });
 }
 
@@ -58,7 +55,7 @@ fn a_volume_keeps_its_lease_for_as_long_as_the_role_promises_it() {
 fn a_repeated_removal_frees_its_volumes_also_after_their_leases_have_expired() {
     for pause_s in [0, 3600] {
         after_each_kill(|run, removal, case| {
-            run.clusters.lock().unwrap().pass(pause_s);
+            run.clusters().pass(pause_s);
             run.at("east", 0, removal).unwrap();
             let left: Disk = wal(run, "east");
             assert!(left.is_dismissed && left.snapshots.is_empty(), "{case}");
@@ -71,7 +68,7 @@ fn a_repeated_removal_frees_its_volumes_also_after_their_leases_have_expired() {
 fn a_worker_finishes_a_removal_however_often_it_is_killed() {
     after_each_kill(|run, _, case| {
         let is_removed: bool = roles(&run.world).len() > 1;
-        run.clusters.lock().unwrap().pass(3600);
+        run.clusters().pass(3600);
         for life in 1..30 {
             run.world.state().lives.insert(0, life);
             drop(run.at("east", 0, |copy| copy.step(false)));
@@ -121,18 +118,15 @@ fn a_creation_that_another_worker_has_overtaken_dismisses_no_member() {
 #[test]
 fn a_standby_that_has_missed_the_promotion_stays_fenced_wherever_its_download_was_killed() {
     for life in 1.. {
-        let run: Run = Run::new(2);
-        run.sync();
+        let run = Run::synced(2);
         run.write("east", 100);
-        run.at("east", 0, |copy| copy.step(true)).unwrap();
-        run.world.state().lives.insert(0, life);
-        let followed: Result<()> = run.at("west", 0, |copy| copy.step(true));
-        run.world.state().lives.clear();
+        run.step("east").unwrap();
+        let followed = run.killed_at(life, |run| run.step("west"));
         while run.world.state().land_late_request() {}
         let key: (&str, String) = ("west", "wal".to_owned());
-        let binned: Disk = run.clusters.lock().unwrap().disks.remove(&key).unwrap();
-        run.at("west", 0, |copy| promote(copy, true)).unwrap();
-        run.clusters.lock().unwrap().disks.insert(key, binned);
+        let binned: Disk = run.clusters().disks.remove(&key).unwrap();
+        run.promote("west", true);
+        run.clusters().disks.insert(key, binned);
 
         let requests: [Request; 2] = [|copy| copy.step(true), |copy| copy.demote(true)];
         for request in requests {
@@ -156,7 +150,7 @@ fn has_diverged(run: &Run, site: &'static str) -> bool {
 /// Both clusters have a round, without the lost blocks that a seed may bring.
 fn synced_without_losses() -> Run {
     let run: Run = Run::new(2);
-    for disk in run.clusters.lock().unwrap().disks.values_mut() {
+    for disk in run.clusters().disks.values_mut() {
         disk.head.write(0..230, 7);
         disk.seen = content(&disk.head);
     }
@@ -165,13 +159,7 @@ fn synced_without_losses() -> Run {
 }
 
 fn delete_snapshots_of_wal(run: &Run) {
-    let mut clusters = run.clusters.lock().unwrap();
-    clusters
-        .disks
-        .get_mut(&("east", "wal".to_owned()))
-        .unwrap()
-        .snapshots
-        .clear();
+    run.with_disk("east", "wal", |disk| disk.snapshots.clear());
 }
 
 #[test]
@@ -188,11 +176,11 @@ fn a_former_primary_without_the_snapshot_of_its_round_keeps_one_only_for_later_w
         let run: Run = synced_without_losses();
         (0..writes).for_each(|_| run.write("east", 30));
         delete_snapshots_of_wal(&run);
-        run.at("west", 0, |copy| promote(copy, true)).unwrap();
+        run.promote("west", true);
         for site in ["west", "east"] {
-            run.at(site, 0, |copy| copy.step(true)).unwrap();
+            run.step(site).unwrap();
         }
         assert_eq!(has_diverged(&run, "east"), writes > 0);
-        assert_eq!(run.world.state().violations.first(), None);
+        assert_eq!(run.violation(), None);
     }
 }

@@ -1,62 +1,27 @@
 //! Releases beside other workers. One party is paused before each of its calls in turn, while the others go on.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use super::copies::{Run, promote, volumes};
-use super::sites::{Content, Disk, Model};
-use crate::Result;
+use super::sites::{Content, Disk};
 use crate::mutation::{Mutation, SEEDED};
-use crate::replication::{Journal, Replicator, Settings, Site, release};
-
-/// Runs `job` in the west, with `meanwhile` before its call number `pause`. Returns whether it got so far.
-fn interleave(
-    run: &Run,
-    pause: usize,
-    job: impl Fn(Replicator<'_>) -> Result<()>,
-    meanwhile: impl Fn() + Sync,
-) -> bool {
-    let calls: AtomicUsize = AtomicUsize::new(0);
-    let site: Model<'_> = Model {
-        before_call: &|| {
-            if calls.fetch_add(1, Ordering::Relaxed) == pause {
-                meanwhile();
-            }
-        },
-        ..run.model("west", 0)
-    };
-    drop(job(Replicator {
-        journal: &Journal::new(run.world.repository(0), "shop").unwrap(),
-        site: &site,
-    }));
-    calls.load(Ordering::Relaxed) > pause
-}
+use crate::replication::{Replicator, Settings, Site, release};
 
 /// The east writes and sends a round, whose content is returned.
 fn send(run: &Run) -> [Content; 2] {
     run.write("east", 60);
-    run.at("east", 0, |copy| copy.step(true)).unwrap();
+    run.step("east").unwrap();
     run.contents("east")
 }
 
 /// A worker in the west is killed after its first write.
 fn follow_halfway(run: &Run) {
-    let copied = || run.clusters.lock().unwrap().copied_blocks;
+    let copied = || run.clusters().copied_blocks;
     let before: usize = copied();
-    let site: Model<'_> = Model {
-        before_call: &|| {
-            if copied() > before {
-                run.world.state().lives.insert(0, 0);
-            }
-        },
-        ..run.model("west", 0)
-    };
-    drop(
-        Replicator {
-            journal: &Journal::new(run.world.repository(0), "shop").unwrap(),
-            site: &site,
+    let kill = || {
+        if copied() > before {
+            run.world.state().lives.insert(0, 0);
         }
-        .step(true),
-    );
+    };
+    drop(run.hooked("west", &kill, |copy| copy.step(true)));
     run.world.state().lives.clear();
 }
 
@@ -65,26 +30,16 @@ fn released(run: &Run) -> [Content; 2] {
     run.contents("west")
 }
 
-fn synced() -> Run {
-    let run: Run = Run::new(2);
-    run.sync();
-    run
-}
-
 #[test]
 fn a_paused_standby_worker_does_not_cost_a_primary_its_writes() {
     for pause in 0.. {
-        let run: Run = synced();
+        let run = Run::synced(2);
         send(&run);
-        if !interleave(
-            &run,
-            pause,
-            |copy| copy.step(true),
-            || {
-                run.at("west", 0, |copy| promote(copy, true)).unwrap();
-                run.write("west", 20);
-            },
-        ) {
+        let take_over = || {
+            run.promote("west", true);
+            run.write("west", 20);
+        };
+        if !run.interleave("west", pause, |copy| copy.step(true), take_over) {
             break;
         }
         let written: [Content; 2] = run.contents("west");
@@ -100,7 +55,7 @@ fn a_paused_standby_worker_does_not_cost_a_primary_its_writes() {
 fn a_paused_worker_does_not_make_half_a_round_pass_for_a_whole_one() {
     for is_promoted in [false, true] {
         for pause in 0.. {
-            let run: Run = synced();
+            let run = Run::synced(2);
             let whole: [Content; 2] = send(&run);
             let job = |copy: Replicator<'_>| {
                 if is_promoted {
@@ -109,8 +64,8 @@ fn a_paused_worker_does_not_make_half_a_round_pass_for_a_whole_one() {
                     copy.step(true)
                 }
             };
-            if !interleave(&run, pause, job, || {
-                run.at("east", 0, |copy| promote(copy, true)).unwrap();
+            if !run.interleave("west", pause, job, || {
+                run.promote("east", true);
                 run.sync();
                 send(&run);
                 follow_halfway(&run);
@@ -131,16 +86,12 @@ fn a_worker_does_not_write_into_a_release() {
         SEEDED.set(mutation);
         (0..)
             .map_while(|pause| {
-                let run: Run = synced();
+                let run = Run::synced(2);
                 let whole: [Content; 2] = run.contents("west");
                 send(&run);
-                interleave(
-                    &run,
-                    pause,
-                    |copy| release(copy.site, &volumes()).map(drop),
-                    || follow_halfway(&run),
-                )
-                .then(|| released(&run) == whole)
+                let job = |copy: Replicator<'_>| release(copy.site, &volumes()).map(drop);
+                run.interleave("west", pause, job, || follow_halfway(&run))
+                    .then(|| released(&run) == whole)
             })
             .all(|is_whole| is_whole)
     };
@@ -154,18 +105,13 @@ fn a_worker_does_not_write_into_a_release() {
 #[test]
 fn a_paused_worker_leaves_released_volumes_open() {
     for pause in 0.. {
-        let run: Run = synced();
+        let run = Run::synced(2);
         send(&run);
-        if !interleave(&run, pause, |copy| copy.step(true), || drop(released(&run))) {
+        if !run.interleave("west", pause, |copy| copy.step(true), || drop(released(&run))) {
             break;
         }
         assert!(
-            run.clusters
-                .lock()
-                .unwrap()
-                .disks
-                .values()
-                .all(|disk| disk.token.is_none()),
+            run.clusters().disks.values().all(|disk| disk.token.is_none()),
             "paused at call {pause}"
         );
     }
@@ -173,7 +119,7 @@ fn a_paused_worker_leaves_released_volumes_open() {
 
 #[test]
 fn a_released_volume_that_has_left_the_group_does_not_block_a_promotion() {
-    let run: Run = synced();
+    let run = Run::synced(2);
     run.at("east", 0, |copy| {
         copy.configure(&Settings {
             volumes: ["data".to_owned()].into(),
@@ -182,37 +128,30 @@ fn a_released_volume_that_has_left_the_group_does_not_block_a_promotion() {
     })
     .unwrap();
     release(&run.model("west", 0), &["wal".to_owned()].into()).unwrap();
-    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+    run.promote("west", true);
     assert!(!run.model("west", 0).is_fenced("data").unwrap());
 }
 
 #[test]
 fn an_undeleted_former_primary_keeps_its_unsent_writes() {
-    let (run, key): (Run, (&str, String)) = (synced(), ("east", "data".to_owned()));
+    let (run, key): (Run, (&str, String)) = (Run::synced(2), ("east", "data".to_owned()));
     run.write("east", 9);
-    let deleted: Disk = run.clusters.lock().unwrap().disks.remove(&key).unwrap();
-    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+    let deleted: Disk = run.clusters().disks.remove(&key).unwrap();
+    run.promote("west", true);
     run.sync();
-    run.clusters.lock().unwrap().disks.insert(key, deleted);
+    run.clusters().disks.insert(key, deleted);
     run.sync();
     assert!(run.contents("east") == run.contents("west"));
-    assert_eq!(run.world.state().violations.first(), None);
+    assert_eq!(run.violation(), None);
 }
 
 #[test]
 fn a_salvaged_standby_gets_its_round_back_without_the_primary() {
-    let run: Run = synced();
-    for (_, disk) in run
-        .clusters
-        .lock()
-        .unwrap()
-        .disks
-        .iter_mut()
-        .filter(|(key, _)| key.0 == "west")
-    {
+    let run = Run::synced(2);
+    for (_, disk) in run.clusters().disks.iter_mut().filter(|(key, _)| key.0 == "west") {
         (disk.head, disk.snapshots) = Default::default();
     }
     release(&run.model("west", 0), &volumes()).unwrap_err();
-    run.at("west", 0, |copy| copy.step(true)).unwrap();
+    run.step("west").unwrap();
     assert!(released(&run) == run.contents("east"));
 }

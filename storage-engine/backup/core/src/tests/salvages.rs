@@ -1,24 +1,16 @@
 //! A standby's replica stops at any request of a round, and the volume is later salvaged from it.
 
-use super::copies::{Run, promote, volumes};
+use super::copies::{Run, volumes};
 use super::sites::{Content, Disk};
-use crate::Result;
 use crate::mutation::{Mutation, SEEDED};
 use crate::replication::release;
 
 fn with_data<T>(run: &Run, work: impl FnOnce(&mut Disk) -> T) -> T {
-    work(
-        run.clusters
-            .lock()
-            .unwrap()
-            .disks
-            .get_mut(&("west", "data".to_owned()))
-            .unwrap(),
-    )
+    run.with_disk("west", "data", work)
 }
 
 fn fail_over(run: &Run) {
-    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+    run.promote("west", true);
 }
 
 fn set_free(run: &Run) {
@@ -26,7 +18,7 @@ fn set_free(run: &Run) {
 }
 
 fn step(run: &Run) {
-    drop(run.at("west", 0, |copy| copy.step(true)));
+    drop(run.step("west"));
 }
 
 /// The primary's last round, and the other cluster's promotion to it.
@@ -37,21 +29,18 @@ fn fail_back(run: &Run) {
 }
 
 fn step_east(run: &Run) {
-    drop(run.at("east", 0, |copy| copy.step(true)));
+    drop(run.step("east"));
 }
 
 /// For each request, whether the volume is open afterwards. `None` if anybody can get at half a round.
 fn outcomes(before: fn(&Run), after: fn(&Run)) -> Option<Vec<bool>> {
     let mut opened: Vec<bool> = Vec::new();
     for life in 1.. {
-        let run: Run = Run::new(2);
-        run.sync();
+        let run = Run::synced(2);
         run.write("east", 100);
         let rounds: [Content; 2] = ["east", "west"].map(|site| run.contents(site)[0].clone());
         step_east(&run);
-        run.world.state().lives.insert(0, life);
-        let followed: Result<()> = run.at("west", 0, |copy| copy.step(true));
-        run.world.state().lives.clear();
+        let followed = run.killed_at(life, |run| run.step("west"));
         let survivor: Disk = with_data(&run, |disk| disk.clone());
         step(&run);
         before(&run);
@@ -73,12 +62,11 @@ fn a_promoted_volume_is_opened_again_only_if_it_has_seen_its_promotion() {
     assert!(outcomes(fail_over, step).is_some_and(|opened| !opened.contains(&true)));
     assert!(outcomes(fail_over, fail_back).is_some());
 
-    let run: Run = Run::new(2);
-    run.sync();
+    let run = Run::synced(2);
     fail_over(&run);
     // Its lease has expired.
     with_data(&run, |disk| (disk.token, disk.generation) = (Some(1), 1));
-    run.at("west", 0, |copy| copy.step(true)).unwrap();
+    run.step("west").unwrap();
     assert_eq!(with_data(&run, |disk| disk.token), None);
 }
 
@@ -99,10 +87,9 @@ fn a_salvage_that_nobody_heeds_is_caught() {
 
 #[test]
 fn a_standby_that_has_lost_its_fence_is_not_released_and_gets_its_round_again() {
-    let run: Run = Run::new(2);
-    run.sync();
+    let run = Run::synced(2);
     with_data(&run, |disk| disk.salvage(&Disk::default()));
     release(&run.model("west", 0), &volumes()).unwrap_err();
-    run.at("west", 0, |copy| copy.step(true)).unwrap();
+    run.step("west").unwrap();
     assert!(run.contents("west") == run.contents("east") && with_data(&run, |disk| disk.token.is_some()));
 }

@@ -10,7 +10,7 @@ use super::world::World;
 use crate::backup::Committed;
 use crate::collect::Collected;
 use crate::format::BackupId;
-use crate::{Repository, Result};
+use crate::{Pin, Repository, Result};
 
 pub(super) type Objects = BTreeMap<String, (Bytes, u64)>;
 
@@ -55,14 +55,19 @@ impl Scene {
         self.repository.collect(self.world.collection(0, false)).unwrap()
     }
 
+    pub(super) fn pin(&self, made: &Committed) -> Pin {
+        let pin = Pin {
+            backup: made.id.clone(),
+            id: self.world.new_id(),
+        };
+        self.repository.pin(&pin, &made.manifest).unwrap();
+        pin
+    }
+
     /// Takes the objects whose keys begin so out of the store.
     pub(super) fn take(&self, prefix: &str) -> Objects {
         let objects: &mut Objects = &mut self.world.state().objects;
-        let (taken, left) = std::mem::take(objects)
-            .into_iter()
-            .partition(|(key, _)| key.starts_with(prefix));
-        *objects = left;
-        taken
+        objects.extract_if(.., |key, _| key.starts_with(prefix)).collect()
     }
 
     pub(super) fn put_back(&self, objects: Objects) {

@@ -53,6 +53,14 @@ pub(super) struct Disk {
 }
 
 impl Disk {
+    /// An empty volume of the first primary.
+    pub(super) fn of_primary() -> Self {
+        Self {
+            since: 1,
+            ..Self::default()
+        }
+    }
+
     /// Takes the volume's log back to that of a replica that has stopped earlier. The catalogue stays.
     pub(super) fn salvage(&mut self, survivor: &Self) {
         (self.head, self.token, self.snapshots) = (survivor.head.clone(), survivor.token, survivor.snapshots.clone());
