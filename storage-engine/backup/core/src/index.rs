@@ -38,12 +38,10 @@ impl Index {
             let (mut covered, mut with_data): (u64, u64) = (0, 0);
             for layer in &manifest.layers {
                 for extent in self.extents(repository, layer, chunk)? {
-                    visible.extend(
-                        extent
-                            .without(covered)
-                            .filter(|left| left.place.is_some())
-                            .inspect(|left| with_data |= left.run.mask()),
-                    );
+                    for left in extent.without(covered).filter(|left| left.place.is_some()) {
+                        with_data |= left.run.mask();
+                        visible.push(left);
+                    }
                     covered |= extent.run.mask();
                 }
                 if covered == u64::MAX {

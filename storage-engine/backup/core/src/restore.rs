@@ -80,11 +80,10 @@ impl Repository {
                 && let Some(next) = view.peek()?
             {
                 let chunk: u64 = next.max(done.chunk);
-                window.extend(
-                    view.take(chunk)?
-                        .into_iter()
-                        .inspect(|extent| blocks += u64::from(extent.run.blocks)),
-                );
+                for extent in view.take(chunk)? {
+                    blocks += u64::from(extent.run.blocks);
+                    window.push(extent);
+                }
                 done.chunk = chunk + 1;
             }
             fetch(self, &window, |run: Run, data: Bytes| {

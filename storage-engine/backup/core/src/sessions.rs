@@ -116,10 +116,8 @@ impl Repository {
         if Mutation::NoTombstone.is_on() {
             return self.store.delete(&id.key("sessions")).wait();
         }
-        self.store
-            .create(&id.manifest(), Bytes::from_static(TOMBSTONE), None)
-            .wait()
-            .map(|_| ())
+        let tombstone = Bytes::from_static(TOMBSTONE);
+        self.store.create(&id.manifest(), tombstone, None).wait().map(drop)
     }
 
     /// Gives up those of a volume that are idle.

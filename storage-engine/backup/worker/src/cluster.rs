@@ -129,12 +129,15 @@ impl Cluster {
         })
     }
 
+    /// Sends an update without waiting for engines that are offline.
+    pub(crate) fn update_once(&self, doing: &str, request: &api::UpdateVolumeRequest) -> Result<()> {
+        self.call_once(doing, async |client| client.update_volume(request.clone()).await)
+            .map(drop)
+    }
+
     /// Changes labels of a volume.
     pub fn label(&self, volume: &str, changes: impl IntoIterator<Item = Change>) -> Result<()> {
-        let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest::labelling(volume, changes);
-        self.call(&format!("cannot label volume '{volume}'"), async |client| {
-            client.update_volume(request.clone()).await
-        })
-        .map(drop)
+        let request = api::UpdateVolumeRequest::labelling(volume, changes);
+        self.persist(|| self.update_once(&format!("cannot label volume '{volume}'"), &request))
     }
 }

@@ -14,7 +14,6 @@ use crate::cluster::{Cluster, Progress, if_found};
 use crate::failures::Stage;
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
-
 use crate::target::{IDLE_MAX, look};
 use crate::times::time_text;
 

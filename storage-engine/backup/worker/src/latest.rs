@@ -61,10 +61,7 @@ impl Cluster {
         }
         let update = |changes: &Labels| -> Result<()> {
             let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest::labelling(name, changes.clone());
-            self.call_once(&format!("cannot label volume '{name}'"), async |client| {
-                client.update_volume(request.clone()).await
-            })
-            .map(drop)
+            self.update_once(&format!("cannot label volume '{name}'"), &request)
         };
         match update(&changes) {
             Err(Error::Invalid(_)) => {

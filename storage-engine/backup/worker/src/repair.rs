@@ -101,7 +101,7 @@ fn pieces(read: &[(Run, Bytes)], wanted: &BTreeSet<u64>) -> Vec<api::RestoredPie
     let mut pieces: Vec<api::RestoredPiece> = Vec::new();
     for (run, data) in read {
         let mut contents = data.chunks(run.bytes() / usize::from(run.blocks));
-        for block in run.block..run.block + u64::from(run.blocks) {
+        for block in run.range() {
             let content: &[u8] = contents.next().unwrap_or_default();
             pieces.extend(wanted.contains(&block).then(|| api::RestoredPiece {
                 block,

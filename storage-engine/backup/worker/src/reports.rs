@@ -80,10 +80,7 @@ impl Cluster {
     /// A failure is only logged: it must not stop the work that is reported.
     pub(crate) fn report(&self, volume: &str, change: Change) {
         let request: UpdateVolumeRequest = UpdateVolumeRequest::labelling(volume, [change]);
-        let written: Result<_> = self.call_once("cannot write a report", async |client| {
-            client.update_volume(request.clone()).await
-        });
-        if let Err(error) = written {
+        if let Err(error) = self.update_once("cannot write a report", &request) {
             tracing::warn!(volume, %error, "`cairn status` may show an earlier state");
         }
     }

@@ -151,10 +151,8 @@ impl Cluster {
         let backup: Order = Order {
             volumes: [(order.volume.clone(), labels)].into(),
             name: order.backup.clone(),
-            locked_until_unix_s: None,
-            bytes_per_s: None,
             keeps_existing: true,
-            replaces_one: false,
+            ..Order::default()
         };
         let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
         if !manifest.lost.is_empty() {

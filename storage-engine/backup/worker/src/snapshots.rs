@@ -128,7 +128,6 @@ impl Cluster {
 
     pub(crate) fn delete_snapshot(&self, volume: &str, name: &str) -> Result<()> {
         let request = api::DeleteSnapshotRequest {
-            check_loss: false,
             now: true,
             volume: volume.to_owned(),
             name: name.to_owned(),

@@ -172,12 +172,8 @@ impl<'a> Attempt<'a> {
         // An earlier attempt may have kept what this one has to store anew.
         let may_skip: bool = self.base.as_ref().is_none_or(|base| !self.avoided.touches(base));
         let mut sessions: Vec<(u64, BackupId)> = Vec::new();
-        for id in self
-            .repository
-            .unfinished(&self.id.volume)?
-            .into_iter()
-            .filter(|id| id != self.id)
-        {
+        let unfinished: Vec<BackupId> = self.repository.unfinished(&self.id.volume)?;
+        for id in unfinished.into_iter().filter(|id| id != self.id) {
             sessions.extend(
                 if_intact(self.repository.footer(ObjectId(id.session, 0)))?.map(|first| (first.chunks.start, id)),
             );
@@ -188,13 +184,8 @@ impl<'a> Attempt<'a> {
                 let Some(footer) = if_intact(self.repository.footer(ObjectId(id.session, number)))? else {
                     break;
                 };
-                if may_skip
-                    && !footer
-                        .extents
-                        .iter()
-                        .filter_map(|extent| extent.pack())
-                        .any(|pack| self.avoided.packs.contains(&pack))
-                {
+                let mut packs = footer.extents.iter().filter_map(|extent| extent.pack());
+                if may_skip && !packs.any(|pack| self.avoided.packs.contains(&pack)) {
                     packer.resume(footer)?;
                 } else {
                     packer.known.learn(&footer.extents);

@@ -171,14 +171,10 @@ impl Repository {
         if !self.write_receipt(id, manifest)? {
             return Err(lost(id));
         }
-        for earlier in self
-            .unfinished(&id.volume)
-            .into_iter()
-            .flatten()
-            .filter(|other| other.name == id.name)
-        {
+        let unfinished: Vec<BackupId> = self.unfinished(&id.volume).unwrap_or_default();
+        for earlier in unfinished.iter().filter(|other| other.name == id.name) {
             // It only spares collection the wait.
-            let _ = self.give_up(&earlier);
+            let _ = self.give_up(earlier);
         }
         Ok(true)
     }

@@ -48,11 +48,8 @@ impl Cipher {
 
     pub(crate) fn open(&self, nonce: u32, sealed: &[u8]) -> Option<Vec<u8>> {
         let mut bytes: Vec<u8> = sealed.to_vec();
-        let length: usize = self
-            .0
-            .open_in_place(Self::nonce(nonce), Aad::empty(), &mut bytes)
-            .ok()?
-            .len();
+        let opened = self.0.open_in_place(Self::nonce(nonce), Aad::empty(), &mut bytes);
+        let length: usize = opened.ok()?.len();
         bytes.truncate(length);
         Some(bytes)
     }

@@ -214,12 +214,8 @@ impl Download<'_> {
 
     fn finish(&mut self) -> Result<()> {
         let volumes: BTreeSet<String> = self.tokens.keys().cloned().collect();
-        for (volume, member) in self
-            .round
-            .members
-            .iter()
-            .filter(|(volume, _)| volumes.contains(*volume))
-        {
+        for volume in &volumes {
+            let member: &Member = &self.round.members[volume];
             if let Err(error) = self.update(volume, member) {
                 if matches!(error, Error::Damaged { .. }) {
                     // The primary's next round does without that object.

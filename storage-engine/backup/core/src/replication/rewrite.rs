@@ -124,14 +124,8 @@ impl<'a> Rewriter<'a> {
     }
 
     fn push(&mut self, (blocks, data): Patch) -> Result<()> {
-        self.batch.push((
-            blocks,
-            if data.iter().all(|byte| *byte == 0) {
-                Bytes::new()
-            } else {
-                data
-            },
-        ));
+        let is_zero: bool = data.iter().all(|byte| *byte == 0);
+        self.batch.push((blocks, if is_zero { Bytes::new() } else { data }));
         if self.batch.len() == BATCH_RUNS || self.batch.iter().map(|(_, data)| data.len()).sum::<usize>() >= BATCH_BYTES
         {
             self.flush()?;

@@ -1,5 +1,7 @@
 //! The primary's rounds. A round is recorded before its snapshots are taken, so the next worker resumes it.
 
+use std::collections::BTreeSet;
+
 use super::Replicator;
 use super::records::{Member, Phase, Record, Role, Round, Shape, Work, name_of, number_of};
 use super::rewrite::is_unchanged;
@@ -28,8 +30,7 @@ impl Replicator<'_> {
     /// Deletes a volume's snapshots from before a saved record that it does not name.
     pub(super) fn prune(self, role: &Role, record: &Record, volume: &str) -> Result<()> {
         let is_obsolete = |name: &&String| {
-            !record.names(name)
-                && number_of(name).is_some_and(|(epoch, sequence)| (epoch, sequence) < (role.epoch, record.sequence))
+            !record.names(name) && number_of(name).is_some_and(|number| number < (role.epoch, record.sequence))
         };
         self.site
             .snapshots(volume)?
@@ -45,10 +46,8 @@ impl Replicator<'_> {
     }
 
     pub(super) fn send(self, role: &Role) -> Result<Round> {
-        role.settings
-            .volumes
-            .iter()
-            .try_for_each(|volume| self.require_member(volume))?;
+        let volumes: &BTreeSet<String> = &role.settings.volumes;
+        volumes.iter().try_for_each(|volume| self.require_member(volume))?;
         let mut record: Record = self.own_record(role)?;
         let name: String = match &record.work {
             Some(Work::Upload(name)) if number_of(name).is_some_and(|(epoch, _)| epoch == role.epoch) => name.clone(),
@@ -65,8 +64,7 @@ impl Replicator<'_> {
         }
         record.work = None;
         self.save(&mut record)?;
-        role.settings
-            .volumes
+        volumes
             .iter()
             .try_for_each(|volume| self.prune(role, &record, volume))?;
         let round: Round = sent?;

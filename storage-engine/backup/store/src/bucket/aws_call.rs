@@ -11,7 +11,7 @@ use super::credentials::{Credentials, Secret};
 use super::identities;
 use super::proxy::Routes;
 use super::reply::{Reply, one_line};
-use super::transfer::{AnyError, Pulse, causes};
+use super::transfer::{AnyError, Pulse, root_cause};
 use super::transport::Transport;
 
 /// Where a request goes.
@@ -32,9 +32,7 @@ impl AwsCall<'_> {
     pub async fn send(&self, credentials: Credentials, body: Bytes) -> Result<(u16, Bytes), String> {
         match self.exchange(credentials, body).await {
             Ok(reply) => Ok((reply.status, reply.body)),
-            Err(error) => Err(one_line(
-                &causes(&*error).last().map(ToString::to_string).unwrap_or_default(),
-            )),
+            Err(error) => Err(one_line(&root_cause(&*error))),
         }
     }
 

@@ -18,7 +18,7 @@ use super::proxy::{Routes, is_loopback};
 use super::reply::Reply;
 use super::settings::Bucket;
 use super::signing::{Current, Signer};
-use super::transfer::{AnyError, Pulse, causes};
+use super::transfer::{AnyError, Pulse, root_cause};
 use super::transport::Transport;
 use crate::task::random;
 
@@ -108,7 +108,7 @@ impl Client {
                     // A store that refuses a long body before it has read it may be seen to break the connection instead.
                     may_exist = call.headers.contains_key(self.bucket.provider.condition().0)
                         && call.body.len() > SHORT_BYTES_MAX;
-                    causes(&*error).last().map(ToString::to_string).unwrap_or_default()
+                    root_cause(&*error)
                 }
             };
             let left: Duration = self

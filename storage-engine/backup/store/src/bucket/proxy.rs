@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tower_service::Service;
 
 use super::credentials::filled;
-use super::transfer::{AnyError, causes};
+use super::transfer::{AnyError, root_cause};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long an address has to itself before the name's next one is tried too (RFC 8305, section 5).
@@ -124,10 +124,7 @@ impl Routes {
                 .map(|stream| link(stream, true))
                 .map_err(Into::into)
         };
-        linked.map_err(|error| {
-            let why: String = causes(&*error).last().map(ToString::to_string).unwrap_or_default();
-            format!("the proxy {} fails: {why}", proxy.uri()).into()
-        })
+        linked.map_err(|error| format!("the proxy {} fails: {}", proxy.uri(), root_cause(&*error)).into())
     }
 }
 

@@ -18,7 +18,7 @@ use super::identities;
 use super::provider::Provider;
 use super::reply::one_line;
 use super::settings::Bucket;
-use super::transfer::{AnyError, causes};
+use super::transfer::{AnyError, causes, root_cause};
 use super::transport::Transport;
 
 /// Where the credentials for each request come from.
@@ -98,7 +98,7 @@ impl Signer {
             Ok(Err(error)) => error,
             Err(_) => return Err(away("it does not answer")),
         };
-        let why: String = one_line(&causes(&error).last().map(ToString::to_string).unwrap_or_default());
+        let why: String = one_line(&root_cause(&error));
         Err(match causes(&error).any(|cause| cause.is::<HttpError>()) {
             true => away(&why),
             false => Error::Failed(format!(

@@ -23,6 +23,11 @@ pub(super) fn causes<'a>(
     std::iter::successors(Some(error), |error| error.source())
 }
 
+/// The message of the innermost error.
+pub(super) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    causes(error).last().unwrap_or(error).to_string()
+}
+
 /// When a request last moved.
 #[derive(Clone)]
 pub(super) struct Pulse(Arc<Mutex<Instant>>);

@@ -257,12 +257,10 @@ impl Site for ClusterSite {
             update.extend([COPY_LEFT.clear(), COPY_LEASE.clear()]);
             self.label_as_member(&volume.name, update)?;
             // Only from now on does its label keep it awake.
-            self.cluster
-                .volume(&volume.name)?
-                .asleep
-                .then(|| self.cluster.wake(&volume.name))
-                .transpose()
-                .map(drop)
+            if self.cluster.volume(&volume.name)?.asleep {
+                self.cluster.wake(&volume.name)?;
+            }
+            Ok(())
         })
     }
 

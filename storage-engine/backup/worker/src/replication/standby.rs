@@ -184,8 +184,7 @@ fn unmet_label(volume: &api::Volume, refused: &VolumeSpec) -> String {
 
 /// The part of its primary's `placement` that a standby should have and lacks. `earlier` is of the same primary's previous round.
 fn owed(volume: &api::Volume, placement: &VolumeSpec, earlier: Option<&VolumeSpec>) -> VolumeSpec {
-    let (present, plain): (VolumeSpec, VolumeSpec) =
-        (VolumeSpec::from(volume), VolumeSpec::from(&api::Volume::default()));
+    let (present, plain) = (VolumeSpec::from(volume), VolumeSpec::from(&api::Volume::default()));
     let noted: &str = COPY_UNMET.text(&volume.labels).unwrap_or_default();
     let is_owed = |setting: &Setting| {
         let has_moved: bool = earlier.is_some_and(|earlier| (setting.get)(earlier) != (setting.get)(placement));
@@ -233,9 +232,7 @@ fn update(cluster: &Cluster, name: &str, token: u64, change: &VolumeSpec) -> Res
         ..change.update(name)
     };
     let doing: String = format!("cannot give standby volume '{name}' its primary's settings");
-    cluster
-        .call(&doing, async |client| client.update_volume(request.clone()).await)
-        .map(drop)
+    cluster.persist(|| cluster.update_once(&doing, &request))
 }
 
 /// Tries each kind of change once, and notes what is left.
@@ -301,9 +298,7 @@ fn place(cluster: &Cluster, name: &str, token: u64, group: &VolumeSpec) -> Resul
         standby_token: Some(token),
         ..group.update(name)
     };
-    cluster
-        .call_once(&doing, async |client| client.update_volume(request.clone()).await)
-        .map(drop)
+    cluster.update_once(&doing, &request)
 }
 
 #[cfg(test)]

@@ -70,9 +70,10 @@ impl Cluster {
             };
             self.create_from(repository, &pin, id.to_string(), wanted)
         })?;
-        let found: Result<(Digest, Lost)> = self
-            .fill(repository, &volume, progress)
-            .and_then(|()| self.digest(repository, &name, bytes_per_s));
+        let found: Result<(Digest, Lost)> = self.fill(repository, &volume, progress).and_then(|()| {
+            let taken: Vec<api::Snapshot> = self.cut(std::slice::from_ref(&name), "restored", api::Freeze::Never)?;
+            self.digest_of(repository, &taken[0], bytes_per_s)
+        });
         let deleted = self.discard(&name);
         let found: (Digest, Lost) = found.inspect_err(|error| repository.note_all_damage(id, &manifest, error))?;
         if found != (manifest.digest, manifest.lost) {
@@ -86,25 +87,16 @@ impl Cluster {
     /// Deletes a volume that was made for a restore and given to nobody, if it is there.
     fn discard(&self, name: &str) -> Result<()> {
         let request = api::DeleteVolumeRequest {
-            check_loss: false,
             now: true,
             name: name.to_owned(),
             force: true,
             snapshots: true,
-            keep_snapshots: false,
             ..Default::default()
         };
         if_found(self.call(&format!("cannot delete volume '{name}'"), async |client| {
             client.delete_volume(request.clone()).await
         }))
         .map(|_| ())
-    }
-
-    fn digest(&self, repository: &Repository, volume: &str, bytes_per_s: Option<u64>) -> Result<(Digest, Lost)> {
-        let snapshot: api::Snapshot = self
-            .cut(&[volume.to_owned()], "restored", api::Freeze::Never)?
-            .remove(0);
-        self.digest_of(repository, &snapshot, bytes_per_s)
     }
 
     /// Reads all of a snapshot. Returns its digest and its lost blocks.
@@ -114,11 +106,8 @@ impl Cluster {
         snapshot: &api::Snapshot,
         bytes_per_s: Option<u64>,
     ) -> Result<(Digest, Lost)> {
-        let (source, mut digest) = (
-            Snapshots::new(self, snapshot, None, &|_, _, _| {}, bytes_per_s),
-            Digest::default(),
-        );
-        let mut lost: Lost = Lost::default();
+        let source = Snapshots::new(self, snapshot, None, &|_, _, _| {}, bytes_per_s);
+        let (mut digest, mut lost) = (Digest::default(), Lost::default());
         for change in source.changes(false, 0) {
             let blocks: std::ops::Range<u64> = change?.blocks;
             for block in blocks.clone().step_by(64) {
