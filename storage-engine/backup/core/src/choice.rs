@@ -9,21 +9,21 @@ use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Manifest, Origin};
 use crate::repository::Repository;
 
-/// Which backups are meant. The default is all.
+/// Selects backups. The default matches all.
 #[derive(Clone, Default, Debug)]
 pub struct Filter {
-    /// Those of this name.
+    /// Matches backups with this name.
     pub name: Option<String>,
-    /// Those of clusters whose id begins so.
+    /// Matches backups from clusters whose id has this prefix.
     pub cluster: Option<String>,
-    /// Those of the volume with this id.
+    /// Matches backups of the volume with this id.
     pub volume_id: Option<u64>,
-    /// Those of snapshots before this time.
+    /// Matches backups whose snapshot was taken before this time.
     pub before_unix_s: Option<u64>,
 }
 
 impl Filter {
-    /// Whether a backup is meant. One of unknown origin is of no cluster that can be named.
+    /// Whether a backup matches. A backup of unknown origin matches no cluster or volume id.
     pub fn admits(&self, id: &BackupId, origin: Option<&Origin>) -> bool {
         let is_of_cluster = |cluster: &String| origin.is_some_and(|origin| origin.cluster.starts_with(cluster));
         let is_of_volume = |volume: u64| origin.is_some_and(|origin| origin.volume_id == volume);
@@ -38,21 +38,21 @@ impl Filter {
     }
 }
 
-/// A backup that matches.
+/// A backup that matches a filter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {
-    /// Which.
+    /// The backup's id.
     pub id: BackupId,
-    /// Unknown if it has no receipt, and its manifest is damaged.
+    /// The backup's source. `None` if the backup has no receipt and its manifest is corrupt.
     pub origin: Option<Origin>,
 }
 
-/// The backups that match a filter, by one listing: each is a candidate or missing.
+/// The backups that match a filter, from a single listing: each is either a candidate or missing.
 #[derive(Clone, Debug)]
 pub struct Matches {
-    /// By volume name, and the oldest first.
+    /// The available backups, sorted by volume name, then oldest first.
     pub candidates: Vec<Candidate>,
-    /// Those that were committed and not deleted, and whose manifests are gone.
+    /// Backups that were committed and never deleted, but whose manifests are gone.
     pub missing: BTreeMap<BackupId, Origin>,
 }
 
@@ -72,7 +72,8 @@ impl Matches {
     }
 }
 
-/// Backups are numbered when they are attempted, and one that is resumed late holds an earlier snapshot than its number says.
+/// Sorts each volume's backups by snapshot. Sequence numbers are assigned per attempt, so a backup that is resumed late
+/// has an earlier snapshot than its number suggests.
 fn order_by_snapshot(candidates: &mut [Candidate]) {
     let mut places: BTreeMap<(String, String, u64), Vec<usize>> = BTreeMap::new();
     for (place, Candidate { id, origin }) in candidates.iter().enumerate() {
@@ -90,7 +91,8 @@ fn order_by_snapshot(candidates: &mut [Candidate]) {
     }
 }
 
-/// Of backups with one name. Workers that race may commit one snapshot twice, and then either will do.
+/// Fails if backups with one name are of different snapshots. Racing workers may commit the same snapshot twice, and
+/// then either backup will do.
 fn check_one_instant(namesakes: &[Candidate], remedy: &str) -> Result<()> {
     let instants: BTreeSet<&Option<Origin>> = namesakes.iter().map(|namesake| &namesake.origin).collect();
     match namesakes.first().filter(|_| instants.len() > 1) {
@@ -103,12 +105,12 @@ fn check_one_instant(namesakes: &[Candidate], remedy: &str) -> Result<()> {
 }
 
 impl Repository {
-    /// The backups of a volume name, or of all.
+    /// The backups that match a filter, of one volume name or of all volumes.
     pub fn matches(&self, volume: Option<&str>, filter: &Filter) -> Result<Matches> {
         let mut origins: BTreeMap<BackupId, Origin> = self.receipts(volume)?;
         let mut all: BTreeSet<BackupId> = self.backups(volume)?;
         all.retain(|id| filter.admits_key(id));
-        // A listing may omit what is there.
+        // A listing may omit manifests that exist.
         for id in origins.keys().filter(|id| filter.admits_key(id)) {
             if !all.contains(id) && self.has_manifest(id)? {
                 all.insert(id.clone());
@@ -133,13 +135,13 @@ impl Repository {
         Ok(Matches { candidates, missing })
     }
 
-    /// The newest backup that matches. [`Error::Conflict`] if backups of several volumes do, if a name means several instants, or if
-    /// the one that is meant may be missing.
+    /// The newest backup that matches. Fails with [`Error::Conflict`] if backups of several volumes match, if a name
+    /// refers to several points in time, or if the requested backup may be a missing one.
     pub fn choose(&self, volume: &str, filter: &Filter) -> Result<BackupId> {
         self.choose_among(&self.matches(Some(volume), filter)?, volume, filter)
     }
 
-    /// The same without a request, among the matches of this filter or of a wider one.
+    /// Like [`Self::choose`], without a request to the store: `matches` is the result for this filter or a wider one.
     pub fn choose_among(&self, matches: &Matches, volume: &str, filter: &Filter) -> Result<BackupId> {
         let is_meant = |one: &&Candidate| one.id.volume == volume && filter.admits(&one.id, one.origin.as_ref());
         let candidates: Vec<Candidate> = matches.candidates.iter().filter(is_meant).cloned().collect();
@@ -179,8 +181,8 @@ impl Repository {
             .ok_or_else(|| self.no_such_backup(volume, filter))
     }
 
-    /// The backups that a deletion means, missing ones included. They must be of one cluster. With a name they must be of one volume, and
-    /// unless `takes_all` of one instant.
+    /// The backups that a delete request selects, missing ones included. They must be from one cluster. If the filter
+    /// has a name, they must be of one volume, and unless `takes_all` of one point in time.
     pub fn to_delete(&self, volume: &str, filter: &Filter, takes_all: bool) -> Result<Vec<BackupId>> {
         let Matches {
             candidates: mut all,

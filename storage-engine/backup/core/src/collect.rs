@@ -30,26 +30,27 @@ use crate::repository::{Repository, note};
 use crate::sightings::Look;
 use crate::store::{AHEAD, Object, pipelined};
 
-/// Objects of each kind in one generation, which every session holds in memory: 6 TiB of packs.
+/// The most packs, and the most layer parts, that one collection marks for deletion (6 TiB of packs). Every running
+/// backup keeps that list in memory.
 const CONDEMNED_MAX: usize = 200_000;
-/// A restore that has not ended after so long is taken for abandoned.
+/// A restore's pin expires after this long, because the restore then counts as abandoned.
 const HOLD_MAX_S: u64 = 30 * 86_400;
 
-/// What a collection is to do.
+/// The parameters of one garbage collection.
 #[derive(Clone, Copy, Debug)]
 pub struct Collection {
-    /// Its id, and after how long an idle session is given up.
+    /// The collection's id, and the idle time after which an unfinished backup is abandoned.
     pub look: Look,
-    /// Whether a person has said that all backups that the store does not show are deleted.
+    /// Whether an administrator has confirmed that all backups missing from the store were deleted.
     pub forgets_missing: bool,
 }
 
 impl Repository {
-    /// Collects once.
+    /// Runs one garbage collection.
     pub fn collect(&self, collection: Collection) -> Result<Collected> {
         let mut report = Collected::default();
         self.keep_header()?;
-        // A store that is full has to be collected all the more.
+        // A full store may refuse these writes, and must be collected nevertheless.
         unless_refused(self.write_receipts())?;
         self.revoke_deletions()?;
         self.end_abandoned(collection, &mut report)?;
@@ -59,13 +60,14 @@ impl Repository {
                 false => report.missing.push(id.to_string()),
             }
         }
-        // Before the objects, all of which the sessions of these had written by then.
+        // Read before the objects are listed, so the listing includes all that the deleted backups wrote.
         let mut deleted: BTreeSet<Id> = self.deletions()?;
         let mut unused = Generation {
             packs: self.scan("packs/", |object| ObjectId::parse(&object.key))?,
             layers: self.scan("layers/", |object| ObjectId::parse(&object.key))?,
         };
-        // After the objects, whose session is then open or has ended. A session never looks whether its own objects are condemned.
+        // List sessions after objects, so each object's session is seen as open or has ended. Open sessions' objects
+        // must be spared, because a session never checks whether its own are marked for deletion.
         let open: BTreeSet<Id> = self.sessions(None)?.0.iter().map(|open| open.id.session).collect();
         let mut left: Generation = unused.clone();
         // An empty listing does not show that the objects of a deleted backup are gone.
@@ -133,7 +135,7 @@ impl Repository {
         Ok(())
     }
 
-    /// Takes out of `left` what it deletes.
+    /// Runs the sweep of one generation, and removes the objects that it deletes from `left`.
     fn finish(&self, id: Id, evidence: &Evidence, left: &mut Generation, report: &mut Collected) -> Result<()> {
         let Some(mut condemned) = self.generation(id)? else {
             return Ok(());
@@ -150,11 +152,11 @@ impl Repository {
         if !Mutation::NothingPardoned.is_on() {
             self.pardon(&mut condemned)?;
         }
-        // If another collector has finished it, sessions are free to use what that one pardoned.
+        // If another collector has finished this generation, new sessions may already use the objects that it spared.
         if !self.generations()?.contains(&id) {
             return Ok(());
         }
-        // An earlier release condemns without evidence.
+        // Check the evidence again: earlier releases mark objects for deletion without it.
         let objects = self.objects_of(&condemned)?.into_iter();
         let deletions = objects.filter(|object| evidence.releases(object)).map(|object| {
             let deletion = self.store.delete(&object.key);
@@ -184,9 +186,9 @@ impl Repository {
         self.delete_all(deleted.difference(&kept).copied().map(deletion))
     }
 
-    /// Deletes notes of verification and damage that are about nothing any more.
+    /// Deletes the verification and corruption notes whose backup or object is gone.
     fn drop_notes(&self) -> Result<()> {
-        // No manifest is damaged, or the collection would not have come here.
+        // No manifest is corrupt at this point, or the collection would have failed earlier.
         for key in self.noted_manifests()?.iter().map(BackupId::manifest) {
             let manifest: Option<Manifest> = if_intact(twice(|| self.read_manifest(&key)))?;
             if manifest.is_none_or(|own| own.lost.is_empty()) {

@@ -2,39 +2,39 @@
 
 use cairn_api::reason::Reason;
 
-/// With this crate's error.
+/// A result with this crate's error type.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// See the module.
+/// Why an operation on a backup repository has failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
-    /// An object is not what was written.
+    /// An object is missing, unreadable or corrupt.
     #[error("object {key} {how}")]
     Damaged {
-        /// Which.
+        /// The object's key.
         key: String,
-        /// What is wrong with it.
+        /// What is wrong with the object.
         how: Damage,
     },
-    /// What was named is not there.
+    /// The named backup, volume or other resource does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// A value is wrong.
+    /// An argument or setting is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// Something else is in the way.
+    /// The request conflicts with an existing resource or a concurrent operation.
     #[error("{0}")]
     Conflict(String),
-    /// Its retention has not ended.
+    /// An object lock or another protection forbids the operation.
     #[error("{0}")]
     Locked(String),
-    /// Store or cluster do not answer; it may work later.
+    /// The store or the cluster is unreachable; a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The cluster refuses it, for a reason that a caller may act on.
+    /// The cluster refuses the request, for a reason that a caller may act on.
     #[error("{1}")]
     Refused(Reason, String),
-    /// Anything else.
+    /// Any other failure.
     #[error("{0}")]
     Failed(String),
 }
@@ -42,22 +42,22 @@ pub enum Error {
 /// What is wrong with an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Damage {
-    /// The store does not have it.
+    /// The store does not have the object.
     #[error("is missing")]
     Missing,
-    /// Its checksum does not match.
+    /// The object's checksum does not match.
     #[error("is corrupt: it was truncated or changed")]
     Corrupt,
-    /// It is the top layer of a backup whose digest does not match.
+    /// The object is the top layer of a backup whose content digest does not match.
     #[error("describes other content than was backed up")]
     WrongDigest,
-    /// The store has moved it to a cold tier.
+    /// The store has moved the object to an archive tier.
     #[error("is archived, and cannot be read until the store has brought it back")]
     Archived,
     /// The store has other bytes than were sent.
     #[error("was changed on its way to the store")]
     ChangedInTransit,
-    /// The store has lost it at once.
+    /// The store acknowledged the upload, but does not have the object.
     #[error("was acknowledged by the store, and is not there")]
     Dropped,
 }
@@ -82,7 +82,7 @@ impl Error {
     }
 }
 
-/// `None` for what is damaged: for who can do without it.
+/// Turns the error for a missing or corrupt object into `None`, for callers that can do without the object.
 pub(crate) fn if_intact<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::Damaged { .. }) => Ok(None),
@@ -90,7 +90,7 @@ pub(crate) fn if_intact<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// One bad answer does not make an object damaged.
+/// Retries a read once if it finds the object missing or corrupt, since a single bad response proves nothing.
 pub(crate) fn twice<T>(read: impl Fn() -> Result<T>) -> Result<T> {
     if_intact(read())?.map_or_else(read, Ok)
 }

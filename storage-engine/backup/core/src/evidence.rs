@@ -1,8 +1,9 @@
 //! Decides which objects a collector may delete: those that nothing needs, and that something *releases*.
 //!
-//! An object is released if the end of its session is on record: by a tombstone, a manifest or a deletion record. Any other object that
-//! nothing needs is a *stray*. Its backup was deleted by an earlier release, or the store fails to show it. Such a backup may need any older
-//! object, so these stay as well, until a person says that it is gone.
+//! An object is released if the end of its session is on record: by a tombstone, a manifest or a deletion record. Any
+//! other unreferenced object is a *stray*: its backup was deleted by an earlier release, or the store fails to list it.
+//! Such a backup may need any older object, so older objects stay as well, until an administrator confirms that the
+//! backup is gone.
 
 use std::collections::BTreeSet;
 
@@ -15,22 +16,23 @@ use crate::receipts::{deletion, receipt};
 use crate::repository::Repository;
 use crate::store::{AHEAD, Object, Span, pipelined};
 
-/// What was written up to so long after a stray counts as older: a copy of a repository has its objects in any order.
+/// Objects written up to this long after a stray object are kept with it, because a copied repository's objects have
+/// timestamps in any order.
 const STRAY_MARGIN_S: u64 = 86_400;
 
 /// The backups whose manifests were read.
 #[derive(Default)]
 pub(crate) struct Live {
-    /// Their sessions.
+    /// The sessions that committed these backups.
     pub(crate) sessions: BTreeSet<Id>,
-    /// The sessions that have written what they need.
+    /// The sessions that wrote the objects which these backups need.
     pub(crate) writers: BTreeSet<Id>,
 }
 
-/// What releases objects.
+/// The records that allow unreferenced objects to be deleted.
 pub(crate) struct Evidence {
     ended: BTreeSet<Id>,
-    /// When the last stray was written, by the store's clock. It only ever keeps objects.
+    /// When the newest stray object was written, by the store's clock. This time can only prevent deletions.
     stray_unix_s: Option<u64>,
 }
 
@@ -55,14 +57,15 @@ fn unreadable(id: &BackupId, error: Error) -> Error {
 }
 
 impl Repository {
-    /// Takes out what a backup or a restore needs.
+    /// Removes from `condemned` the objects that a backup or a restore needs.
     pub(crate) fn pardon(&self, condemned: &mut Generation) -> Result<()> {
         let listed: BTreeSet<Id> = self.spare_listed(condemned)?.sessions;
         self.spare_held(condemned)?;
         self.spare_missing(condemned, &listed)
     }
 
-    /// Takes out what manifests name. One that cannot be read may need anything.
+    /// Removes from `condemned` the objects that manifests reference. Fails for an unreadable manifest, which may
+    /// reference anything.
     pub(crate) fn spare_listed(&self, condemned: &mut Generation) -> Result<Live> {
         for id in self.tombstones()? {
             if !self.is_given_up(&id)? {
@@ -75,7 +78,7 @@ impl Repository {
         backups.append(&mut self.unlisted(&backups)?);
         for (id, read) in self.read_manifests(backups.iter()) {
             let read: Result<Option<Manifest>> = match read {
-                // Once more, which notes the damage.
+                // Reread the manifest, which also records the corruption.
                 Err(Error::Damaged { .. }) => self.manifest(id).map(Some),
                 read => read,
             };
@@ -95,7 +98,7 @@ impl Repository {
         Ok(live)
     }
 
-    /// The backups with a receipt whose manifests are not listed, and are there when they are asked for.
+    /// The backups that have a receipt and a readable manifest, but that the listing of manifests omits.
     fn unlisted(&self, listed: &BTreeSet<BackupId>) -> Result<BTreeSet<BackupId>> {
         let others = self.receipts(None)?.into_keys().filter(|id| !listed.contains(id));
         let reads = others.map(|id| {
@@ -132,7 +135,7 @@ impl Repository {
         Ok(())
     }
 
-    /// Leaves in `unused`, which no listed backup needs, what may be deleted.
+    /// Reduces `unused`, the objects that no listed backup needs, to those that may be deleted.
     pub(crate) fn sift(
         &self,
         unused: &mut Generation,
@@ -142,7 +145,7 @@ impl Repository {
         let mut kept: Generation = unused.clone();
         self.spare_missing(unused, &listed)?;
         let mut evidence: Evidence = self.evidence(listed, unused)?;
-        // After the records: another collector deletes the objects first.
+        // List the objects after reading the deletion records: another collector deletes the objects first.
         let objects: Vec<Object> = self.objects_of(unused)?;
         let strays = objects.iter().filter(|object| !evidence.accounts_for(&object.key));
         evidence.stray_unix_s = strays.map(|stray| stray.written_unix_s).max();
@@ -154,7 +157,7 @@ impl Repository {
         Ok(evidence)
     }
 
-    /// As far as it is about `objects`.
+    /// Finds out which of the sessions that wrote `objects` are on record as ended.
     fn evidence(&self, mut ended: BTreeSet<Id>, objects: &Generation) -> Result<Evidence> {
         ended.extend(self.tombstones()?.iter().map(|id| id.session));
         let others: BTreeSet<Id> = &objects.sessions() - &ended;
@@ -170,24 +173,25 @@ impl Repository {
         })
     }
 
-    /// Records the deletion of those sessions whose end is not on record, also if other backups need all that is left of them.
+    /// Writes a deletion record for each session of `objects` whose end is not on record, even if other backups still
+    /// need all of its remaining objects.
     pub(crate) fn forget_strays(&self, objects: &Generation, listed: &BTreeSet<Id>) -> Result<()> {
         let Evidence { ended, .. } = self.evidence(listed.clone(), objects)?;
         objects.sessions().difference(&ended).try_for_each(|session| {
-            // It may be there, and damaged.
+            // A corrupt deletion record may exist already.
             self.delete_unless_locked(&deletion(*session))?;
             self.record_deletion(*session)
         })
     }
 
-    /// Those that have the length of one.
+    /// The backups that have a tombstone in place of a manifest, recognized by the object's size.
     fn tombstones(&self) -> Result<BTreeSet<BackupId>> {
         self.scan("backups/", |object: Object| {
             BackupId::parse(&object.key).filter(|_| object.bytes == TOMBSTONE.len() as u64)
         })
     }
 
-    /// Those that are there.
+    /// Lists the objects of a generation that exist in the store.
     pub(crate) fn objects_of(&self, generation: &Generation) -> Result<Vec<Object>> {
         let mut found: Vec<Object> = Vec::new();
         for (folder, meant) in [("packs/", &generation.packs), ("layers/", &generation.layers)] {
@@ -206,23 +210,23 @@ impl Repository {
     }
 }
 
-/// What a collection did.
+/// The result of a garbage collection.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
 pub struct Collected {
-    /// Deleted.
+    /// The size of the deleted objects.
     pub freed_bytes: u64,
-    /// Not needed, and locked still.
+    /// The size of unreferenced objects that an object lock still protects.
     pub locked_bytes: u64,
-    /// Not needed, unless by an unfinished backup.
+    /// The size of unreferenced objects that an unfinished backup may still use.
     pub waiting_bytes: u64,
-    /// Not needed, unless by a backup that the store does not show, and that nothing says was deleted.
+    /// The size of unreferenced objects that a missing backup (neither listed nor known to be deleted) may need.
     pub unaccounted_bytes: u64,
-    /// Such backups as far as their names are known, as `VOLUME@NAME`.
+    /// The missing backups whose names are known, as `VOLUME@NAME`.
     pub missing: Vec<String>,
     /// Unfinished backups.
     pub unfinished: Vec<String>,
-    /// Those that were idle for too long, and can never finish now.
+    /// Unfinished backups that were abandoned for being idle too long, and can never commit.
     pub given_up: Vec<String>,
-    /// The objects by which unfinished restores keep their backups' data.
+    /// The keys of the pins with which unfinished restores protect their backups' data.
     pub holds: Vec<String>,
 }

@@ -7,13 +7,13 @@ use crate::format::{BLOCK, Cipher, Extent, Frame, Place, Run, compression};
 use crate::repository::Repository;
 use crate::store::{Span, pipelined};
 
-/// The longest request, and how many are under way beside the one that is decoded.
+/// The size of the longest range request. `REQUESTS_AHEAD` more are in flight while one is decoded.
 const REQUEST_BYTES: u32 = 4 << 20;
 const REQUESTS_AHEAD: usize = 6;
-/// To read so much in vain is cheaper than another request.
+/// Reading an unneeded gap of up to this size is cheaper than another request.
 const GAP_BYTES_MAX: u32 = 512 << 10;
 
-/// Gives the data of each extent that has any to `visit`.
+/// Downloads the extents that are not zeros, and passes each one's data to `visit`.
 pub(crate) fn fetch(
     repository: &Repository,
     extents: &[Extent],
@@ -49,7 +49,7 @@ pub(crate) fn fetch(
             };
             let plain: Bytes = match decode(&bytes, frame.offset - first.offset) {
                 Some(plain) => plain.into(),
-                // One bad answer does not make a pack damaged.
+                // Reread the frame: a single bad response does not prove that the pack is corrupt.
                 None => {
                     let span = Span::At(frame.offset.into(), frame.bytes.into());
                     let again: Option<Bytes> = repository.store.read(&key, span).wait()?;
@@ -63,7 +63,7 @@ pub(crate) fn fetch(
                 let data: &[u8] = plain
                     .get(start..start + run.bytes())
                     .ok_or_else(|| Error::altered(&key))?;
-                // Who keeps a few blocks must not keep their whole frame.
+                // Copy a part, so that a caller who keeps a few blocks does not keep the whole frame in memory.
                 visit(
                     *run,
                     if data.len() == plain.len() {

@@ -17,12 +17,12 @@ use crate::format::{BackupId, HEADER, Header, Id, ObjectId, RecoveryKey, Reposit
 use crate::repository::Repository;
 use crate::store::{Object, Span, Store};
 
-/// No header is longer.
+/// The largest size of a valid header object.
 const HEADER_BYTES_MAX: u64 = 4096;
-/// A key is tried on so many objects of a kind, since some may be damaged.
+/// How many objects of each kind a key is tried on, since some may be corrupt.
 const TRIALS_MAX: usize = 8;
 
-/// `None` if it is missing or damaged.
+/// Reads a header or a copy of it. `None` if it is missing or corrupt.
 fn read(store: &dyn Store, key: &str) -> Result<Option<Header>> {
     let bytes: Option<Bytes> = store.read(key, Span::Whole).wait()?;
     match bytes.and_then(|bytes| Header::parse(&bytes)) {
@@ -34,7 +34,7 @@ fn read(store: &dyn Store, key: &str) -> Result<Option<Header>> {
     }
 }
 
-/// The keys of the copies.
+/// The object keys of the header's copies.
 pub(crate) fn copies(store: &dyn Store) -> Result<BTreeSet<String>> {
     let mut keys: BTreeSet<String> = BTreeSet::new();
     store.list("keys/", &mut |Object { key, bytes, .. }: Object| {
@@ -56,7 +56,7 @@ fn read_copies(store: &dyn Store) -> Result<Vec<Header>> {
     Ok(headers)
 }
 
-/// The header of the repository with this id, or the copy that stands in for it. `None` if it is not that one which is there.
+/// The header of the repository with this id, or a copy that replaces it. `None` if that repository is absent.
 fn own_header(store: &dyn Store, id: Id) -> Result<Option<Header>> {
     let main: Option<Header> = read(store, HEADER)?;
     if main.as_ref().is_some_and(|main| main.id == id) {
@@ -90,7 +90,7 @@ fn header(store: &dyn Store) -> Result<Header> {
 }
 
 impl Repository {
-    /// Makes a store a repository.
+    /// Initializes a repository in a store by writing its header.
     pub fn create(store: Arc<dyn Store>, key: RepositoryKey, recovery: &RecoveryKey) -> Result<Self> {
         store
             .create(HEADER, Header::new(&key, recovery)?.encode()?, None)
@@ -104,7 +104,7 @@ impl Repository {
         any_header(store).map(|header| header.is_some())
     }
 
-    /// Whether a store has a manifest or a pack, as a repository does that has lost all its headers.
+    /// Whether a store has a manifest or a pack, which reveals a repository that has lost all its headers.
     pub fn has_data_at(store: &dyn Store) -> Result<bool> {
         let mut is_found: bool = false;
         for folder in ["backups/", "packs/"] {
@@ -116,13 +116,13 @@ impl Repository {
         Ok(is_found)
     }
 
-    /// Opens the one that has this key.
+    /// Opens the repository that has this key.
     pub fn open(store: Arc<dyn Store>, key: RepositoryKey) -> Result<Self> {
         let repository = Self { store, key };
         repository.check_presence().map(|()| repository)
     }
 
-    /// Opens one of which nothing else is known.
+    /// Opens a repository with only its recovery key.
     pub fn recover(store: Arc<dyn Store>, recovery: &RecoveryKey) -> Result<Self> {
         let key: RepositoryKey = unwrap_key(&*store, recovery)?.ok_or_else(|| {
             Error::Invalid(format!(
@@ -133,7 +133,7 @@ impl Repository {
         Ok(Self { store, key })
     }
 
-    /// Opens the one that has this key, even without a header that says so: then the key must open one of its objects.
+    /// Opens a repository by its key, even without a matching header: the key must then decrypt one of its objects.
     pub fn identify(store: Arc<dyn Store>, key: RepositoryKey) -> Result<Self> {
         let repository = Self { store, key };
         if own_header(&*repository.store, repository.key.id())?.is_none() && !repository.opens_an_object()? {
@@ -157,7 +157,8 @@ impl Repository {
         Ok(false)
     }
 
-    /// A folder that has lost its mount looks like a repository without backups.
+    /// Fails unless the store has this repository's header. An unmounted directory would otherwise look like a
+    /// repository without backups.
     pub fn check_presence(&self) -> Result<()> {
         if own_header(&*self.store, self.key.id())?.is_some() {
             return Ok(());
@@ -169,16 +170,16 @@ impl Repository {
         )))
     }
 
-    /// Whether somebody with nothing but this key and the store could open it.
+    /// Whether this recovery key alone suffices to open the repository.
     pub fn is_opened_by(&self, recovery: &RecoveryKey) -> Result<bool> {
         Ok(unwrap_key(&*self.store, recovery)?.is_some_and(|key| key.id() == self.key.id()))
     }
 
-    /// Lets a recovery key open it, beside those that do. A header with a wrong id is corrected.
+    /// Adds a recovery key that opens the repository, beside the existing ones. A header with a corrupt id is repaired.
     pub fn add_recovery_key(&self, recovery: &RecoveryKey) -> Result<()> {
         if let Some(mut wrong) = read(&*self.store, HEADER)?.filter(|header| header.id != self.key.id()) {
             wrong.id = self.key.id();
-            // Only a header that wraps this repository's key is a damaged one. Any other is another repository's, and stays.
+            // A header is merely corrupt if it wraps this repository's key. Another repository's header stays.
             match wrong.key(recovery) {
                 Some(_) => self.write_copy(&wrong)?,
                 None => self.check_presence()?,
@@ -204,7 +205,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Writes the header's copy, or the header from a copy, if the store allows it. Earlier releases write no copy, and read none.
+    /// Writes the header's copy, or restores the header from a copy, if the store allows writes. Earlier releases
+    /// neither write nor read copies.
     pub fn keep_header(&self) -> Result<()> {
         let kept: Result<()> = match read(&*self.store, HEADER)? {
             Some(header) if header.id == self.key.id() => self.write_copy(&header),

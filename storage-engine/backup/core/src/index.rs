@@ -11,27 +11,27 @@ use crate::format::{Extent, Layer, Manifest, ObjectId, Run, runs};
 use crate::layers::read_part;
 use crate::repository::Repository;
 
-/// Extents that are kept: 32 MiB, for 110 GiB in whole chunks.
+/// The capacity of the extent cache: 32 MiB, which covers 110 GiB of full chunks.
 const EXTENTS_MAX: usize = if cfg!(test) {
     40
 } else {
     (32 << 20) / size_of::<Extent>()
 };
-/// Parts whose ends are remembered: 3 MiB.
+/// How many layer parts have their last chunk number cached, in 3 MiB.
 const ENDS_MAX: usize = 64 << 10;
 
 type Part = Arc<Vec<Extent>>;
 
-/// What was read of layers, of any number of backups.
+/// A cache of layer parts for random reads, shared by any number of backups.
 #[derive(Default, Debug)]
 pub struct Index {
-    /// The last one used is in front.
+    /// The cached parts, most recently used first.
     parts: Mutex<VecDeque<(ObjectId, Part)>>,
     last_chunks: Mutex<BTreeMap<ObjectId, u64>>,
 }
 
 impl Index {
-    /// All blocks of these chunks but the lost ones, in any order. Zeros have no data.
+    /// Reads all blocks of these chunks except lost ones, in any order. Runs of zeros come with empty data.
     pub fn read(&self, repository: &Repository, manifest: &Manifest, chunks: &[u64]) -> Result<Vec<(Run, Bytes)>> {
         let (mut visible, mut pieces): (Vec<Extent>, Vec<(Run, Bytes)>) = (Vec::new(), Vec::new());
         for &chunk in chunks {
@@ -57,7 +57,7 @@ impl Index {
         Ok(pieces)
     }
 
-    /// What a layer has of a chunk, which may go on in the next part.
+    /// A layer's extents in one chunk, which may span several parts.
     fn extents(&self, repository: &Repository, layer: &Layer, chunk: u64) -> Result<Vec<Extent>> {
         let ids: Vec<ObjectId> = layer.objects().collect();
         let (mut low, mut high): (usize, usize) = (0, ids.len());

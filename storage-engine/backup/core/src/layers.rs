@@ -7,9 +7,9 @@ use crate::format::{Extent, Layer, ObjectId};
 use crate::repository::Repository;
 use crate::store::Span;
 
-/// Extents of one object: 4 GiB in whole chunks. Tests get by with little data.
+/// Extents per layer object, which cover 4 GiB of full chunks. Tests use a small limit to need little data.
 const PART_EXTENTS: usize = if cfg!(test) { 16 } else { 16 << 10 };
-/// Layers of one backup.
+/// The most layers that a backup has before some are merged.
 const LAYERS_MAX: usize = if cfg!(test) { 3 } else { 12 };
 
 pub(crate) fn read_part(repository: &Repository, part: ObjectId) -> Result<Vec<Extent>> {
@@ -40,7 +40,7 @@ impl Cursor {
     }
 }
 
-/// Layers as one: of each block, what the newest says that knows it.
+/// A merged view of several layers, in which each block comes from the newest layer that has it.
 pub(crate) struct View<'a> {
     repository: &'a Repository,
     cursors: Vec<Cursor>,
@@ -48,7 +48,7 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Shows extents with data only.
+    /// A view that omits extents of zeros.
     pub(crate) fn new(repository: &'a Repository, layers: &[Layer]) -> Self {
         let cursor = |layer: &Layer| Cursor {
             parts: layer.objects().collect(),
@@ -61,7 +61,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Also shows the zeros that hide data of the layers `below`.
+    /// A view that includes extents of zeros if there are layers `below`, whose data they hide.
     pub(crate) fn above(repository: &'a Repository, layers: &[Layer], below: &[Layer]) -> Self {
         Self {
             keeps_zeros: !below.is_empty(),
@@ -69,7 +69,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The next chunk that any layer knows.
+    /// The number of the next chunk that any layer has extents in.
     pub(crate) fn peek(&mut self) -> Result<Option<u64>> {
         let mut first: Option<u64> = None;
         for cursor in &mut self.cursors {
@@ -80,7 +80,7 @@ impl<'a> View<'a> {
         Ok(first)
     }
 
-    /// The extents of a chunk in their order. What comes before it is skipped.
+    /// Returns a chunk's visible extents in block order, and skips all earlier chunks.
     pub(crate) fn take(&mut self, chunk: u64) -> Result<Vec<Extent>> {
         let (mut visible, mut covered): (Vec<Extent>, u64) = (Vec::new(), 0);
         for cursor in &mut self.cursors {
@@ -179,7 +179,8 @@ impl<'a> LayerWriter<'a> {
             .collect())
     }
 
-    /// The same, and if that makes too many, the newest are merged down to the first that is much larger than they are together.
+    /// Like `close`, but if that leaves too many layers, the newest are merged, down to the first layer that is more
+    /// than twice their combined size.
     pub(crate) fn finish(&mut self, below: &[Layer]) -> Result<Vec<Layer>> {
         let layers: Vec<Layer> = self.close(below)?;
         if layers.len() <= LAYERS_MAX {

@@ -1,6 +1,6 @@
 //! Deliberate bugs for mutation testing, which the simulation must catch. They are off outside tests.
 
-/// One mistake.
+/// A deliberate bug that a test can switch on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mutation {
     SessionNotAwaited,

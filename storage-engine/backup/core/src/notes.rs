@@ -20,7 +20,7 @@ use crate::layers::read_part;
 use crate::repository::{Repository, folder, note};
 use crate::store::Object;
 
-/// The note about a pack or a layer.
+/// A marker object which says that a pack or layer part is corrupt.
 struct Note {
     key: String,
     written_unix_s: u64,
@@ -32,7 +32,7 @@ impl Note {
         self.amendments.is_multiple_of(2)
     }
 
-    /// The key of the note itself for 0.
+    /// The key of the amendment with this number. Number 0 is the note itself.
     fn amendment(&self, number: u32) -> String {
         match number {
             0 => self.key.clone(),
@@ -41,7 +41,8 @@ impl Note {
     }
 }
 
-/// The notes about packs and layers, by their keys. One listing serves a whole pass over objects, thousands of which may be damaged.
+/// The corruption notes of packs and layers, by key. One listing serves a whole pass over the objects, thousands of
+/// which may be corrupt.
 pub(crate) struct Notes(BTreeMap<String, Note>);
 
 impl Notes {
@@ -63,7 +64,7 @@ impl Notes {
         }
     }
 
-    /// The keys of a backup's objects that are noted as damaged.
+    /// The keys of a backup's objects that are marked as corrupt.
     fn of(&self, manifest: &Manifest) -> Vec<String> {
         let damaged: Generation = self.damaged();
         let packs = manifest.pack_ids().filter(|pack| damaged.packs.contains(pack));
@@ -72,7 +73,7 @@ impl Notes {
     }
 }
 
-/// The key of the note, its time, and the amendment's number.
+/// Splits an amendment's key into the note's key, the note's time, and the amendment's number.
 fn parse_amendment(key: &str) -> Option<(&str, u64, u32)> {
     let (note, rest): (&str, &str) = key.rsplit_once('.')?;
     let (time, number): (&str, &str) = rest.split_once('-')?;
@@ -120,14 +121,14 @@ impl Repository {
         Ok(())
     }
 
-    /// Deletes the notes that are overruled, and the amendments of those that were deleted earlier.
+    /// Deletes the corruption notes that an amendment overrules, and the amendments whose note is gone.
     pub(crate) fn drop_overruled_notes(&self) -> Result<()> {
         let (notes, strays): (BTreeMap<String, Note>, Vec<String>) = self.notes()?;
         let overruled = notes.into_values().filter(|note| !note.holds());
         self.delete_all(overruled.map(|note| note.key).chain(strays))
     }
 
-    /// Session, time and key of each.
+    /// The backup's session, the time and the object key of each recorded verification.
     pub(crate) fn verifications(&self, volume: Option<&str>) -> Result<BTreeSet<(Id, u64, String)>> {
         self.scan(&folder("verified", volume), |object: Object| {
             let (session, at) = object.key.rsplit('/').next()?.split_once('-')?;
@@ -135,13 +136,13 @@ impl Repository {
         })
     }
 
-    /// Notes that all of a backup was read and found right. Objects that somebody has put back are not damaged any more.
+    /// Records that a backup was fully verified, and clears the corruption notes of its objects that are intact again.
     pub fn note_verified(&self, id: &BackupId, manifest: &Manifest, now_unix_s: u64) -> Result<()> {
         let key: String = format!("verified/{}/{}-{now_unix_s}", id.volume, id.session);
         self.store.create(&key, Bytes::new(), None).wait()?;
         let notes: Notes = self.list_notes()?;
         for key in notes.of(manifest) {
-            // Another backup may need other frames of a pack.
+            // Read the whole object first: another backup may need other frames of a pack.
             if let Some(note) = notes.about(&key)
                 && if_intact(self.read_all(&key))?.is_some()
             {
@@ -151,7 +152,7 @@ impl Repository {
         Ok(())
     }
 
-    /// Keeps later backups from using an object, if that is what the error is about.
+    /// If the error reports a corrupt pack or layer part, marks that object so that later backups do not reuse it.
     pub(crate) fn note_damage(&self, error: &Error, finder: Id) -> Result<()> {
         match error {
             Error::Damaged { key, .. } if ObjectId::parse(key).is_some() => {
@@ -161,7 +162,7 @@ impl Repository {
         }
     }
 
-    /// The same, for a caller that has listed the notes.
+    /// Like `note_damage`, for a caller that has already listed the notes.
     pub(crate) fn add_note(&self, notes: &Notes, error: &Error, finder: Id) -> Result<()> {
         match error {
             Error::Damaged { key, how } if ObjectId::parse(key).is_some() => {
@@ -183,25 +184,26 @@ impl Repository {
         Ok(self.list_notes()?.damaged())
     }
 
-    /// The backups whose manifests were once found damaged, or list lost blocks. Such a note only has the list read the manifest.
+    /// The backups whose manifests were once found corrupt, or list lost blocks. Such a note only makes a listing of
+    /// backups read the manifest.
     pub(crate) fn noted_manifests(&self) -> Result<BTreeSet<BackupId>> {
         self.scan("damaged/backups/", |object: Object| {
             BackupId::parse(object.key.strip_prefix("damaged/")?)
         })
     }
 
-    /// The keys of a backup's objects that are noted as damaged.
+    /// The keys of a backup's objects that are marked as corrupt.
     pub fn noted(&self, manifest: &Manifest) -> Result<Vec<String>> {
         Ok(self.list_notes()?.of(manifest))
     }
 
-    /// Fails if an object of a backup is noted as damaged, and still is.
+    /// Fails if an object of a backup is marked as corrupt, and rereading it confirms that.
     pub(crate) fn check_notes(&self, manifest: &Manifest) -> Result<()> {
         let notes: Notes = self.list_notes()?;
         notes.of(manifest).iter().try_for_each(|key| self.recheck(&notes, key))
     }
 
-    /// Reads an object that is noted as damaged, and clears the note if it is not.
+    /// Rereads an object that is marked as corrupt, and clears the note if the object is intact.
     pub(crate) fn recheck(&self, notes: &Notes, key: &str) -> Result<()> {
         self.read_all(key)?;
         let Some(note) = notes.about(key) else { return Ok(()) };
@@ -214,7 +216,7 @@ impl Repository {
                 how: Damage::WrongDigest,
             });
         }
-        // Who may not delete it reads the object again next time.
+        // Without permission to delete the note, the object is merely reread next time.
         let _ = self.clear(note);
         Ok(())
     }

@@ -11,17 +11,17 @@ use crate::format::{BackupId, Id, Manifest};
 use crate::repository::Repository;
 use crate::store::Object;
 
-/// A backup, and one restore's pin on it. As text it is the key of that object.
+/// A pin that protects a backup's data for one restore. Its text form is the key of the pin's object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Pin {
     /// The pinned backup.
     pub backup: BackupId,
-    /// A new one for each restore.
+    /// A random id, unique to the restore.
     pub id: Id,
 }
 
 impl Pin {
-    /// Of its text.
+    /// Parses the key of a pin's object.
     pub fn parse(key: &str) -> Option<Self> {
         let (backup, id) = key.rsplit_once('-')?;
         Some(Self {
@@ -30,12 +30,12 @@ impl Pin {
         })
     }
 
-    /// Those of its pin and of itself.
+    /// The keys of the pin's two objects: the second copy in `pins/`, and the main one in `holds/`.
     pub(crate) fn keys(&self) -> [String; 2] {
         [format!("{}-{}", self.backup.key("pins"), self.id), self.to_string()]
     }
 
-    /// That of a sleeping volume on its backup. It does not expire.
+    /// The pin of a sleeping (archived) volume on its backup. It does not expire.
     pub fn of_sleep(backup: &BackupId) -> Self {
         Self {
             backup: backup.clone(),
@@ -63,7 +63,7 @@ impl Repository {
         Err(Error::NotFound(format!("backup {} was deleted just now", pin.backup)))
     }
 
-    /// The manifest of a backup that is held, or that is there still.
+    /// The manifest of a pinned backup. If the backup was deleted, it comes from the pin.
     pub fn pinned(&self, pin: &Pin) -> Result<Manifest> {
         self.manifest(&pin.backup)
             .or_else(|error| self.manifest_of_pin(pin)?.ok_or(error))
@@ -82,7 +82,7 @@ impl Repository {
         pin.keys().iter().try_for_each(|key| self.store.delete(key).wait())
     }
 
-    /// All, with the store's times of them.
+    /// All pins, each with its creation time by the store's clock.
     pub fn pins(&self) -> Result<BTreeMap<Pin, u64>> {
         let mut pins: BTreeMap<Pin, u64> = BTreeMap::new();
         for folder in ["holds/", "pins/"] {

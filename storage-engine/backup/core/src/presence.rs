@@ -1,5 +1,5 @@
-//! Checks that all objects of a backup are in the store, and long enough. It lists the whole repository, at a request for a thousand
-//! packs, or each session that the backup uses, whichever is cheaper.
+//! Checks that all objects of a backup exist in the store, and are not truncated. It lists either the whole repository,
+//! at one request per thousand packs, or each session that the backup uses, whichever is cheaper.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,19 +8,19 @@ use crate::format::{BackupId, Id, Manifest, ObjectId};
 use crate::repository::Repository;
 use crate::store::{AHEAD, Object, Span, pipelined};
 
-/// The folders of so many sessions are always listed one by one.
+/// Up to this many sessions are always listed folder by folder.
 const FOLDERS_MAX: usize = 4;
-/// Objects in one answer to a listing.
+/// Objects per page of a listing.
 const PAGE: usize = 1000;
 
 impl Repository {
-    /// Fails if an object that a backup needs is missing, cut short or archived, or was noted as damaged and still is.
+    /// Fails if an object that a backup needs is missing, truncated or archived, or is marked as corrupt and still is.
     pub fn check_restorable(&self, id: &BackupId, manifest: &Manifest) -> Result<()> {
         self.measure(id, manifest)?;
         self.check_notes(manifest)
     }
 
-    /// The lengths of a backup's packs. Fails if an object is missing, cut short or archived, and notes all such.
+    /// The sizes of a backup's packs. Marks each missing, truncated or archived object, and fails if there is one.
     pub(crate) fn measure(&self, id: &BackupId, manifest: &Manifest) -> Result<Vec<u64>> {
         let known = manifest.pack_bytes.iter().copied().chain(std::iter::repeat(1));
         let mut packs: Vec<(ObjectId, u64)> = manifest.pack_ids().zip(known).collect();
@@ -29,7 +29,7 @@ impl Repository {
         let mut damage: Vec<Error> = self.lacking("packs", &mut packs)?;
         damage.append(&mut self.lacking("layers", &mut layers)?);
         for error in &damage {
-            // Who may only read learns of the damage all the same.
+            // With read-only credentials the note fails, and the caller still gets the error.
             let _ = self.note_damage(error, id.session);
         }
         match damage.into_iter().next() {
@@ -38,8 +38,8 @@ impl Repository {
         }
     }
 
-    /// Visits at least the objects of these sessions, some perhaps twice. The size of the repository is not known beforehand, so its
-    /// listing is given up once other sessions' objects have cost as many requests as listing each session would.
+    /// Visits at least the objects of these sessions, some perhaps twice. The repository's size is unknown, so a full
+    /// listing is tried first, and aborted once it has cost as many extra requests as listing each session would.
     fn list_sessions(&self, kind: &str, sessions: &BTreeSet<Id>, visit: &mut dyn FnMut(Object)) -> Result<()> {
         if sessions.len() > FOLDERS_MAX {
             let mut others_left: usize = sessions.len() * PAGE;
@@ -65,7 +65,8 @@ impl Repository {
         })
     }
 
-    /// What is wrong with objects that are sorted, and come with their least lengths. Those that are listed get their real ones.
+    /// Returns an error for each object that is missing, truncated or archived. `objects` is sorted by id and has the
+    /// minimum sizes, which are replaced with the listed ones.
     fn lacking(&self, kind: &str, objects: &mut [(ObjectId, u64)]) -> Result<Vec<Error>> {
         let sessions: BTreeSet<Id> = objects.iter().map(|(object, _)| object.0).collect();
         let mut is_listed: Vec<bool> = vec![false; objects.len()];
@@ -76,7 +77,7 @@ impl Repository {
                 (is_listed[place], objects[place].1) = (true, listed.bytes);
             }
         })?;
-        // A listing may be wrong: the last byte of each is asked for.
+        // A listing may be wrong, so confirm each doubtful object by reading its last byte.
         let doubtful: BTreeMap<String, u64> = objects
             .iter()
             .zip(is_listed)

@@ -1,9 +1,9 @@
 //! Receipts and deletion records: they tell a backup that was deleted from one that the store fails to show.
 //!
-//! A *receipt* is written after a commit, in another folder than the manifest, and names all that the backup needs. A *deletion record* is
-//! written before a manifest is deleted. A backup with a receipt, no manifest and no deletion record is *missing*, and
-//! keeps its data. A manifest that is there counts for more than a deletion record, since the deletion may have been refused, or the
-//! manifest put back. A collector that sees both revokes the record.
+//! A *receipt* is written after a commit, in a different folder from the manifest, and names all objects that the
+//! backup needs. A *deletion record* is written before a manifest is deleted. A backup with a receipt, no manifest and
+//! no deletion record is *missing*, and keeps its data. An existing manifest overrides a deletion record, since the
+//! deletion may have been refused, or the manifest put back. A collector that sees both revokes the record.
 //!
 //! Earlier releases write neither. The receipts of their backups are written by each collection, and before each deletion record, since
 //! that releases objects which they may share. What those releases delete afterwards counts as missing.
@@ -18,7 +18,7 @@ use crate::pins::Pin;
 use crate::repository::{Repository, folder, note};
 use crate::store::{Object, Span};
 
-/// The key of a receipt. It has the origin, so that a list reads no manifest.
+/// The key of a backup's receipt. It includes the origin, so that listing backups needs to read no manifest.
 pub(crate) fn receipt(id: &BackupId, origin: &Origin) -> String {
     format!(
         "receipts/{}/{}/{}-{}-{}",
@@ -47,7 +47,7 @@ pub(crate) fn deletion(session: Id) -> String {
     format!("deleted/{session}")
 }
 
-/// For writes that a store which is full or read-only may refuse.
+/// Ignores the failure of an optional write, which a full or read-only store may refuse.
 pub(crate) fn unless_refused(written: Result<()>) -> Result<()> {
     match written {
         Err(Error::Failed(_)) => Ok(()),
@@ -66,7 +66,7 @@ impl Repository {
         self.scan("deleted/", |object: Object| Id::parse(object.key.rsplit('/').next()?))
     }
 
-    /// Asks for the object itself, not for a listing. One bad answer does not make it absent.
+    /// Whether a backup's manifest exists, by reading it instead of trusting a listing. A "not found" is retried once.
     pub(crate) fn has_manifest(&self, id: &BackupId) -> Result<bool> {
         let start = || {
             self.store
@@ -80,10 +80,10 @@ impl Repository {
         .is_some_and(|bytes| bytes != TOMBSTONE))
     }
 
-    /// False if the manifest is not there any more.
+    /// Writes the receipt that proves a backup's commit. False if the manifest is gone by then.
     pub(crate) fn write_receipt(&self, id: &BackupId, manifest: &Manifest) -> Result<bool> {
         let key: String = receipt(id, &Origin::of(&manifest.subject));
-        // A list reads no manifest that has a receipt and no note.
+        // A listing reads a manifest with a receipt only if it has a note, and must report the lost blocks.
         if !manifest.lost.is_empty() {
             self.store.create(&note(&id.manifest()), Bytes::new(), None).wait()?;
         }
@@ -91,7 +91,7 @@ impl Repository {
         if self.has_manifest(id)? {
             return Ok(true);
         }
-        // It may have been deleted and collected meanwhile, and would then be missing for good.
+        // The backup may have been deleted and collected meanwhile, and its receipt would report it missing forever.
         self.delete_unless_locked(&key).map(|_| false)
     }
 
@@ -106,9 +106,11 @@ impl Repository {
         Ok(())
     }
 
-    /// Deletes the deletion records of backups that are there, which would release their data as soon as the store hides them.
+    /// Deletes the deletion records of backups that still exist. Such a record would release a backup's data as soon as
+    /// a listing omitted its manifest.
     ///
-    /// The deletion may be in progress. So both sides write the record again when the manifest is gone, and one of them is the later.
+    /// The deletion may be in progress. So both the deleter and this function write the record again once the manifest
+    /// is gone, and the later write prevails.
     pub(crate) fn revoke_deletions(&self) -> Result<()> {
         let deleted: BTreeSet<Id> = self.deletions()?;
         if deleted.is_empty() {
@@ -130,7 +132,7 @@ impl Repository {
         self.undeleted(volume, missing)
     }
 
-    /// Of receipts whose manifests were not found, those that no deletion explains.
+    /// Filters backups that have a receipt but no manifest down to those without a deletion record.
     pub(crate) fn undeleted(
         &self,
         volume: Option<&str>,
@@ -148,13 +150,13 @@ impl Repository {
         self.create_record(&deletion(session), &session, None).map(drop)
     }
 
-    /// Records that a missing backup is deleted. If its manifest is there after all, it stays a backup.
+    /// Records that a missing backup is deleted. If its manifest exists after all, the backup stays valid.
     pub(crate) fn forget(&self, id: &BackupId) -> Result<()> {
         self.delete_unless_locked(&id.key("sessions"))?;
         self.record_deletion(id.session)
     }
 
-    /// Deletes a backup, also one that is missing. Its space comes back by [`crate::collect`].
+    /// Deletes a backup, even a missing one. Garbage collection ([`crate::collect`]) frees its space later.
     pub fn delete(&self, id: &BackupId) -> Result<()> {
         self.deleter()(id)
     }
@@ -173,14 +175,14 @@ impl Repository {
         }
     }
 
-    /// Deletes the backup of a sleep, which no volume may need any more.
+    /// Deletes the backup in which a volume was archived (sleep). The caller guarantees that no volume needs it.
     pub fn delete_after_sleep(&self, id: &BackupId) -> Result<()> {
         self.release(&Pin::of_sleep(id))?;
         self.delete_one(id, &mut false)
     }
 
     fn delete_one(&self, id: &BackupId, has_receipts: &mut bool) -> Result<()> {
-        // First, or the session would seem to be open again.
+        // Delete the session object first, or the session would look open again once its manifest is gone.
         self.store.delete(&id.key("sessions")).wait()?;
         let mut record = || {
             if !*has_receipts {
@@ -190,18 +192,19 @@ impl Repository {
             self.record_deletion(id.session)
         };
         let is_recorded: bool = match record() {
-            // A store that is full may have room once the manifest is gone.
+            // A full store may have space for the record once the manifest is gone.
             Err(Error::Failed(_)) => false,
             written => written.map(|()| true)?,
         };
         match self.store.delete(&id.manifest()).wait() {
-            // A collector may have revoked it. If a full store refuses this, the first one is still there, or the backup missing.
+            // Rewrite the record, which a collector may have revoked. If a full store refuses, either the first record
+            // remains or the backup counts as missing.
             Ok(()) if is_recorded => unless_refused(self.record_deletion(id.session)),
             Ok(()) => record(),
-            // It may have happened.
+            // The deletion may have taken effect, so its record stays.
             Err(error @ Error::Unavailable(_)) => Err(error),
             Err(refusal) => {
-                // If the record stays, the manifest still counts for more.
+                // If this fails, the manifest still overrides the deletion record.
                 let _ = self.store.delete(&deletion(id.session)).wait();
                 Err(refusal)
             }

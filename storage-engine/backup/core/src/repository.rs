@@ -11,7 +11,7 @@ use crate::error::{Error, Result, if_intact, twice};
 use crate::format::{BackupId, Footer, Generation, Id, Manifest, ObjectId, RepositoryKey, TOMBSTONE};
 use crate::store::{AHEAD, MANIFESTS_AHEAD, OBJECT_BYTES_MAX, Object, Pending, Span, Store, pipelined};
 
-/// See the module.
+/// An open backup repository: an object store, and the key that decrypts it.
 #[derive(Clone)]
 pub struct Repository {
     pub(crate) store: Arc<dyn Store>,
@@ -21,35 +21,35 @@ pub struct Repository {
 /// An entry of the list of backups.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listed {
-    /// Which.
+    /// The backup's id.
     pub id: BackupId,
-    /// When all of it was last read and found right.
+    /// When the backup was last fully verified.
     pub verified_unix_s: Option<u64>,
-    /// Whether its manifest, or an object that it needs, was found damaged.
+    /// Whether the backup's manifest, or an object that it needs, was found missing or corrupt.
     pub is_damaged: bool,
-    /// What it lacks, because its volume had lost that.
+    /// The size of the blocks that the backup lacks, because its volume had lost them.
     pub lost_bytes: u64,
 }
 
 impl Listed {
-    /// Whether all of its volume can be restored from it, as far as is known.
+    /// Whether the backup can restore the whole volume, as far as is known.
     pub const fn is_good(&self) -> bool {
         !self.is_damaged && self.lost_bytes == 0
     }
 }
 
 impl Repository {
-    /// Its key.
+    /// The repository's encryption key.
     pub const fn key(&self) -> &RepositoryKey {
         &self.key
     }
 
-    /// Refuses a store that is only fit for reading.
+    /// Fails if the store is read-only or unsafe to write to.
     pub fn check_writable(&self) -> Result<()> {
         self.store.check_writable()
     }
 
-    /// What `parse` makes of the objects below a folder.
+    /// Lists the objects below a folder, and collects the values that `parse` returns for them.
     pub(crate) fn scan<T: Ord>(&self, folder: &str, mut parse: impl FnMut(Object) -> Option<T>) -> Result<BTreeSet<T>> {
         let mut found: BTreeSet<T> = BTreeSet::new();
         self.store.list(folder, &mut |object: Object| {
@@ -67,7 +67,8 @@ impl Repository {
         self.check_presence().map(|()| found)
     }
 
-    /// The same, with what is known of their health. A manifest is read only if it has a note or no receipt, or while data is damaged.
+    /// The backups of a volume, or of all, with their known health. A manifest is read only if it has a note or no
+    /// receipt, or while any object is marked as corrupt.
     pub fn list(&self, volume: Option<&str>) -> Result<Vec<Listed>> {
         let verified: BTreeMap<Id, u64> = self
             .verifications(volume)?
@@ -92,12 +93,12 @@ impl Repository {
         self.backups(volume)?.into_iter().map(describe).collect()
     }
 
-    /// What a backup consists of. A manifest that is damaged is noted.
+    /// Reads a backup's manifest. A corrupt one is marked as such in the store.
     pub fn manifest(&self, id: &BackupId) -> Result<Manifest> {
         let key: String = id.manifest();
         twice(|| self.read_manifest(&key)).inspect_err(|error| {
             if *error == Error::altered(&key) {
-                // Who may only read learns of the damage all the same.
+                // With read-only credentials the note fails, and the caller still gets the error.
                 let _ = self.store.create(&note(&key), Bytes::new(), None).wait();
             }
         })
@@ -109,7 +110,7 @@ impl Repository {
             .map(|(id, read)| if_intact(read)?.flatten().map_or_else(|| self.manifest(id), Ok))
     }
 
-    /// Reads each once, with the reads overlapping. One that is not there is `None`.
+    /// Reads each backup's manifest once, with the reads overlapping. A missing manifest is `None`.
     pub(crate) fn read_manifests<'a>(
         &'a self,
         ids: impl Iterator<Item = &'a BackupId>,
@@ -122,12 +123,12 @@ impl Repository {
         self.record(key).wait()?.ok_or_else(|| Error::missing(key))
     }
 
-    /// False if it is locked, as every new object is in a bucket with a default retention.
+    /// Deletes an object. False if it is locked, as every new object is in a bucket with a default retention.
     pub(crate) fn delete_unless_locked(&self, key: &str) -> Result<bool> {
         unless_locked(self.store.delete(key).wait())
     }
 
-    /// Deletes those that are not locked.
+    /// Deletes these objects, and skips the locked ones.
     pub(crate) fn delete_all(&self, keys: impl Iterator<Item = String>) -> Result<()> {
         pipelined(keys.map(|key| ((), self.store.delete(&key))), AHEAD)
             .try_for_each(|((), deleted)| unless_locked(deleted).map(drop))
@@ -142,7 +143,8 @@ impl Repository {
         })
     }
 
-    /// False if somebody else has written that key. A request that was repeated finds its own object.
+    /// Encrypts and writes a record. False if another writer has created the key; a retried request that finds its own
+    /// object counts as a success.
     pub(crate) fn create_record(&self, key: &str, record: &impl Serialize, lock: Option<u64>) -> Result<bool> {
         let sealed: Bytes = self
             .key
@@ -152,7 +154,7 @@ impl Repository {
             || self.store.read(key, Span::Whole).wait()? == Some(sealed))
     }
 
-    /// A pack ends with its footer and the length of that.
+    /// Reads a pack's footer, whose length is in the pack's last four bytes.
     pub(crate) fn footer(&self, pack: ObjectId) -> Result<Footer> {
         twice(|| self.read_footer(pack))
     }

@@ -9,15 +9,15 @@ use crate::format::{BLOCK, BackupId, CHUNK_BLOCKS, Digest, Extent, Manifest, Run
 use crate::layers::View;
 use crate::repository::Repository;
 
-/// What is fetched between two checkpoints: 1 GiB, whose extents take at most 35 MiB.
+/// The blocks that are fetched between two checkpoints: 1 GiB, whose extents take at most 35 MiB of memory.
 pub(crate) const WINDOW_BLOCKS: u64 = if cfg!(test) { 40 } else { 256 << 10 };
 
-/// How far a restore is.
+/// The position from which an interrupted restore resumes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Checkpoint {
     chunk: u64,
     digest: Digest,
-    /// What has been written.
+    /// The bytes restored so far.
     pub bytes: u64,
 }
 
@@ -28,22 +28,23 @@ impl Checkpoint {
     }
 }
 
-/// An empty volume.
+/// The destination of a restore: a volume that is initially empty.
 pub trait Sink {
-    /// Begins to write. No block is written twice.
+    /// Starts a write. No block is written twice.
     fn write(&mut self, run: Run, data: Bytes) -> Result<()>;
-    /// Waits for all writes. After a crash the restore can go on from here.
+    /// Waits for all writes, so that the restore can resume from this checkpoint after a crash.
     fn checkpoint(&mut self, checkpoint: Checkpoint) -> Result<()>;
 }
 
 impl Repository {
-    /// Writes a backup's data from a checkpoint on. The caller marks [`Manifest::lost`] first. What is found damaged is not used by later backups.
+    /// Writes a backup's data to `sink`, from a checkpoint on. The caller marks the blocks of [`Manifest::lost`] first.
+    /// A corrupt object is recorded, so that later backups do not reuse it.
     pub fn restore(&self, id: &BackupId, manifest: &Manifest, from: Checkpoint, sink: &mut dyn Sink) -> Result<()> {
         self.copy(id, manifest, from, sink)
             .map_err(|error| self.explain(id, error))
     }
 
-    /// Reads all that a backup needs, and tells `progress` of the bytes. It fails with the first damage, and notes all.
+    /// Reads a whole backup, reporting bytes to `progress`. Marks all corrupt objects, and fails with the first.
     pub fn verify(&self, id: &BackupId, manifest: &Manifest, progress: &dyn Fn(u64)) -> Result<()> {
         let footers = |()| manifest.pack_ids().try_for_each(|pack| self.footer(pack).map(drop));
         self.copy(id, manifest, Checkpoint::default(), &mut Counter(progress))
@@ -52,12 +53,12 @@ impl Repository {
             .inspect_err(|error| self.note_all_damage(id, manifest, error))
     }
 
-    /// After an error that is damage, reads each object of a backup, so that the next backup does without all that are bad.
+    /// If `first` reports corruption, finds and marks all of the backup's bad objects, so the next backup avoids them.
     pub fn note_all_damage(&self, id: &BackupId, manifest: &Manifest, first: &Error) {
         if matches!(first, Error::Damaged { .. })
             && let Ok(notes) = self.list_notes()
         {
-            // The caller reports the first, also if no more can be read or noted.
+            // The caller reports the first error, even if no more objects can be read or marked.
             let _ = manifest.keys().try_for_each(|key| match self.read_all(&key) {
                 Err(error @ Error::Damaged { .. }) => self.add_note(&notes, &error, id.session),
                 read => read,
@@ -96,7 +97,7 @@ impl Repository {
         if done.digest == manifest.digest {
             return Ok(());
         }
-        // No later backup may build on its top layer.
+        // Blame the top layer, so that no later backup builds on it.
         let key: String = manifest
             .layers
             .first()
@@ -115,7 +116,7 @@ impl Repository {
             Ok(backups)
                 if backups.contains(id) || self.pins().is_ok_and(|pins| pins.keys().any(|pin| pin.backup == *id)) =>
             {
-                // Who may only read learns of the damage all the same.
+                // With read-only credentials the note fails, and the caller still gets the error.
                 let _ = self.note_damage(&error, id.session);
                 error
             }

@@ -8,12 +8,13 @@ use crate::notes::Notes;
 use crate::repository::Repository;
 
 impl Repository {
-    /// Reads one of so many shares and all that is noted as damaged, and returns the damage that it has found and noted.
+    /// Verifies one of `shares` equal parts of the repository, and every object that is marked as corrupt. Marks and
+    /// returns the corruption that it finds.
     pub fn scrub(&self, share: u8, shares: u8) -> Result<Vec<Error>> {
         self.scrub_some(None, &[share], shares)
     }
 
-    /// The same for several shares, of one volume's backups or of all.
+    /// Like [`Self::scrub`], for all the shares in `due`, of one volume's backups or of all.
     pub fn scrub_some(&self, volume: Option<&str>, due: &[u8], shares: u8) -> Result<Vec<Error>> {
         let is_meant = |object: &ObjectId| {
             let own: u32 = (u32::from(object.0.0[0]) + object.1) % u32::from(shares.max(1));
@@ -24,7 +25,7 @@ impl Repository {
         let is_noted = |&(is_pack, object): &(bool, ObjectId)| {
             if is_pack { &damaged.packs } else { &damaged.layers }.contains(&object)
         };
-        // Whether it is a pack, and one backup that needs it.
+        // For each object to read: whether it is a pack, its id, and one backup that needs it.
         let mut objects: BTreeMap<(bool, ObjectId), Id> = BTreeMap::new();
         let mut found: Vec<Error> = Vec::new();
         for id in self.backups(volume)? {

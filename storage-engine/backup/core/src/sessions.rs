@@ -11,17 +11,17 @@ use crate::repository::{Repository, folder};
 use crate::sightings::Look;
 use crate::store::{Object, Span};
 
-/// A session that had not ended a moment ago.
+/// A backup in progress, as of the last listing.
 pub(crate) struct Session {
     pub(crate) id: BackupId,
     begun_unix_s: u64,
     leaves_receipt: bool,
-    /// It uses nothing that these condemn.
+    /// The garbage collections that the session knows of. It uses no object that they have marked for deletion.
     pub(crate) generations: BTreeSet<Id>,
 }
 
 impl Repository {
-    /// Opens a session, and returns what it must not use.
+    /// Opens a session, and returns the objects that it must not reuse: those that are corrupt or marked for deletion.
     pub(crate) fn begin(&self, id: &BackupId) -> Result<Generation> {
         let mut avoided: Generation = self.damaged()?;
         let mut record = SessionRecord {
@@ -30,12 +30,12 @@ impl Repository {
         };
         self.heed(&mut record.generations, &mut avoided)?;
         self.create_record(&id.key("sessions"), &record, None)?;
-        // A collector that came in between may not have seen this session.
+        // List again: a collector that started in between may not have seen this session.
         self.heed(&mut record.generations, &mut avoided)?;
         Ok(avoided)
     }
 
-    /// Adds the generations that are not known yet.
+    /// Adds the generations that are not `known` yet, and the objects that they mark for deletion to `avoided`.
     fn heed(&self, known: &mut BTreeSet<Id>, avoided: &mut Generation) -> Result<()> {
         for id in &self.generations()? - &*known {
             if let Some(mut generation) = self.generation(id)? {
@@ -64,14 +64,14 @@ impl Repository {
             })
     }
 
-    /// Those that are open, and those that have ended and left their object behind.
+    /// The open sessions, and the ended ones whose session object still exists.
     pub(crate) fn sessions(&self, volume: Option<&str>) -> Result<(Vec<Session>, Vec<BackupId>)> {
         let all = self.scan(&folder("sessions", volume), |object: Object| {
             Some((BackupId::parse(&object.key)?, object.written_unix_s))
         })?;
         let mut closed: BTreeSet<BackupId> =
             self.scan(&folder("backups", volume), |object| BackupId::parse(&object.key))?;
-        // A manifest that the store fails to show must not get a tombstone.
+        // Receipts count too: a committed backup whose manifest the listing omits must not get a tombstone.
         if all.iter().any(|(id, _)| !closed.contains(id)) {
             closed.extend(self.receipts(volume)?.into_keys());
         }
@@ -81,7 +81,7 @@ impl Repository {
                 ended.push(id);
                 continue;
             }
-            // Read after the manifests: a backup that was deleted meanwhile has lost this first.
+            // Read after listing the manifests: deleting a backup removes its session object first.
             let record: SessionRecord = match if_intact(self.record(&id.key("sessions")).wait())? {
                 Some(Some(record)) => record,
                 Some(None) => continue,
@@ -102,7 +102,7 @@ impl Repository {
         self.open_sessions(Some(volume))
     }
 
-    /// The same for all volumes.
+    /// The unfinished backups of all volumes.
     pub fn all_unfinished(&self) -> Result<Vec<BackupId>> {
         self.open_sessions(None)
     }
@@ -111,7 +111,7 @@ impl Repository {
         Ok(self.sessions(volume)?.0.into_iter().map(|session| session.id).collect())
     }
 
-    /// Ends a session, unless it has committed.
+    /// Abandons an unfinished backup by writing a tombstone under its manifest's key, unless it has committed.
     pub fn give_up(&self, id: &BackupId) -> Result<()> {
         if Mutation::NoTombstone.is_on() {
             return self.store.delete(&id.key("sessions")).wait();
@@ -120,7 +120,7 @@ impl Repository {
         self.store.create(&id.manifest(), tombstone, None).wait().map(drop)
     }
 
-    /// Gives up those of a volume that are idle.
+    /// Abandons a volume's unfinished backups that have been idle for the check's time limit.
     pub fn give_up_idle(&self, volume: &str, look: Look) -> Result<()> {
         for session in self.idle_sessions(Some(volume), look)? {
             if !self.may_have_committed(&session)? {
@@ -130,13 +130,13 @@ impl Repository {
         Ok(())
     }
 
-    /// A volume's unfinished backups that have neither begun nor stored a pack within the look's limit.
+    /// A volume's unfinished backups that have neither started nor stored a pack within the check's time limit.
     pub fn stalled(&self, volume: &str, look: Look) -> Result<Vec<BackupId>> {
         let idle: Vec<Session> = self.idle_sessions(Some(volume), look)?;
         Ok(idle.into_iter().map(|session| session.id).collect())
     }
 
-    /// Those of a volume, or of all, that have stored no pack for the look's limit.
+    /// The open sessions of a volume, or of all, that have stored no pack within the check's time limit.
     pub(crate) fn idle_sessions(&self, volume: Option<&str>, look: Look) -> Result<Vec<Session>> {
         let mut idle: Vec<Session> = Vec::new();
         for session in self.sessions(volume)?.0 {
@@ -151,8 +151,9 @@ impl Repository {
         Ok(idle)
     }
 
-    /// Whether only the lack of a manifest says that a session is open, since it would have left no receipt. It has either got as far as a
-    /// layer, or has stored nothing, like a backup without changes, of a volume that shows no backup at all.
+    /// Whether a session that looks open may have committed a manifest that the store fails to list. That concerns
+    /// sessions of earlier releases, which write no receipt: if one has stored a layer, or has stored nothing (like a
+    /// backup without changes) while its volume lists no backup at all.
     pub(crate) fn may_have_committed(&self, session: &Session) -> Result<bool> {
         let first = ObjectId(session.id.session, 0);
         let has = |key: String| Ok::<bool, Error>(self.store.read(&key, Span::At(0, 1)).wait()?.is_some());

@@ -15,24 +15,24 @@ use crate::pins::Pin;
 use crate::repository::Repository;
 use crate::store::Object;
 
-/// Who asks for so short a limit wants an answer from one look.
+/// Up to this time limit, a single check can decide that something is abandoned.
 const ONE_LOOK_MAX_S: u64 = 3600;
 
-/// The step of a sleep's backup that a cluster needs no more. No session has so many packs.
+/// The `step` under which a sleep's backup is timed once a cluster stops needing it. No session has this many packs.
 const UNNEEDED: usize = u32::MAX as usize;
 
-/// One look at things that may have been abandoned.
+/// One check for abandoned backup sessions and pins.
 #[derive(Clone, Copy, Debug)]
 pub struct Look {
-    /// A new one.
+    /// A random id, unique to this check.
     pub id: Id,
-    /// What has not changed for so long is abandoned: everything at 0, and nothing at `u64::MAX`.
+    /// Whatever makes no progress for this long is abandoned: everything at 0, and nothing at `u64::MAX`.
     pub limit_s: u64,
 }
 
 impl Repository {
-    /// Whether `subject` has been at one `step` of its work, which it reached at a time of the store's, for the whole limit.
-    /// Without that time, the first look counts.
+    /// Whether `subject` has stayed at one `step` of its work for the check's time limit. The time counts from
+    /// `since_unix_s`, by the store's clock, or else from the first check.
     pub(crate) fn is_abandoned(&self, subject: Id, step: usize, since_unix_s: Option<u64>, look: Look) -> Result<bool> {
         if matches!(look.limit_s, 0 | u64::MAX) {
             return Ok(look.limit_s == 0);
@@ -44,7 +44,7 @@ impl Repository {
             .create(&format!("{prefix}{}", look.id), Bytes::new(), None)
             .wait()
         {
-            // A store that is full has to be collected all the more.
+            // A full store may refuse this write, and must be collected nevertheless.
             Ok(_) | Err(Error::Failed(_)) => {}
             Err(error) => return Err(error),
         }
@@ -60,21 +60,22 @@ impl Repository {
         Ok(gaps.map(|(before, after)| (after - before).min(gap_max_s)).sum::<u64>() >= look.limit_s)
     }
 
-    /// For the backup of a sleep that the caller's cluster does not need: whether no other has needed it for the whole limit. A copy
-    /// of that cluster may. No volume sleeps in a backup that is not held.
+    /// For a sleep's backup that the caller's cluster does not need: whether no other cluster, such as a duplicate of
+    /// this one, has needed it within the time limit. Always true without a pin, since no volume sleeps in such a
+    /// backup.
     pub fn has_stayed_unneeded(&self, id: &BackupId, look: Look) -> Result<bool> {
         Ok(self.manifest_of_pin(&Pin::of_sleep(id))?.is_none()
             || self.is_abandoned(id.session, UNNEEDED, None, look)?)
     }
 
-    /// Starts that time again.
+    /// Records that a sleeping volume needs this backup, which restarts the timer of [`Self::has_stayed_unneeded`].
     pub fn note_needed(&self, id: &BackupId) -> Result<()> {
         let keys: BTreeSet<String> =
             self.scan(&format!("sightings/{}/", id.session), |object: Object| Some(object.key))?;
         self.delete_all(keys.into_iter())
     }
 
-    /// Deletes those of sessions and pins that have ended.
+    /// Deletes the sighting objects of sessions and pins that have ended.
     pub(crate) fn drop_sightings(&self) -> Result<()> {
         let all: BTreeSet<(Id, String)> = self.scan("sightings/", |object: Object| {
             Some((Id::parse(object.key.split('/').nth(1)?)?, object.key))

@@ -4,35 +4,35 @@ use bytes::Bytes;
 
 use crate::error::Result;
 
-/// Something that has begun. Who drops it does not learn whether it happened.
+/// A request in flight. If it is dropped, the request may or may not take effect.
 #[must_use]
 pub struct Pending<T>(Box<dyn FnOnce() -> Result<T> + Send>);
 
 impl<T> Pending<T> {
-    /// `wait` blocks until the end.
+    /// Wraps a function that blocks until the request completes.
     pub fn new(wait: impl FnOnce() -> Result<T> + Send + 'static) -> Self {
         Self(Box::new(wait))
     }
 
-    /// Blocks until the end.
+    /// Blocks until the request completes.
     pub fn wait(self) -> Result<T> {
         (self.0)()
     }
 }
 
-/// Which bytes of an object.
+/// A byte range of an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Span {
-    /// All.
+    /// The whole object.
     Whole,
-    /// From an offset on, so many.
+    /// An offset and a length.
     At(u64, u64),
-    /// So many at the end.
+    /// This many bytes at the object's end.
     Last(u64),
 }
 
 impl Span {
-    /// What it means in an object of this length.
+    /// The byte range that the span selects in an object of this length.
     pub fn within(self, length: u64) -> std::ops::Range<u64> {
         match self {
             Self::Whole => 0..length,
@@ -42,47 +42,47 @@ impl Span {
     }
 }
 
-/// No object of a repository is longer; stores refuse to read more.
+/// The largest size of a repository's object. Stores refuse to read more.
 pub const OBJECT_BYTES_MAX: usize = 48 << 20;
 
 /// An entry of a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Object {
-    /// Its name in the repository.
+    /// The object's key, relative to the repository.
     pub key: String,
-    /// Its length.
+    /// The object's size.
     pub bytes: u64,
-    /// When it was written, by the store's clock.
+    /// When the object was written, by the store's clock.
     pub written_unix_s: u64,
-    /// Whether it was moved to where it may not be readable.
+    /// Whether the object is in an archive tier, where it may not be readable.
     pub is_archived: bool,
 }
 
-/// Objects that are written once. What has ended is durable, and seen by every later request.
+/// A store of write-once objects. A completed request is durable, and visible to every later request.
 pub trait Store: Send + Sync {
-    /// Where it is, for messages.
+    /// The store's URL or path, for messages.
     fn location(&self) -> String;
-    /// Writes an object, whole or not at all, unless there is one of that name: then false. It may be locked until a time from its beginning.
+    /// Creates an object atomically, optionally with an object lock from the start. False if the key exists already.
     fn create(&self, key: &str, content: Bytes, locked_until_unix_s: Option<u64>) -> Pending<bool>;
-    /// Reads what there is of a span; `None` without such an object.
+    /// Reads a byte range, cut off at the object's end. `None` if the object does not exist.
     fn read(&self, key: &str, span: Span) -> Pending<Option<Bytes>>;
-    /// Tells of each object below a folder (`a/b/`), in any order, until `visit` fails.
+    /// Passes each object below a folder (`a/b/`) to `visit`, in any order, until that fails.
     fn list(&self, folder: &str, visit: &mut dyn FnMut(Object) -> Result<()>) -> Result<()>;
-    /// Deletes an object, if it is there. Fails with [`crate::Error::Locked`] before its time.
+    /// Deletes an object, if it exists. Fails with [`crate::Error::Locked`] while an object lock protects it.
     fn delete(&self, key: &str) -> Pending<()>;
-    /// Lets nobody delete an object before a time.
+    /// Locks an object against deletion until a time.
     fn lock(&self, key: &str, until_unix_s: u64) -> Pending<()>;
     /// Fails if all writes are going to be refused.
     fn check_writable(&self) -> Result<()> {
         Ok(())
     }
-    /// Whether an object that changes on its way is refused, so that none has to be read back.
+    /// Whether the store rejects uploads that are corrupted in transit, so that none has to be read back.
     fn compares_checksums(&self) -> Result<bool> {
         Ok(true)
     }
 }
 
-/// The results in their order, with `ahead` more begun while one is waited for.
+/// Yields the results of requests in order, and keeps `ahead` more in flight while it waits for one.
 pub(crate) fn pipelined<K, T>(
     mut begun: impl Iterator<Item = (K, Pending<T>)>,
     ahead: usize,
@@ -94,7 +94,7 @@ pub(crate) fn pipelined<K, T>(
     })
 }
 
-/// Small requests at a time.
+/// The number of small requests that are kept in flight.
 pub(crate) const AHEAD: usize = 16;
 /// Manifests that are read ahead; those of large volumes have megabytes.
 pub(crate) const MANIFESTS_AHEAD: usize = 8;

@@ -18,11 +18,11 @@ use crate::task::{now_unix_s, random, spawn, unix_s};
 
 /// The folder of objects that are being written.
 pub(crate) const INCOMING: &str = ".incoming";
-/// What is there for longer was left by a crash. If a wrong clock says so of a file that is being written, that is written again.
+/// Older temporary files were left by a crash. If a wrong clock deletes one that is in use, its write is retried.
 const INCOMING_AGE_MAX_S: u64 = 3600;
-/// How often an object is written whose temporary file or folder is taken away meanwhile.
+/// How often a write is attempted if its temporary file or folder is removed meanwhile.
 const WRITES_MAX: usize = 4;
-/// Made with the repository: a client of NFS may remember that a folder was not there, and not see what others put into it.
+/// Created with the repository: an NFS client may cache that a folder is absent, and miss what others put in it.
 const FOLDERS: [&str; 13] = [
     "backups",
     "damaged",
@@ -39,20 +39,21 @@ const FOLDERS: [&str; 13] = [
     "verified",
 ];
 
-/// Collection has to write before it can delete. This file holds room for that, and goes when the directory is full.
+/// A file that reserves space for garbage collection, which has to write before it can delete. It is removed when the
+/// directory is full.
 const RESERVE: &str = ".reserve";
 const RESERVE_BYTES: usize = 1 << 20;
 
-/// See the module.
+/// A [`Store`] in a directory, local or on NFS.
 pub struct Directory {
     root: PathBuf,
     runtime: Handle,
-    /// The first write restricts what is there already. A reader changes nothing.
+    /// The first write tightens the permissions of the existing folders. A reader changes nothing.
     has_written: AtomicBool,
 }
 
 impl Directory {
-    /// The directory itself is never made here: its mount may be missing.
+    /// Opens the directory, and deletes stale temporary files. It is never created here: its mount may be missing.
     pub fn new(root: PathBuf, runtime: Handle) -> Self {
         let is_stale = |entry: &DirEntry| {
             entry
@@ -66,7 +67,7 @@ impl Directory {
             .flatten()
             .filter(is_stale)
         {
-            // Who may not write leaves it to the next one.
+            // Without write permission, the file is left to the next writer.
             let _ = fs::remove_file(entry.path());
         }
         Self {
@@ -175,14 +176,14 @@ impl Store for Directory {
     }
 
     fn delete(&self, key: &str) -> Pending<()> {
-        // Only a session's own folders go when they are empty: somebody may be about to write to the others.
+        // Only a session's own folders are removed when empty: another worker may be about to write to the others.
         let is_of_session: bool = is_below(key, &["packs/", "layers/", "sightings/"]);
         self.run(key, move |root, path| {
             let folder: &Path = path.parent().unwrap_or(root);
             found(fs::remove_file(path))?;
             found(flush(folder))?;
             if is_of_session {
-                // It is not empty yet.
+                // This fails harmlessly while the folder has other objects.
                 let _ = fs::remove_dir(folder);
             }
             Ok(())
@@ -217,7 +218,7 @@ fn create_once(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
         .join(INCOMING)
         .join(Id(random().map_err(io::Error::other)?).to_string());
     let created: io::Result<bool> = write_and_link(root, &temporary, path, content);
-    // One that stays is removed later.
+    // A leftover temporary file is removed when the directory is next opened.
     let _ = fs::remove_file(temporary);
     created
 }
@@ -230,7 +231,7 @@ fn write_and_link(root: &Path, temporary: &Path, path: &Path, content: &[u8]) ->
     file.sync_all()?;
     make_parents(root, path)?;
     let is_new: bool = made(fs::hard_link(temporary, path))?;
-    // All of them: who has made one may not have flushed it yet.
+    // Flush every ancestor folder: another process may have created one without flushing it yet.
     path.ancestors()
         .skip(1)
         .take_while(|folder| folder.starts_with(root))

@@ -1,4 +1,4 @@
-//! What a directory's filesystem says about how long the backups in it last.
+//! Classifies a directory's filesystem by whether backups on it survive a restart or the loss of this machine.
 
 use std::path::Path;
 
@@ -18,10 +18,10 @@ const REMOTE: [u32; 9] = [
     0x7461_636F, // OCFS2
 ];
 
-/// Where the data of a directory is.
+/// The kind of filesystem that a directory is on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Filesystem {
-    /// In memory or in a container, as the text says.
+    /// In memory or in a container's own filesystem. The text says which.
     Volatile(&'static str),
     /// Perhaps on a disk of this machine.
     Local,
@@ -30,7 +30,7 @@ pub enum Filesystem {
 }
 
 impl Filesystem {
-    /// The one that a path is on, or would be on.
+    /// The filesystem that a path is on, or would be created on.
     pub fn of(path: &Path) -> Self {
         path.ancestors().find_map(magic).map_or(Self::Local, Self::with_magic)
     }
@@ -43,7 +43,7 @@ impl Filesystem {
         }
     }
 
-    /// Refuses a directory in which no backup would last.
+    /// Refuses a directory on a volatile filesystem.
     pub fn require_lasting(path: &Path) -> Result<()> {
         match Self::of(path) {
             Self::Volatile(what) => Err(Error::Invalid(format!(
@@ -55,7 +55,7 @@ impl Filesystem {
     }
 }
 
-/// It has 32 bits, in a type that differs between targets.
+/// The filesystem's magic number. It has 32 bits, but its type differs between targets.
 #[cfg(target_os = "linux")]
 fn magic(path: &Path) -> Option<u32> {
     u32::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type) & 0xFFFF_FFFF).ok()

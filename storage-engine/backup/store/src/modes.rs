@@ -1,7 +1,8 @@
 //! Who may use the files and folders of a directory target: the directory's owner, and its group if that may write to the directory.
 //!
-//! That holds whoever writes them, and with whatever umask. Otherwise one backup by root, or by another member of the group, would lock
-//! the others out. Failures are ignored, since some file servers have no modes, and a folder may be missing or another member's.
+//! That applies whoever writes them, and with whatever umask. Otherwise one backup by root, or by another member of the
+//! group, would lock the others out. Failures are ignored, since some file servers have no modes, and a folder may be
+//! missing or another member's.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -23,7 +24,8 @@ fn closed(root: &Metadata) -> u32 {
     }
 }
 
-/// Follows no symbolic link below the root: another user may have made it, to have root change something else.
+/// Opens a path without following symbolic links below the root: another user could plant one to make root change an
+/// unrelated file.
 fn open_below(root: &Path, path: &Path) -> io::Result<File> {
     let flags: OFlags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut file: File = File::open(root)?;
@@ -33,7 +35,7 @@ fn open_below(root: &Path, path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Closes what is there already to everybody else.
+/// Removes other users' permissions from an existing file or folder.
 pub(crate) fn restrict(root: &Path, path: &Path) {
     if let (Ok(root), Ok(file)) = (fs::metadata(root), open_below(root, path)) {
         let _ = private::restrict(&file, closed(&root));
@@ -50,13 +52,13 @@ pub(crate) fn adopt(root: &Path, file: &File) {
         mode |= (mode & 0o700) >> 3;
     }
     let _ = file.set_permissions(Permissions::from_mode(mode));
-    // Some file servers let anybody give a file away, and only root could use it afterwards.
+    // Only as root: some file servers let anybody give a file away, but only root could use it afterwards.
     if own.uid() == 0 && root.uid() != 0 {
         let _ = fchown(file, Some(root.uid()), None);
     }
 }
 
-/// The same for a folder.
+/// Gives a folder that was just created its owner, group and mode.
 pub(crate) fn adopt_folder(root: &Path, folder: &Path) {
     if let Ok(file) = open_below(root, folder) {
         adopt(root, &file);

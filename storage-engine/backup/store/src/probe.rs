@@ -9,24 +9,24 @@ use crate::directory::INCOMING;
 use crate::task::random;
 
 pub(crate) const FOLDER: &str = ".probes/";
-/// Some stores keep a condition for one request after the other only.
+/// The number of concurrent conditional writes in the probe. Some stores enforce the condition only on serial requests.
 const RIVALS: u8 = 32;
 
-/// What a store holds.
+/// What a store contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Contents {
-    /// Nothing.
+    /// No objects, apart from temporary ones.
     Empty,
-    /// A repository.
+    /// A backup repository.
     Repository,
 }
 
-/// Refuses a store that holds anything else.
+/// Tells an empty store from a repository, and refuses a store with any other content.
 pub fn contents(store: &dyn Store) -> Result<Contents> {
     if store.read(HEADER, Span::Whole).wait()?.is_some() || Repository::is_at(store)? {
         return Ok(Contents::Repository);
     }
-    // Its data first: the advice for any other content would have somebody empty it.
+    // Check for backup data first: the advice for unknown content could make somebody delete it.
     if Repository::has_data_at(store)? {
         return Err(Error::Conflict(format!(
             "{} holds backups, but has lost {HEADER} and its copies; delete nothing: name the complete recovery key file of this repository, whose comment has 'cairn-repository-1-', or run `cairn backup target add-key` where the target still exists",
@@ -46,17 +46,18 @@ pub fn contents(store: &dyn Store) -> Result<Contents> {
     Ok(Contents::Empty)
 }
 
-/// The key of an empty object that shows that the creation of this repository has begun here. A store with it still counts as empty.
+/// The key of an empty object that shows that the creation of this repository has begun here. A store with only this
+/// object counts as empty.
 pub fn creation_mark(repository: Id) -> String {
     format!("{FOLDER}creating-{repository}")
 }
 
-/// Refuses a store that does something wrong with [`Error::Invalid`], which says what.
+/// Tests the store's conditional writes, range reads and listings. Fails with [`Error::Invalid`] if one is wrong.
 pub fn probe(store: &dyn Store) -> Result<()> {
     for test in [one_after_the_other, all_at_once] {
         let key: String = format!("{FOLDER}{}", Id(random()?));
         let tried: Result<()> = test(store, &key);
-        // Those who only back up need no right to delete.
+        // Credentials that only back up need no permission to delete.
         let _ = store.delete(&key).wait();
         tried?;
     }
@@ -77,7 +78,8 @@ fn content(rival: u8) -> Bytes {
     (0..=u8::MAX).map(|byte| byte ^ rival).collect()
 }
 
-/// The winner is found by reading: its answer may have been lost, and a store that throttles may keep others waiting for good.
+/// Races conditional creations of one key. The winner is found by reading the object: its response may have been lost,
+/// and a throttling store may never answer the others.
 fn all_at_once(store: &dyn Store, key: &str) -> Result<()> {
     let begun: Vec<Pending<bool>> = (0..RIVALS)
         .map(|rival| store.create(key, content(rival), None))

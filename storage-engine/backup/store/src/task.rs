@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use cairn_backup_core::{Error, Pending, Result};
 use tokio::runtime::Handle;
 
-/// Begins work on a runtime.
+/// Spawns a future on a runtime, and returns a handle that blocks for its result.
 pub fn spawn<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = Result<T>> + Send + 'static,
@@ -18,7 +18,7 @@ pub fn spawn<T: Send + 'static>(
     })
 }
 
-/// Bytes for keys and ids.
+/// Random bytes from the operating system, for keys and ids.
 pub fn random<const N: usize>() -> Result<[u8; N]> {
     let mut bytes: [u8; N] = [0; N];
     getrandom::fill(&mut bytes)
@@ -26,7 +26,7 @@ pub fn random<const N: usize>() -> Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// By this machine's clock.
+/// The Unix time by this machine's clock.
 pub fn now_unix_s() -> u64 {
     unix_s(SystemTime::now())
 }

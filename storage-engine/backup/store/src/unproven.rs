@@ -8,14 +8,14 @@ use cairn_backup_core::{Error, Pending, Result, Store};
 
 use crate::probe::probe;
 
-/// See the module.
+/// Wraps a store that has not passed the [`probe`]: reads go through, and writes only once it passes.
 pub struct Unproven {
     store: Arc<dyn Store>,
     verdict: OnceLock<Result<()>>,
 }
 
 impl Unproven {
-    /// Asks nothing yet.
+    /// Wraps a store without sending any request.
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self {
             store,

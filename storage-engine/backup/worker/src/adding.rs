@@ -15,21 +15,21 @@ use crate::target::{Location, Target};
 
 /// Where a recovery key is kept.
 pub trait KeyKeeper: fmt::Display {
-    /// What is there.
+    /// The stored recovery key, or `None` if there is none.
     fn read(&self) -> Result<Option<Vec<u8>>>;
-    /// Keeps a new one durably, never in the place of another.
+    /// Stores a new recovery key durably, and never overwrites an existing one.
     fn write(&self, text: &str) -> Result<()>;
-    /// Whether a new repository may take the key that is there, although it was generated for another one.
+    /// Fails unless a new repository may reuse the stored key, which was generated for another repository.
     fn admit_reuse(&self) -> Result<()>;
 }
 
 /// A target that was added.
 pub struct Added {
-    /// Which.
+    /// The new target.
     pub target: Target,
-    /// Whether its repository is new.
+    /// Whether the target's repository was created by this call.
     pub is_new: bool,
-    /// What its store cannot do, and what may not be what the user meant.
+    /// Warnings about the store's limitations, and about likely mistakes of the user.
     pub warnings: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ fn read(keeper: &dyn KeyKeeper) -> Result<Option<Kept>> {
     Ok(Some((recovery, key)))
 }
 
-/// The recovery key that is there, or a new one, which is kept before anything depends on it.
+/// The stored recovery key, or a new one, which is stored before anything depends on it.
 fn kept_or_new(kept: Option<Kept>, keeper: &dyn KeyKeeper, key: &RepositoryKey) -> Result<RecoveryKey> {
     if let Some((recovery, _)) = kept {
         return Ok(recovery);
@@ -61,8 +61,8 @@ fn test(store: &dyn Store) -> Result<()> {
     store.check_writable().and_then(|()| probe(store))
 }
 
-/// Makes an empty store a repository. The recovery key is kept before the header is written. So a mark in the store tells the key of an
-/// interrupted creation from that of another repository.
+/// Creates a repository in an empty store. The recovery key is saved before the header is written, so a marker object
+/// in the store tells the key of an interrupted creation from that of another repository.
 fn create(store: &Arc<dyn Store>, keeper: &dyn KeyKeeper, kept: Option<Kept>) -> Result<Repository> {
     let mut key: RepositoryKey = RepositoryKey::new(random()?);
     if let Some((_, Some(named))) = &kept {
@@ -79,14 +79,15 @@ fn create(store: &Arc<dyn Store>, keeper: &dyn KeyKeeper, kept: Option<Kept>) ->
     }
     let recovery: RecoveryKey = kept_or_new(kept, keeper, &key)?;
     let repository: Repository = Repository::create(Arc::clone(store), key, &recovery)?;
-    // Those who only back up need no right to delete.
+    // Credentials that only back up need no permission to delete.
     let _ = store.delete(&mark).wait();
     Ok(repository)
 }
 
-/// Opens a repository whose headers are lost or damaged by a key from elsewhere, and gives it a new one if the store takes it.
+/// Opens a repository whose headers are lost or corrupt, with the repository key from the recovery file or from a known
+/// target, and writes a new header.
 fn rescue(store: &Arc<dyn Store>, (recovery, key): &Kept, known: Option<&Target>) -> Result<Option<Repository>> {
-    // If the known target finds its header, then it is the recovery key that is wrong.
+    // If the known target finds its header, the header is fine and the recovery key is wrong.
     let known: Option<&Target> = known.filter(|known| Repository::open(Arc::clone(store), known.key.clone()).is_err());
     let mut keys = key.iter().chain(known.map(|known| &known.key));
     keys.find_map(|key| Repository::identify(Arc::clone(store), key.clone()).ok())
@@ -95,7 +96,7 @@ fn rescue(store: &Arc<dyn Store>, (recovery, key): &Kept, known: Option<&Target>
 }
 
 impl Location {
-    /// Whether adding a target there would create a repository.
+    /// Whether the location is empty, so that adding a target there would create a repository.
     pub fn is_empty(&self, runtime: &Handle, patience: Duration) -> Result<bool> {
         match contents(&*self.open(runtime, patience)?) {
             Err(Error::Conflict(_)) => Ok(false),
@@ -105,8 +106,9 @@ impl Location {
 }
 
 impl Target {
-    /// Tries the store, and opens its repository or makes one. A new one takes the recovery key that is there, if its keeper admits that. `known` is
-    /// the target that was at this place before. If the recovery key does not open the repository, one of the `former` targets may.
+    /// Tests the store, and opens its repository or creates one. A new repository reuses the stored recovery key if
+    /// `keeper` allows that. `known` is the target that was at this location before. If the recovery key does not open
+    /// the repository, the key of one of the `former` targets may.
     pub fn add(
         location: &Location,
         keeper: &dyn KeyKeeper,
@@ -205,7 +207,7 @@ impl Target {
         })
     }
 
-    /// Lets the recovery key that is there, or a new one, open the repository as well. A header that is lost is written again.
+    /// Lets the stored recovery key, or a new one, open the repository as well. A lost header is rewritten.
     pub fn add_key(&self, keeper: &dyn KeyKeeper, runtime: &Handle, patience: Duration) -> Result<()> {
         let kept: Option<Kept> = read(keeper)?;
         let repository = Repository::identify(self.store(runtime, patience)?, self.key.clone())?;

@@ -1,4 +1,4 @@
-//! Recreates a volume's Kubernetes objects from what the operator has noted of them.
+//! Recreates a volume's PVC and PersistentVolume from the description that the operator has recorded.
 
 use cairn_api::claims::OMITTED;
 use cairn_api::labels::DRIVER;
@@ -6,11 +6,13 @@ use cairn_api::notes::OBJECTS;
 use cairn_backup_core::format::Manifest;
 use serde_json::{Map, Value, json};
 
-/// After a backup's handle: the CSI driver restores it only with the volume mode that it had. Kubernetes checks that against a
-/// VolumeSnapshotContent, but whoever writes one for a tenant may not be able to read the backup.
+/// A suffix of a backup's handle: the CSI driver then restores the backup only with its original volume mode.
+/// Kubernetes checks the mode against a VolumeSnapshotContent, but whoever writes one for a tenant may not be able to
+/// read the backup.
 pub const SAME_VOLUME_MODE: &str = "?same-volume-mode";
 
-/// After [`SAME_VOLUME_MODE`], and before a namespace: the driver restores the backup only if its PVC was in that namespace.
+/// Follows [`SAME_VOLUME_MODE`] in a handle, before a namespace: the driver then restores the backup only if its PVC
+/// was in that namespace.
 pub const OF_NAMESPACE: &str = "&namespace=";
 
 /// The PVC and the PersistentVolume that were stored with a backup.
@@ -18,7 +20,7 @@ pub fn stored(manifest: &Manifest) -> Option<[Value; 2]> {
     Some(parse(manifest)?.map(portable))
 }
 
-/// What the original had and [`stored`] leaves out, such as "its strict locality".
+/// Describes what [`stored`] omits from the original PersistentVolume, such as "its strict locality".
 pub fn left_out(manifest: &Manifest) -> Option<String> {
     unportable(&parse(manifest)?[1])
 }
@@ -27,7 +29,7 @@ fn parse(manifest: &Manifest) -> Option<[Value; 2]> {
     serde_json::from_str(OBJECTS.text(&manifest.subject.labels)?).ok()
 }
 
-/// What [`portable`] drops of a PersistentVolume, in words.
+/// Describes the fields that [`portable`] drops from a PersistentVolume.
 fn unportable(volume: &Value) -> Option<String> {
     let spec: &Value = &volume["spec"];
     let mut parts: Vec<String> = Vec::new();
@@ -53,14 +55,14 @@ fn portable(mut object: Value) -> Value {
 
 /// The annotation that says what a recreated PVC lacks of the original.
 const LACKS: &str = "cairn.storage/recreated-without";
-/// The parts of a note that describe the PVC, each with its name in a message.
+/// The parts of a volume's recorded description that belong to the PVC, each with its name in messages.
 pub const CLAIM_PARTS: [(&str, &str); 3] = [
     ("labels", "labels"),
     ("annotations", "annotations"),
     ("immutable", "fields dataSource, dataSourceRef and selector"),
 ];
 
-/// What did not fit into these parts of a note, such as "2 of its labels and 1 of its annotations".
+/// Describes what was too large to record in these parts, such as "2 of its labels and 1 of its annotations".
 pub fn omissions(note: &Value, parts: &[(&str, &str)]) -> Option<String> {
     let counts: Vec<String> = parts
         .iter()
@@ -69,7 +71,7 @@ pub fn omissions(note: &Value, parts: &[(&str, &str)]) -> Option<String> {
     (!counts.is_empty()).then(|| counts.join(" and "))
 }
 
-/// The PersistentVolume and the PVC, each reserved for the other.
+/// Builds a volume's PersistentVolume and PVC from its recorded description, pre-bound to each other.
 pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size_bytes: u64) -> [Value; 2] {
     let size: Value = json!({"storage": format!("{}Ki", size_bytes / 1024)});
     let mut spec: Value = Value::Object(note["spec"].as_object().cloned().unwrap_or_default());

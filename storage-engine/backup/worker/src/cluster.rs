@@ -11,13 +11,13 @@ use cairn_client::{Client, Engines, Failure, Kind};
 use tokio::runtime::Handle;
 use tonic::{Response, Status};
 
-/// The pause before engines are asked again.
+/// The delay between retries while the cluster is unavailable.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Is told what is being done, and how many of how many bytes are done.
+/// A progress callback, which gets the current activity, the bytes done and the total bytes.
 pub type Progress<'a> = &'a dyn Fn(&str, u64, u64);
 
-/// See the module.
+/// A blocking client of a cluster's engines, for long backup and restore jobs.
 #[derive(Clone)]
 pub struct Cluster {
     pub(crate) engines: Arc<Engines>,
@@ -43,7 +43,7 @@ fn error_of(failure: Failure) -> Error {
     }
 }
 
-/// `None` for what is not there.
+/// Turns a "not found" error into `None`.
 pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::NotFound(_)) => Ok(None),
@@ -52,7 +52,7 @@ pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
 }
 
 impl Cluster {
-    /// Fails at once if no engine is there.
+    /// Connects, and fails without retries if no engine is reachable.
     pub fn connect(engines: &Engines, runtime: &Handle) -> Result<Self> {
         let mut cluster = Self {
             engines: Arc::new(engines.clone()),
@@ -91,7 +91,7 @@ impl Cluster {
         self.persist(move || self.call_once(doing, &request))
     }
 
-    /// Tries again while the cluster is unavailable, for the engines' time from the first failure on.
+    /// Retries `work` while the cluster is unavailable, for the client's timeout counted from the first failure.
     pub(crate) fn persist<T>(&self, mut work: impl FnMut() -> Result<T>) -> Result<T> {
         let mut failing: Option<Instant> = None;
         loop {

@@ -17,10 +17,10 @@ use crate::source::Snapshots;
 use crate::target::{IDLE_MAX, look};
 use crate::times::time_text;
 
-/// Beyond so much data, a worker may need more memory than the chart gives it: it holds the names of all packs.
+/// Above this much data, a worker may need more memory than the chart gives it, since it keeps the names of all packs.
 const LARGE_BYTES: u64 = 12 << 40;
 
-/// Calls the function that takes the snapshots. It is not used when a backup is resumed.
+/// A hook that wraps the function which takes the snapshots. It is not called when a backup is resumed.
 pub type AroundCut<'a> = &'a dyn Fn(&dyn Fn() -> Result<Vec<api::Snapshot>>) -> Result<Vec<api::Snapshot>>;
 
 /// What is to be backed up.
@@ -30,13 +30,13 @@ pub struct Order {
     pub volumes: BTreeMap<String, BTreeMap<String, String>>,
     /// The name of each backup.
     pub name: String,
-    /// Until when nobody is to be able to delete them.
+    /// The end of the object lock that keeps anybody from deleting the backups.
     pub locked_until_unix_s: Option<u64>,
-    /// The most that is read.
+    /// The limit on the rate at which the volumes are read.
     pub bytes_per_s: Option<u64>,
-    /// Whether it is a success that all of them are there already.
+    /// Whether to report success if all of the backups exist already.
     pub keeps_existing: bool,
-    /// Whether the caller deletes an older backup of each volume afterwards. Then no quota refuses them.
+    /// Whether the caller deletes an older backup of each volume afterwards, which exempts these from the quota.
     pub replaces_one: bool,
 }
 
@@ -48,7 +48,7 @@ impl Order {
                 .all(|one| one.together_id != 0 && one.together_id == snapshots[0].together_id)
     }
 
-    /// Nobody misses such a backup: its volume stays awake.
+    /// Whether the backup archives a volume (sleep). Its failure is not reported, since the volume just stays awake.
     fn is_for_sleep(&self) -> bool {
         self.name.starts_with(ASLEEP)
     }
@@ -57,9 +57,9 @@ impl Order {
 /// A volume's backup.
 #[derive(Clone, Debug)]
 pub struct Made {
-    /// Which.
+    /// The committed backup.
     pub backup: Committed,
-    /// False if it was there before.
+    /// False if the backup existed already.
     pub is_new: bool,
 }
 
@@ -73,7 +73,8 @@ fn memory_warning(manifest: &Manifest) -> Option<String> {
     })
 }
 
-/// The backup is still taken: the version in use may be the right one, and it has the clients' latest writes.
+/// Warns if the volume's replicas differ. The backup is still taken: the version in use may be the right one, and it
+/// has the clients' latest writes.
 fn difference_warning(volume: &api::Volume) -> Option<String> {
     (!volume.set_aside_nodes.is_empty()).then(|| {
         format!(
@@ -83,7 +84,7 @@ fn difference_warning(volume: &api::Volume) -> Option<String> {
     })
 }
 
-/// Without a witness, an even number is one on its way to another.
+/// The replica count to record. An even count is transitional and rounded up, except for two with a witness.
 pub(crate) fn replicas_of(volume: &api::Volume) -> u32 {
     match volume.replicas_wanted {
         2 => 2,
@@ -91,7 +92,7 @@ pub(crate) fn replicas_of(volume: &api::Volume) -> u32 {
     }
 }
 
-/// A volume gets a new id each time it falls asleep. Its backups keep the first one.
+/// The volume's original id, which its backups keep although the volume gets a new id each time it falls asleep.
 const fn first_id(volume: &api::Volume) -> u64 {
     if volume.first_volume_id == 0 {
         volume.volume_id
@@ -100,7 +101,7 @@ const fn first_id(volume: &api::Volume) -> u64 {
     }
 }
 
-/// What a backup notes of its volume, for restores and for usage reports.
+/// The labels that a backup records of its volume, for restores and for usage reports.
 fn labels_of(volume: &api::Volume) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
     labels.retain(|key, _| !is_transient(key));
@@ -128,12 +129,12 @@ impl Cluster {
         self.volume(name)
     }
 
-    /// See the module.
+    /// Snapshots and backs up the volumes of an order. Repeating an order with the same name resumes it.
     pub fn back_up(&self, repository: &Repository, order: &Order, progress: Progress<'_>) -> Result<Vec<Made>> {
         self.back_up_with(repository, order, progress, &|cut| cut())
     }
 
-    /// The same, with something to do before and after the snapshots.
+    /// Like [`Self::back_up`], with a hook that runs around taking the snapshots.
     pub fn back_up_with(
         &self,
         repository: &Repository,
@@ -147,7 +148,7 @@ impl Cluster {
                     self.report_unprepared(repository, &Vec::from_iter(order.volumes.keys().cloned()), error);
                 }
             })?;
-        // The labels of a volume that falls asleep pass to its successor.
+        // A sleep takes no leases, because the volume's labels would pass to the sleeping volume that replaces it.
         let leased: &[api::Snapshot] = if order.is_for_sleep() { &[] } else { &snapshots };
         self.with_leases(repository, leased, || {
             self.copy_all(repository, order, (&snapshots, is_resumed), progress)
@@ -187,12 +188,12 @@ impl Cluster {
         order.volumes.keys().map(one).collect()
     }
 
-    /// A backup from an earlier run counts only if it can be restored.
+    /// Returns a backup from an earlier run, after checking that it can be restored.
     fn existing(&self, repository: &Repository, volume: &str, name: &str) -> Result<Made> {
         let id: BackupId = repository.find(volume, Some(name))?;
         let manifest: Manifest = repository.manifest(&id)?;
         repository.check_restorable(&id, &manifest)?;
-        // That run may have been killed right after its commit.
+        // The earlier run may have been killed right after its commit, so repeat its cleanup.
         let snapshots: Vec<api::Snapshot> = self.snapshots(repository, volume)?;
         let own = snapshots
             .iter()
@@ -258,14 +259,14 @@ impl Cluster {
                 lacking.join(", ")
             )));
         }
-        // They may be as old as a backup of this name that was deleted.
+        // Leftover snapshots of this name may be as old as a deleted backup that had it, so they are replaced.
         there
             .iter()
             .try_for_each(|stale| self.delete_snapshot(&stale.volume, &name))?;
         Ok((around(&|| self.cut(&lacking, &name, api::Freeze::Unspecified))?, false))
     }
 
-    /// Whether this very backup is there. Another one of its name is refused.
+    /// Whether the order's backup of this volume exists already. Fails if a different backup has its name.
     fn is_done(&self, repository: &Repository, order: &Order, volume: &api::Volume) -> Result<bool> {
         let Some(id) = if_found(repository.find(&volume.name, Some(&order.name)))? else {
             return Ok(false);
@@ -294,8 +295,9 @@ impl Cluster {
         )))
     }
 
-    /// Finds or makes the snapshots for those of an order's backups that are not `done`. For a caller that never uses a name twice, and
-    /// has to answer before the copy. A label outlasts that caller and the snapshots, so that no retry takes a later instant than it told.
+    /// Finds or takes the snapshots for those of an order's backups that are not `done`. It serves a caller that never
+    /// reuses a name, and must respond before the upload. A label outlasts that caller and the snapshots, so that no
+    /// retry backs up a later point in time than the one that was reported.
     pub fn cut_for(&self, repository: &Repository, order: &Order, done: &[BackupId]) -> Result<Vec<api::Snapshot>> {
         let mut lacking: Vec<String> = order.volumes.keys().cloned().collect();
         lacking.retain(|volume| done.iter().all(|id| id.volume != *volume));
@@ -371,7 +373,7 @@ impl Cluster {
             locked_until_unix_s: order.locked_until_unix_s,
             volume: volume.name,
         };
-        // Also before: backups that fail for weeks must not fill the volume with snapshots.
+        // Prune before the upload too: backups that fail for weeks must not fill the volume with snapshots.
         self.prune(repository, snapshot)?;
         let mut upload = || loop {
             let base: Option<(BackupId, api::Snapshot)> = self.base(repository, snapshot)?;
@@ -401,7 +403,7 @@ impl Cluster {
         Ok(made)
     }
 
-    /// What fails here is only a warning, since the backup is committed.
+    /// Records the backup's space and prunes snapshots. Failures are only warnings, since the backup is committed.
     fn tidy_after(&self, repository: &Repository, snapshot: &api::Snapshot, made: &mut Committed) {
         made.warnings.extend(
             self.note_space(repository, &snapshot.volume)

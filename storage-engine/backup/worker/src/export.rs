@@ -1,8 +1,8 @@
 //! Reads an NBD export in batches. An interrupted batch is retried on a new connection. A request that fails with an I/O error is
 //! repeated block by block, and the blocks that fail again are lost if the engines list them.
 //!
-//! Unless the caller sets a rate, the export is opened with `priority=background`, and read with the largest window, 4 MiB: the engines
-//! then pace the reads by what their clients feel.
+//! Unless the caller sets a rate, the export is opened with `priority=background`, and read with the largest window, 4
+//! MiB: the engines then pace the reads by their clients' latency.
 //!
 //! With a rate, a disk's other clients queue behind all reads in flight. So the
 //! window is small: 64 KiB, or the bandwidth-delay product if that is larger, as on a distant link. That product is the lowest observed
@@ -25,18 +25,18 @@ use tonic::{Response, Status};
 
 use crate::cluster::Cluster;
 
-/// Blocks that are asked for at once. With 16 a client's 99th percentile stayed as it was; with 64 it was half as much again.
+/// The fewest blocks in flight. With 16, a client's p99 latency was unchanged; with 64 it rose by half.
 const WINDOW_MIN: u8 = 16;
 const WINDOW_MAX: u64 = 1024;
-/// Requests at once: they fit a socket, so none waits for an answer to be read.
+/// The most requests in flight. They fit in the socket's buffer, so sending never waits for a reply to be read.
 const REQUESTS_MAX: usize = 256;
-/// Bytes a second that a window is made for, unless more are asked for.
+/// The throughput in bytes per second that the window is sized for, unless the caller sets a higher rate.
 const RATE_MIN: u64 = 128 << 20;
-/// In the name of an export: its reads give way to clients.
+/// An option in an export's name that makes its reads yield to clients' I/O.
 const BACKGROUND: &str = "priority=background";
 /// NBD's number for an I/O error.
 const EIO: u32 = 5;
-/// An engine that gives no reply for so long hangs, or has no majority.
+/// An engine that does not reply for this long is hung, or has no quorum.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Export {
@@ -82,7 +82,7 @@ impl Export {
             .cluster
             .call_once(what, async |client| connect(client).await.map(Response::new))?;
         let entered: io::Result<()> = self.cluster.runtime.block_on(in_time(nbd::enter(&mut stream, &name)));
-        // Also if it is refused: nobody need wait for a snapshot that was deleted.
+        // Check even if the export was refused, so that a deleted snapshot fails at once instead of being retried.
         self.cluster.confirm(&self.snapshot)?;
         entered.map_err(|error| Error::Unavailable(format!("{what}: {error}")))?;
         Ok(Connection {
@@ -96,7 +96,7 @@ impl Export {
         let what: String = format!("cannot use '{}'", self.name);
         let mut kept = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         let connection: Connection = kept.take().map_or_else(|| self.open(&what), Ok)?;
-        // As a task, on the thread that hears of the answers.
+        // Run the read as a task, on the runtime thread that receives the replies.
         let read = connection.read(batch.iter().flat_map(|run| cut(*run)).collect());
         let read = async move {
             read.await
@@ -114,7 +114,7 @@ impl Export {
     }
 }
 
-/// By the engine's own socket if it is this machine's, else through the control API.
+/// Connects to NBD through the engine's Unix socket if the engine is on this machine, else through the control API.
 pub(crate) async fn connect(client: &mut Client) -> std::result::Result<tunnel::Socket, Status> {
     #[cfg(unix)]
     if let Some(socket) = local_socket(client).await? {
@@ -126,7 +126,7 @@ pub(crate) async fn connect(client: &mut Client) -> std::result::Result<tunnel::
 #[cfg(unix)]
 async fn local_socket(client: &mut Client) -> std::result::Result<Option<tunnel::Socket>, Status> {
     let engine: api::NodeInfo = client.get_node(api::GetNodeRequest {}).await?.into_inner();
-    // The same path may be another engine's, even of another cluster: only an address of this machine can be bound.
+    // The socket path may belong to another engine, even of another cluster. Binding the address proves it is local.
     let is_here: bool = engine
         .control_address
         .parse::<std::net::SocketAddr>()
@@ -138,7 +138,7 @@ async fn local_socket(client: &mut Client) -> std::result::Result<Option<tunnel:
     })
 }
 
-/// The limit is on each step, since a window that is paced may take long.
+/// Applies the reply timeout to one I/O step. A whole window has no limit, since a paced one may take long.
 pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(REPLY_TIME_MAX, step).await?
 }
@@ -150,7 +150,7 @@ fn cut(run: Run) -> impl Iterator<Item = Run> {
     })
 }
 
-/// How many of these are asked for at once.
+/// How many of these runs to request at once, given the lowest observed latency and the target throughput.
 fn window(runs: &[Run], quickest: Duration, bytes_per_s: u64) -> usize {
     let blocks: u128 = quickest.as_micros() * u128::from(bytes_per_s / BLOCK_BYTES) / 1_000_000;
     let room: u128 = blocks.clamp(WINDOW_MIN.into(), WINDOW_MAX.into());
@@ -164,17 +164,17 @@ fn window(runs: &[Run], quickest: Duration, bytes_per_s: u64) -> usize {
 
 struct Connection {
     stream: BufReader<tunnel::Socket>,
-    /// Of the times until the first answer of a window.
+    /// The lowest observed latency to the first reply of a window.
     quickest: Option<Duration>,
-    /// What the window is made for.
+    /// The throughput that the window is sized for.
     bytes_per_s: u64,
 }
 
-/// A request, and the place for its data.
+/// A read request, and the buffer for its data.
 type Read<'a> = (Run, &'a mut [u8]);
 
 impl Connection {
-    /// Returns the data of all runs, and the blocks that fail. Those are zeros in it.
+    /// Returns the data of all runs, and the blocks that could not be read, which are zeros in the data.
     async fn read(mut self, runs: Vec<Run>) -> io::Result<(Self, Vec<u8>, Vec<u64>)> {
         let mut data: Vec<u8> = vec![0; runs.iter().map(|run| run.bytes()).sum()];
         let mut room: &mut [u8] = &mut data;
@@ -191,7 +191,7 @@ impl Connection {
         Ok((self, data, failed))
     }
 
-    /// Returns those that end with an I/O error.
+    /// Performs the reads, and returns those that failed with an I/O error.
     async fn read_all<'a>(&mut self, reads: Vec<Read<'a>>) -> io::Result<Vec<Read<'a>>> {
         let runs: Vec<Run> = reads.iter().map(|(run, _)| *run).collect();
         let (mut left, mut failed): (std::vec::IntoIter<Read<'a>>, Vec<Read<'a>>) = (reads.into_iter(), Vec::new());

@@ -1,8 +1,9 @@
 //! Keeps failing backups from filling a volume with snapshots.
 //!
-//! The repository cannot tell a backup that has failed from one that runs, least of all when it is full. So a worker that fails names its
-//! snapshot in a label of the volume. The backup can be resumed from it until the next one ends, which deletes it. Groups have a label of
-//! their own, since one that is half done cannot begin again. A commit also removes every such label whose snapshot is gone.
+//! The repository cannot tell a failed backup from a running one, least of all when it is full. So a worker that fails
+//! names its snapshot in a label of the volume. The backup can be resumed from that snapshot until the next backup
+//! ends, which deletes it. Group backups have a label of their own, since a partly committed one cannot start over. A
+//! commit also removes every such label whose snapshot is gone.
 
 use cairn_api::control as api;
 use cairn_api::notes::{BACKUP_DUE, CUTS, FAILED_BACKUPS, FailedAt, LastBackup, Note, UNOPENED, failed_backup, short};
@@ -16,12 +17,12 @@ use crate::latest::{self, Labels};
 use crate::snapshots::prefix;
 use crate::target::Target;
 
-/// What has become of a backup.
+/// The state that a backup has reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage<'a> {
     Begun,
     Failed,
-    /// With the backup's name.
+    /// The backup was committed under this name.
     Committed(&'a str),
 }
 
@@ -31,8 +32,8 @@ impl Cluster {
         self.report_without_snapshot(&target.key, volumes);
     }
 
-    /// Records that backups have failed before their snapshots, or with snapshots that their caller looks after.
-    /// A mistake in the request is only its sender's problem.
+    /// Records that backups failed before their snapshots were taken, or with snapshots that the caller manages. A
+    /// mistake in the request is not recorded, since it concerns only its sender.
     pub fn report_unprepared(&self, repository: &Repository, volumes: &[String], error: &Error) {
         match error {
             Error::NotFound(_) | Error::Invalid(_) | Error::Conflict(_) => {}
@@ -65,7 +66,7 @@ impl Cluster {
 
     fn relabel(&self, repository: &Repository, snapshot: &api::Snapshot, stage: Stage<'_>) -> Result<()> {
         if stage == Stage::Failed {
-            // Its name may be that of another worker's snapshot by now.
+            // Confirm the snapshot's id, since another worker may have reused its name by now.
             self.confirm(snapshot)?;
         }
         let volume: api::Volume = self.volume_once(&snapshot.volume)?;
@@ -109,7 +110,7 @@ impl Cluster {
         }
         match stage {
             Stage::Begun => {}
-            // If the sleep fails, its backup is deleted. If not, the volume gets another id.
+            // Skip a sleep's backup: a failed sleep deletes it, and a successful one changes the volume's id.
             Stage::Committed(backup) if backup.starts_with(ASLEEP) => {}
             Stage::Failed => changes.extend([own.set(&snapshot.name)]),
             Stage::Committed(backup) => changes.extend(latest::record(&labels, snapshot, backup)),
@@ -121,8 +122,8 @@ impl Cluster {
         }
     }
 
-    /// Of two workers that make the same backup, one fails when the other commits. Each looks after it has written its own label, so
-    /// at least one of them sees both.
+    /// Removes the failure label of a backup that another worker has committed. Of two workers that make the same
+    /// backup, one fails when the other commits. Each checks after writing its own label, so at least one sees both.
     fn withdraw_failure(&self, snapshot: &api::Snapshot, note: &Note<str>) -> Result<()> {
         let volume: api::Volume = self.volume_once(&snapshot.volume)?;
         // The last backup may be of an earlier snapshot with the same name.

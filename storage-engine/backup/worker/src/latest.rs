@@ -11,10 +11,10 @@ use cairn_backup_core::{Error, Result};
 
 use crate::cluster::{Cluster, if_found};
 
-/// A volume's labels, or changes of them, in which an empty value removes one.
+/// A volume's labels, or an update of them in which an empty value removes a label.
 pub(crate) type Labels = BTreeMap<String, String>;
 
-/// Whether a snapshot of the volume was taken after that of its last backup.
+/// Whether the snapshot `later` was taken after the snapshot of the volume's last backup.
 pub(crate) fn precedes(last: &LastBackup, later: &api::Snapshot) -> bool {
     last.snapshot_id
         .map_or(last.index < later.index, |id| id < later.snapshot_id)
@@ -36,7 +36,7 @@ pub(crate) fn record(labels: &Labels, snapshot: &api::Snapshot, backup: &str) ->
 }
 
 impl Cluster {
-    /// Removes the labels that tell of the success or failure of backups whose snapshots' names begin with `prefix`.
+    /// Removes the labels that record the success or failure of backups whose snapshots' names begin with `prefix`.
     pub(crate) fn erase_records(&self, volume: &api::Volume, prefix: &str) {
         let labels: &HashMap<String, String> = &volume.labels;
         let is_whole_target = |repository: &str| prefix.strip_suffix('-').is_some_and(|own| own.ends_with(repository));
@@ -53,8 +53,8 @@ impl Cluster {
         }
     }
 
-    /// Makes all changes at once, without waiting for engines that are offline. If the volume would have too many labels, it does
-    /// without that of the last backup.
+    /// Applies label changes atomically, without waiting for engines that are offline. If the volume would have too
+    /// many labels, the label of the last backup is dropped.
     pub(crate) fn change_labels(&self, name: &str, mut changes: Labels) -> Result<()> {
         if changes.is_empty() {
             return Ok(());

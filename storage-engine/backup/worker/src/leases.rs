@@ -3,8 +3,9 @@
 //! A worker keeps a label on each of its volumes, whose time it renews. The volume's next backup deletes a snapshot whose lease has
 //! ended. Until then the backup can be resumed. A group's snapshot yields only to another group, as after a failure.
 //!
-//! One wrong clock ends no lease: its holder counts by the later of its own clock and the engines', and the next worker by the earlier.
-//! A snapshot without a lease is left to pruning. CSI takes none, since it has promised the snapshot's instant however long it is away.
+//! One wrong clock ends no lease: the holder uses the later of its own clock and the engines', and the next worker the
+//! earlier. A snapshot without a lease is left to pruning. The CSI driver takes no lease, since it has promised the
+//! snapshot's point in time however long it is offline.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
@@ -19,7 +20,7 @@ use crate::latest::Labels;
 use crate::reports::{DEAD_AFTER_S, renewing};
 use crate::snapshots::name_for;
 
-/// Workers that are killed in quick succession must not use up a volume's labels.
+/// The most lease labels on a volume, so that workers killed in quick succession do not use up its labels.
 const LEASES_MAX: usize = 4;
 
 fn lease(repository: &Repository, snapshot: &api::Snapshot) -> Note<u64> {
@@ -27,7 +28,7 @@ fn lease(repository: &Repository, snapshot: &api::Snapshot) -> Note<u64> {
 }
 
 impl Cluster {
-    /// Deletes the snapshots of dead workers, and holds leases for these while `work` runs.
+    /// Deletes the snapshots of dead workers, and keeps renewing leases on `snapshots` while `work` runs.
     pub(crate) fn with_leases<T>(
         &self,
         repository: &Repository,

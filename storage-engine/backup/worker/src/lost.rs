@@ -1,5 +1,5 @@
-//! The worker's part in carrying lost blocks: it asks which they are, and marks them in the volumes that it writes
-//! (`docs/internals/repair.md`).
+//! Lost blocks in backups and restores: asks the engines which blocks are lost, and marks such blocks in the volumes
+//! that the worker writes (`docs/internals/repair.md`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,13 +11,13 @@ use cairn_backup_core::{Error, Result};
 
 use crate::cluster::Cluster;
 
-/// Of one request, which is one entry of the volume's log.
+/// The most blocks in one request, which becomes one entry of the volume's log.
 const REQUEST_BLOCKS: u8 = 255;
-/// Requests under way at once. Each waits for a commit.
+/// The most requests in flight. Each waits for a Raft commit.
 const REQUESTS_MAX: usize = 16;
 
 impl Cluster {
-    /// What a volume's leader lists. `with_sources` adds what the sources of a clone that is not flattened list.
+    /// The lost blocks that a volume's leader reports. `with_sources` adds those of an unflattened clone's sources.
     pub(crate) fn lost_blocks(&self, name: &str, with_sources: bool) -> Result<Option<api::LostBlocks>> {
         let request: api::GetLostBlocksRequest = api::GetLostBlocksRequest {
             name: name.to_owned(),
@@ -29,13 +29,13 @@ impl Cluster {
         Ok(reply.lost)
     }
 
-    /// What those volumes have lost of their present content. One whose leader does not answer at once is left out.
+    /// The lost bytes in each volume's current content. Omits volumes without any, or whose leader is unreachable.
     pub fn lost_bytes<'a>(&self, volumes: impl IntoIterator<Item = &'a String>) -> BTreeMap<String, u64> {
         let lost = |name: &String| Some((name.clone(), self.lost_blocks(name, false).ok()??.volume_bytes));
         volumes.into_iter().filter_map(lost).filter(|own| own.1 > 0).collect()
     }
 
-    /// A read fails for other reasons too, such as a missing quorum. Only the engines know that a block is lost.
+    /// Fails unless the engines list all `failed` blocks as lost. Reads also fail for other reasons, such as no quorum.
     pub(crate) fn confirm_lost(&self, name: &str, failed: &[u64]) -> Result<()> {
         let listed: api::LostBlocks = self.lost_blocks(name, true)?.unwrap_or_default();
         let is_listed = |offset: &u64| {
@@ -51,7 +51,8 @@ impl Cluster {
         })
     }
 
-    /// Makes blocks fail until they are overwritten: with a token those of a standby, and without those that a restore has not written yet.
+    /// Makes reads of these blocks fail until they are overwritten. With a token this applies to a standby's blocks,
+    /// and without one to those that a restore has not written yet.
     pub(crate) fn mark_lost(&self, volume: &api::Volume, standby_token: Option<u64>, lost: &Lost) -> Result<()> {
         let doing: String = format!("cannot mark the lost blocks of volume '{}'", volume.name);
         let split = |Range { start, end }| (start..end).step_by(REQUEST_BLOCKS.into()).map(move |first| first..end);

@@ -6,36 +6,36 @@ use std::str::FromStr;
 use cairn_backup_core::format::{BackupId, check_name};
 use cairn_backup_core::{Error, Filter, Repository, Result};
 
-/// `TARGET[/VOLUME[@NAME]]`.
+/// A path of the form `TARGET[/VOLUME[@NAME]]`, which selects backups.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupPath {
     /// The target's name.
     pub target: String,
-    /// The volume's.
+    /// The volume's name.
     pub volume: Option<String>,
-    /// The backup's.
+    /// The backup's name.
     pub name: Option<String>,
 }
 
 impl BackupPath {
-    /// The backup that it names; without a name the volume's newest.
+    /// The backup that the path names, or the volume's newest if the path has no backup name.
     pub fn find(&self, repository: &Repository) -> Result<BackupId> {
         self.choose(repository, &Filter::default())
     }
 
-    /// The same among those that a filter admits.
+    /// Like [`Self::find`], among the backups that match a filter.
     pub fn choose(&self, repository: &Repository, filter: &Filter) -> Result<BackupId> {
         repository.choose(self.named_volume()?, &self.narrow(filter))
     }
 
-    /// Refuses a path without one.
+    /// The volume's name. Fails if the path has none.
     pub fn named_volume(&self) -> Result<&str> {
         self.volume
             .as_deref()
             .ok_or_else(|| Error::Invalid(format!("'{self}' names no volume: write TARGET/VOLUME[@NAME]")))
     }
 
-    /// A filter that also asks for its name.
+    /// Adds the path's backup name to a filter.
     pub fn narrow(&self, filter: &Filter) -> Filter {
         Filter {
             name: self.name.clone(),

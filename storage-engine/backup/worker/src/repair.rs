@@ -11,26 +11,26 @@ use cairn_backup_core::{Error, Index, Repository, Result};
 
 use crate::cluster::Cluster;
 
-/// Between two looks at whether the repairs are durable.
+/// The interval between polls for whether the repairs are durable.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Of one request, as the engines allow.
+/// The most blocks that the engines accept in one repair request.
 const PIECES_MAX: usize = 256;
 
 /// What a repair has achieved.
 #[derive(Debug, Default)]
 pub struct Repaired {
-    /// What the volume's leader has taken, and stored.
+    /// The bytes that the volume's leader has accepted and stored.
     pub bytes: u64,
-    /// What it has taken, and still lists as lost.
+    /// The bytes that the leader has accepted, but still lists as lost.
     pub unstored_bytes: u64,
-    /// What is still lost.
+    /// The blocks that are still lost.
     pub lost: Option<api::LostBlocks>,
     /// The objects of the backup that were needed, and could not be read.
     pub corrupt_objects: BTreeSet<String>,
 }
 
 impl Cluster {
-    /// Offers a volume what the backup has in its lost ranges, and waits until what it took is durable.
+    /// Sends a volume the backup's data for its lost blocks, and waits until the accepted blocks are durable.
     pub fn repair(&self, repository: &Repository, manifest: &Manifest, name: &str) -> Result<Repaired> {
         let mut repaired: Repaired = Repaired::default();
         let Some(before) = self.persist(|| self.lost_blocks(name, false))? else {
@@ -67,7 +67,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the bytes that the volume's leader has taken.
+    /// Sends blocks to the volume's leader, and returns how many bytes it has accepted.
     fn offer(&self, name: &str, pieces: Vec<api::RestoredPiece>) -> Result<u64> {
         if pieces.is_empty() {
             return Ok(0);

@@ -1,4 +1,4 @@
-//! Writes the notes that [`cairn_client::reports`] reads.
+//! Writes the status labels that [`cairn_client::reports`] reads.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -13,7 +13,7 @@ use cairn_backup_store::now_unix_s;
 use crate::cluster::Cluster;
 use crate::restore::{is_whole, origin_of};
 
-/// Each renewal is a command of the catalogue. Several may be missed before a backup counts as dead.
+/// Renewals are infrequent, since each is a catalogue command. Several may be missed before a backup counts as dead.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
 pub(crate) const DEAD_AFTER_S: u64 = 300;
 
@@ -32,7 +32,8 @@ pub(crate) fn renewing<T>(renew: impl Fn() + Send, work: impl FnOnce() -> T) -> 
 }
 
 impl Cluster {
-    /// Keeps a backup's deadline ahead while `work` runs, so that a killed worker is noticed. The backup's commit removes it.
+    /// Keeps postponing a backup's deadline while `work` runs, so that a killed worker is noticed. The backup's commit
+    /// removes the deadline.
     pub(crate) fn with_deadline<T>(
         &self,
         repository: &Repository,
@@ -42,7 +43,7 @@ impl Cluster {
         let due: Note<u64> = BACKUP_DUE.of(short(repository.key().id()));
         let renew = || self.report(volume, due.set(&(now_unix_s() + DEAD_AFTER_S)));
         let result: Result<T> = renewing(renew, work);
-        // Only the caller knows whether it has failed or was cancelled.
+        // Only clear the deadline: the caller alone knows whether the backup failed or was cancelled.
         result.inspect_err(|_| self.report(volume, due.clear()))
     }
 
@@ -72,12 +73,12 @@ impl Cluster {
         }
     }
 
-    /// Records that all of the backup is there which a volume sleeps in, or is about to.
+    /// Records that the backup in which a volume sleeps, or is about to, was found complete.
     pub(crate) fn confirm_origin(&self, volume: &str) {
         self.report(volume, ORIGIN_CONFIRMED.set(&now_unix_s()));
     }
 
-    /// A failure is only logged: it must not stop the work that is reported.
+    /// Changes a status label of a volume. A failure is only logged: it must not stop the work that is reported.
     pub(crate) fn report(&self, volume: &str, change: Change) {
         let request: UpdateVolumeRequest = UpdateVolumeRequest::labelling(volume, [change]);
         if let Err(error) = self.update_once("cannot write a report", &request) {

@@ -1,4 +1,4 @@
-//! A store that follows the file of its target, so that a running job takes a rotated key.
+//! A store that watches its target's file, so that a running job picks up rotated credentials.
 //!
 //! The file is read before each request, which costs far less than the request. Only the store is exchanged, so a job loses no progress,
 //! and a copy goes on renewing its leases. A file that is gone or cannot be read changes nothing.
@@ -17,7 +17,7 @@ pub(crate) struct SavedFile {
     pub(crate) content: Vec<u8>,
 }
 
-/// See the module.
+/// A store that is reopened whenever the file of its target changes.
 pub(crate) struct Rotating<F> {
     path: PathBuf,
     /// The file's last content, and the store in use.
@@ -26,7 +26,7 @@ pub(crate) struct Rotating<F> {
 }
 
 impl<F: Fn(&[u8]) -> Result<Option<Arc<dyn Store>>>> Rotating<F> {
-    /// `reopen` gets each new content of the file, and returns `None` to stay with the store in use.
+    /// `reopen` gets each new content of the file, and returns `None` to keep the current store.
     pub(crate) fn new(file: &SavedFile, store: Arc<dyn Store>, reopen: F) -> Self {
         Self {
             path: file.path.clone(),
@@ -39,7 +39,8 @@ impl<F: Fn(&[u8]) -> Result<Option<Arc<dyn Store>>>> Rotating<F> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Opening may wait for the network, so it holds no lock. If a late thread puts an older store back, the next request corrects that.
+    /// The current store, reopened if the file has changed. Opening may wait for the network, so it holds no lock. If a
+    /// slow thread puts an older store back, the next request corrects that.
     fn store(&self) -> Result<Arc<dyn Store>> {
         let (seen, store): (Vec<u8>, Arc<dyn Store>) = self.last();
         let Some(content) = fs::read(&self.path).ok().filter(|content| *content != seen) else {

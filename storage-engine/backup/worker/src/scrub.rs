@@ -1,8 +1,9 @@
-//! Keeps backups from going unread.
+//! Schedules the scrubbing of backups, so that all their objects are read regularly.
 //!
-//! Each day has its share of a repository's objects. Daily maintenance reads that share of all backups. Where none runs, a volume's next
-//! backup reads the shares of the days that have passed, of that volume's backups. A label of the volume says how far either has come, so
-//! the work is not done twice, and `cairn status` can tell when nobody does it.
+//! Each day has its share of a repository's objects. Daily maintenance reads that share of all backups. Where no
+//! maintenance runs, a volume's next backup reads the shares of the days that have passed, of that volume's backups. A
+//! label of the volume records the progress of either, so the work is not done twice, and `cairn status` can tell when
+//! nobody does it.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +22,12 @@ pub(crate) fn scrubbed(repository: &Repository) -> Note<u64> {
     SCRUBBED.of(short(repository.key().id()))
 }
 
-/// The share of the day that has this time.
+/// The number of the repository's share that is scrubbed on the day of this time.
 pub fn share_at(unix_s: u64) -> u8 {
     u8::try_from(unix_s / DAY_S % u64::from(SCRUB_DAYS)).unwrap_or(0)
 }
 
-/// The shares of the whole days since a time, and the time up to which they reach.
+/// The shares of the full days since `since_s`, and the time at which the last of those days ends.
 fn due(since_s: u64, now_s: u64) -> (Vec<u8>, u64) {
     let since_s: u64 = since_s.min(now_s);
     let days: u64 = (now_s - since_s) / DAY_S;
@@ -35,7 +36,7 @@ fn due(since_s: u64, now_s: u64) -> (Vec<u8>, u64) {
 }
 
 impl Cluster {
-    /// Reads what is due of a volume's backups, and returns the damage. The next backup does without those objects.
+    /// Scrubs the overdue shares of a volume's backups, and returns the corrupt objects, which the next backup avoids.
     pub fn scrub_due(&self, repository: &Repository, name: &str) -> Result<Vec<Error>> {
         let (note, volume): (Note<u64>, Volume) = (scrubbed(repository), self.volume(name)?);
         let Some(since_s) = note.read(&volume.labels) else {
@@ -50,7 +51,8 @@ impl Cluster {
         Ok(damage)
     }
 
-    /// The same for all volumes whose backups were not scrubbed yesterday, since daily maintenance reads only today's share.
+    /// Runs [`Self::scrub_due`] for all volumes whose backups were not scrubbed yesterday, since daily maintenance
+    /// reads only today's share.
     pub fn scrub_missed(&self, repository: &Repository) -> Result<Vec<Error>> {
         let (note, today): (Note<u64>, u64) = (scrubbed(repository), now_unix_s() / DAY_S);
         let mut behind: Vec<String> = Vec::new();
@@ -66,7 +68,7 @@ impl Cluster {
         Ok(damage)
     }
 
-    /// From now on the volume's backups have to be read regularly, unless that is so already.
+    /// Starts tracking the scrubbing of a volume's backups in a label, unless that is set already.
     pub fn expect_scrubs(&self, repository: &Repository, name: &str) {
         let note: Note<u64> = scrubbed(repository);
         if self.volume_once(name).is_ok_and(|volume| !note.is_set(&volume.labels)) {
@@ -74,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// Ends that, if the volume has no backup left.
+    /// Removes a volume's scrub label, if the volume has no backup left.
     pub(crate) fn stop_expecting_scrubs(&self, repository: &Repository, volume: &Volume) {
         let note: Note<u64> = scrubbed(repository);
         if note.is_set(&volume.labels) && repository.backups(Some(&volume.name)).is_ok_and(|all| all.is_empty()) {
@@ -82,12 +84,12 @@ impl Cluster {
         }
     }
 
-    /// The same for all volumes, whoever has deleted their backups.
+    /// Removes the scrub label of every volume that has no backup left, whoever has deleted its backups.
     pub(crate) fn stop_expecting_needless_scrubs(&self, repository: &Repository) -> Result<()> {
         let note: Note<u64> = scrubbed(repository);
         let mut expected: BTreeSet<String> = BTreeSet::new();
         self.each_volume(|volume| expected.extend(note.is_set(&volume.labels).then(|| volume.name.clone())))?;
-        // After the labels, each of which follows a backup.
+        // List the backups after reading the labels, since a label is set only after a backup is committed.
         for id in repository.backups(None)? {
             expected.remove(&id.volume);
         }
@@ -95,7 +97,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Records that all of a backup was read. Only the newest counts, since the next one builds on it.
+    /// Counts a full read of a backup as a scrub, if it is the volume's newest, on which the next backup builds.
     pub(crate) fn report_read(&self, repository: &Repository, volume: &Volume, id: &BackupId) {
         let note: Note<u64> = scrubbed(repository);
         let own: Filter = Filter {

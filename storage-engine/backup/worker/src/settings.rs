@@ -20,7 +20,7 @@ pub(crate) const DEFAULT_POOL: &str = "default";
 struct Note {
     cluster: String,
     settings: BTreeMap<String, String>,
-    /// The limits that it had from its tenant's defaults, and that `settings` therefore lacks.
+    /// The I/O limits that the volume had from its tenant's defaults, and that `settings` therefore lacks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     defaults: BTreeMap<String, String>,
     /// Whether the volume had the label [`COPY_CONFIGURED`].
@@ -32,12 +32,12 @@ fn parse(notes: &BTreeMap<String, String>) -> Option<Note> {
     serde_json::from_str(SETTINGS.text(notes)?).ok()
 }
 
-/// The cluster whose volume had the settings among these notes, and all of them.
+/// The settings stored in these notes, with the id of the cluster that they came from.
 pub(crate) fn read(notes: &BTreeMap<String, String>) -> Option<(String, VolumeSpec)> {
     parse(notes).map(|note| (note.cluster, VolumeSpec::read_known(note.settings)))
 }
 
-/// The limits that the primary of these notes had from its tenant, of the kinds that its standby has not recorded as explicit.
+/// The I/O limits that a primary had from its tenant's defaults, except those that its standby has set explicitly.
 pub(crate) fn defaults(notes: &BTreeMap<String, String>, standby: &api::Volume) -> VolumeSpec {
     let all: VolumeSpec = VolumeSpec::read_known(parse(notes).into_iter().flat_map(|note| note.defaults));
     VolumeSpec {
@@ -52,7 +52,7 @@ pub(crate) fn is_configured(notes: &BTreeMap<String, String>) -> bool {
     parse(notes).is_some_and(|note| note.is_configured)
 }
 
-/// The settings that a backup's volume had, as far as they were stored. Its size is that of the backup's id.
+/// The settings that a backup's volume had, as far as they were stored. The size is omitted: the backup's id has it.
 pub fn of_backup(subject: &Subject) -> VolumeSpec {
     let stored: Option<VolumeSpec> = read(&subject.labels).map(|(_, spec)| spec);
     VolumeSpec {
@@ -100,8 +100,8 @@ impl Cluster {
 
     /// Whether the pool of a volume with these settings seems to be missing or to have too few nodes.
     ///
-    /// Only a creation gets the engines' verdict. So whoever creates several volumes begins with such a one, and its refusal leaves
-    /// nothing behind. A wrong guess changes only the order.
+    /// Only an actual creation gets the engines' verdict. So a caller that creates several volumes begins with a
+    /// doubtful one, whose refusal then leaves nothing behind. A wrong guess changes only the order.
     pub fn may_lack_pool(&self, named: &VolumeSpec, inherited: &VolumeSpec) -> bool {
         let listed: Result<api::ListPoolsReply> = self.call_once("cannot list pools", async |client| {
             client.list_pools(api::ListPoolsRequest::default()).await

@@ -1,5 +1,5 @@
-//! The worker's part in putting volumes to sleep (`docs/internals/sleep.md`). The engines decide which volume may sleep, and which backup
-//! may go.
+//! The worker's part in archiving idle volumes, or putting them to *sleep* (`docs/internals/sleep.md`). The engines
+//! decide which volume may sleep, and which backup may be deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::target::{IDLE_MAX, look};
 const NAMES_MAX: usize = 1000;
 const UNKNOWN_AGE_S_MAX: u64 = 3600;
 
-/// So that a restore of its namespace includes it.
+/// The volume's PVC and PersistentVolume as JSON for its backup, so that a restore of its namespace includes it.
 fn claim_objects(volume: &api::Volume) -> Option<String> {
     let claim: (&str, &str) = notes::claim(&volume.labels).filter(|_| !ORPHANED.is_set(&volume.labels))?;
     let [object, mut own]: [Value; 2] = crate::claims::objects(
@@ -35,7 +35,7 @@ fn claim_objects(volume: &api::Volume) -> Option<String> {
     Some(json!([own, object]).to_string())
 }
 
-/// The engines refuse a volume whose losses they know. These are the ones that the backup has met.
+/// Keeps a volume awake if its backup has met lost blocks. The engines only refuse the losses that they already know.
 fn refuse_losses(volume: &str, lost: &Lost) -> Result<()> {
     lost.is_empty().then_some(()).ok_or_else(|| {
         Error::Conflict(format!(
@@ -44,7 +44,8 @@ fn refuse_losses(volume: &str, lost: &Lost) -> Result<()> {
     })
 }
 
-/// Whether a backup to this repository renews its deadline. One that a wrong clock has put far ahead does not count.
+/// Whether a backup to this repository is running, judging by its deadline. A deadline that a wrong clock has put far
+/// ahead does not count.
 fn is_uploading(volume: &api::Volume, repository: &Repository, now_s: u64) -> bool {
     let due_s: Option<u64> = BACKUP_DUE.of(short(repository.key().id())).read(&volume.labels);
     due_s.is_some_and(|due_s| (now_s..now_s + 2 * DEAD_AFTER_S).contains(&due_s))
@@ -58,7 +59,7 @@ fn delete_unless_locked(repository: &Repository, id: &BackupId) -> Result<()> {
 }
 
 impl Cluster {
-    /// The volumes that are due to sleep, or the order for this one, and the backups that volumes sleep in.
+    /// The volumes that are due to sleep, or the named volume's sleep order, and the backups that volumes sleep in.
     pub fn plan_sleep(&self, volume: Option<&str>) -> Result<api::SleepPlan> {
         let request: api::PlanSleepRequest = api::PlanSleepRequest {
             volume: volume.unwrap_or_default().to_owned(),
@@ -69,7 +70,7 @@ impl Cluster {
         })
     }
 
-    /// Backs a volume up, reads both in full to compare them, and has the engines drop its data. Repeating it resumes.
+    /// Backs a volume up, compares both in full, and has the engines drop its data. A repeated call resumes.
     pub fn put_to_sleep(
         &self,
         repository: &Repository,
@@ -84,7 +85,7 @@ impl Cluster {
         slept
     }
 
-    /// Afterwards the next attempt makes a new backup, and this one becomes obsolete.
+    /// Abandons a sleep order, so that the next attempt makes a new backup, and this order's backup becomes obsolete.
     fn outdate(&self, order: &api::SleepOrder) -> Result<()> {
         if !self
             .plan_sleep(Some(&order.volume))
@@ -103,13 +104,14 @@ impl Cluster {
         .map(drop)
     }
 
-    /// Sleep would abort any other backup of the volume. One to this target is known by its deadline. One to another target, or whose
-    /// instant CSI has promised, is known by its snapshot, and counts as running for a day if it was killed.
+    /// Fails while another backup of the volume runs, which sleep would abort. A backup to this target is detected by
+    /// its deadline. One to another target, or whose point in time CSI has promised, is detected by its snapshot, and
+    /// counts as running for a day if it was killed.
     fn yield_to_backups(&self, repository: &Repository, name: &str) -> Result<()> {
         let volume: api::Volume = self.volume(name)?;
         let now_s: u64 = crate::now_unix_s();
         let done: Option<LastBackup> = LastBackup::of(volume.volume_id, &volume.labels);
-        // Without that label, a finished backup looks like a running one.
+        // Without the label of the last backup, a finished backup looks like a running one.
         let age_s_max: u64 = if done.is_none() {
             UNKNOWN_AGE_S_MAX
         } else {
@@ -163,7 +165,7 @@ impl Cluster {
         let pin: Pin = Pin::of_sleep(&id);
         repository.pin(&pin, &manifest)?;
         repository.verify(&id, &manifest, &|done| progress("verifying", done, id.size_bytes))?;
-        // Taken anew if another backup has pruned it. The engines refuse the sleep if anybody could write since the order.
+        // Retaken if another backup pruned it. The engines refuse the sleep if anybody could write since the order.
         let snapshot: api::Snapshot = self
             .cut(
                 std::slice::from_ref(&order.volume),
@@ -180,7 +182,7 @@ impl Cluster {
         }
         repository.note_verified(&id, &manifest, crate::now_unix_s())?;
         self.yield_to_backups(repository, &order.volume)?;
-        // Another cluster may have deleted it during the verification.
+        // Pin again: another cluster may have deleted the backup during the verification.
         repository.pin(&pin, &manifest)?;
         // The sleeping volume inherits these labels.
         self.confirm_origin(&order.volume);
@@ -200,7 +202,7 @@ impl Cluster {
         Ok(asleep)
     }
 
-    /// Ends a volume's sleep. Somebody has to [`Self::fill`] it.
+    /// Wakes a sleeping (archived) volume. A worker then has to [`Self::fill`] it.
     pub fn wake(&self, name: &str) -> Result<api::Volume> {
         self.call(&format!("cannot wake volume '{name}'"), async |client| {
             client
@@ -209,7 +211,8 @@ impl Cluster {
         })
     }
 
-    /// Those of these backups whose sleep is over or has failed. `with_foreign` adds those that this cluster cannot judge.
+    /// Filters backups down to those of sleeps that have ended or failed. `with_foreign` adds those of sleeps that this
+    /// cluster cannot judge, such as another cluster's.
     pub fn unneeded(&self, mut ids: Vec<BackupId>, with_foreign: bool) -> Result<Vec<BackupId>> {
         ids.retain(BackupId::is_of_sleep);
         let mut names: BTreeSet<String> = BTreeSet::new();
@@ -227,8 +230,9 @@ impl Cluster {
         Ok(ids)
     }
 
-    /// Deletes the backups of sleeps that this cluster needs no more, and the snapshots of those that were killed. A duplicate of the
-    /// cluster may need any backup that was held, so such a one goes only after `keep`. Returns how many stay for that reason.
+    /// Deletes the backups of sleeps that this cluster no longer needs, and the snapshots of interrupted sleeps. A
+    /// duplicate of the cluster may need any pinned backup, so those are deleted only after `keep`. Returns how many
+    /// stay for that reason.
     fn delete_after_sleep(&self, repository: &Repository, keep: Option<Duration>) -> Result<u64> {
         for id in self.unneeded(repository.all_unfinished()?, false)? {
             self.forget(repository, &id.volume, &id.name)?;
@@ -245,7 +249,7 @@ impl Cluster {
         Ok(kept)
     }
 
-    /// Claims the backups that volumes sleep in, and checks that they can be restored.
+    /// Marks the backups that volumes sleep in as needed, and checks that they can be restored.
     pub fn check_sleepers(&self, target: &str, repository: &Repository) -> Result<()> {
         let needed: Vec<String> = self.plan_sleep(None)?.needed;
         if needed.is_empty() {
@@ -277,7 +281,7 @@ impl Cluster {
                         .and_modify(|fault| *fault = format!("cannot be restored ({error})"));
                 }
                 Ok(()) => drop(faults.remove(path)),
-                // Nothing is known of it.
+                // The check itself failed, so the backup's state is unknown.
                 Err(error) => {
                     faults.remove(path);
                     checked.remove(path);
@@ -302,8 +306,8 @@ impl Cluster {
 
     /// The cluster's part in a repository's maintenance. After [`Error::Conflict`], its garbage must not be collected.
     ///
-    /// Only a person may set `keep_woken`: no cluster can know that it has no duplicate. Returns how many backups of finished sleeps
-    /// stay.
+    /// Only an administrator may set `keep_woken`: no cluster can know that it has no duplicate. Returns how many
+    /// backups of finished sleeps stay.
     pub fn maintain(&self, target: &str, repository: &Repository, keep_woken: Option<Duration>) -> Result<u64> {
         self.check_sleepers(target, repository)?;
         let kept: Result<u64> = self.delete_after_sleep(repository, keep_woken);

@@ -1,8 +1,8 @@
 //! The snapshots that backups read, named `backup-REPOSITORY-NAME` with both parts hashed. The snapshot of a volume's newest backup is kept
 //! as the base of the next one.
 //!
-//! Engines serve a snapshot by its name, and a name can be given to a new snapshot while a backup reads the old one. An id is never used
-//! again. So if the name still has its id *after* a connection or a read, that was to the right snapshot.
+//! Engines serve a snapshot by its name, and a name can be given to a new snapshot while a backup reads the old one. An
+//! id is never reused. So if the name still has its id *after* a connection or a read, the right snapshot was served.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use cairn_backup_core::{Error, Repository, Result};
 use crate::cluster::{Cluster, if_found};
 use crate::target::{IDLE_MAX, Target, look};
 
-/// A backup that has begun or stored a pack within so long counts as running, and keeps its snapshot.
+/// A backup that has started or stored a pack within this time counts as running, and keeps its snapshot.
 const STALL_MAX: Duration = Duration::from_secs(3600);
 /// How many volumes are listed at a time, which bounds the size of a reply.
 const PAGE_VOLUMES: u32 = 500;
@@ -33,12 +33,12 @@ pub(crate) fn name_for(repository: &Repository, backup: &str) -> String {
 }
 
 impl Cluster {
-    /// What tells a snapshot from every other. Backups with the same `volume_id` count as those of one volume.
+    /// A snapshot's globally unique identity. Backups with the same `volume_id` count as those of one volume.
     pub(crate) fn identity(&self, volume_id: u64, snapshot: &api::Snapshot) -> String {
         format!("{}/{volume_id}/{}/{}", self.id(), snapshot.snapshot_id, snapshot.index)
     }
 
-    /// The snapshots that have this name now. Asks once.
+    /// The volume's snapshots with this name, or all for an empty name. The request is not retried.
     pub(crate) fn look_up(&self, volume: &str, name: &str) -> Result<Vec<api::Snapshot>> {
         let request = api::ListSnapshotsRequest {
             volume: volume.to_owned(),
@@ -53,7 +53,7 @@ impl Cluster {
         Ok(listed.unwrap_or_default().snapshots)
     }
 
-    /// Fails with [`Error::Conflict`] if a snapshot was deleted, whether or not another has its name now. Asks once.
+    /// Fails with [`Error::Conflict`] if a snapshot was deleted, even if another has its name now. It is not retried.
     pub(crate) fn confirm(&self, snapshot: &api::Snapshot) -> Result<()> {
         let is_same =
             |now: &api::Snapshot| (now.volume_id, now.snapshot_id) == (snapshot.volume_id, snapshot.snapshot_id);
@@ -66,17 +66,17 @@ impl Cluster {
         )))
     }
 
-    /// Those of a volume for this repository that can be read, the newest first.
+    /// A volume's ready snapshots for backups to this repository, newest first.
     pub(crate) fn snapshots(&self, repository: &Repository, volume: &str) -> Result<Vec<api::Snapshot>> {
         self.snapshots_under(repository.key(), volume)
     }
 
-    /// Of all volumes, if none is named.
+    /// The ready snapshots for the repository with this key. An empty `volume` stands for all volumes.
     fn snapshots_under(&self, key: &RepositoryKey, volume: &str) -> Result<Vec<api::Snapshot>> {
         self.snapshots_where(volume, |name| name.starts_with(&prefix(key)))
     }
 
-    /// Those of a volume for any repository.
+    /// A volume's ready snapshots for backups to any repository.
     pub(crate) fn snapshots_of_backups(&self, volume: &str) -> Result<Vec<api::Snapshot>> {
         self.snapshots_where(volume, |name| Owner::of(name) == Owner::Backup)
     }
@@ -97,7 +97,7 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Makes one of each volume, all at one instant.
+    /// Takes a crash-consistent snapshot of each volume, all at one instant.
     pub(crate) fn cut(&self, volumes: &[String], name: &str, freeze: api::Freeze) -> Result<Vec<api::Snapshot>> {
         let doing: String = format!("cannot make a snapshot of {}", volumes.join(", "));
         if let [volume] = volumes {
@@ -156,7 +156,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes those that all volumes keep for a target, with its labels, and says how many there were. It does not need the store.
+    /// Deletes all volumes' snapshots and labels for a target, without using the store. Returns the snapshot count.
     pub fn forget_target(&self, target: &Target) -> Result<usize> {
         let mut all: Vec<api::Snapshot> = self.snapshots_under(&target.key, "")?;
         all.retain(|snapshot| Owner::of(&snapshot.name).is_worker());
@@ -186,7 +186,7 @@ impl Cluster {
         }
     }
 
-    /// Deletes those before `newest` that no backup is at work on, or may build on.
+    /// Deletes the snapshots older than `newest` that no backup is reading, or may use as its base.
     pub(crate) fn prune(&self, repository: &Repository, newest: &api::Snapshot) -> Result<()> {
         let name = |id: &BackupId| name_for(repository, &id.name);
         let unfinished: BTreeSet<String> = repository.unfinished(&newest.volume)?.iter().map(name).collect();
@@ -197,12 +197,12 @@ impl Cluster {
         earlier.retain(|snapshot| snapshot.index < newest.index);
         let mut running: BTreeSet<String> = BTreeSet::new();
         let mut doomed: Vec<&api::Snapshot> = surplus(newest, &earlier, [&committed, &unfinished, &running]);
-        // Only now, since a look writes to the store.
+        // Check for stalled backups only when needed, since the check writes to the store.
         if doomed.iter().any(|snapshot| !committed.contains(&snapshot.name)) {
             let stalled: Vec<BackupId> = repository.stalled(&newest.volume, look(STALL_MAX)?)?;
             let sessions: Vec<BackupId> = repository.unfinished(&newest.volume)?;
             running.extend(sessions.iter().filter(|id| !stalled.contains(id)).map(name));
-            // These may be about to open their sessions.
+            // The backups of recent snapshots may be about to open their sessions.
             let young = earlier.iter().filter(|snapshot| {
                 !unfinished.contains(&snapshot.name)
                     && snapshot.created_unix_s.abs_diff(newest.created_unix_s) < STALL_MAX.as_secs()
@@ -223,8 +223,9 @@ impl Cluster {
     }
 }
 
-/// Of `earlier`, which has the newest first. Those of running backups stay. A slow worker looks like one that was killed, so two more stay:
-/// the last one, and the first, which may be a long backup that later ones must not keep from ending.
+/// Picks the snapshots to delete from `earlier`, which is sorted newest first. Those of running backups stay. A slow
+/// worker looks like a killed one, so two more uncommitted ones stay: the newest, and the oldest, which may be a long
+/// backup that later ones must not keep from finishing.
 fn surplus<'a>(
     newest: &api::Snapshot,
     earlier: &'a [api::Snapshot],
@@ -232,7 +233,7 @@ fn surplus<'a>(
 ) -> Vec<&'a api::Snapshot> {
     let (mut wanted, mut is_overtaken): (Vec<&String>, bool) = (Vec::new(), false);
     for snapshot in earlier {
-        // One of a group has no session before its turn. Its age alone does not end the wait, since the clock may be wrong.
+        // A group member has no session before its turn. Age alone does not expire it, since the clock may be wrong.
         let may_wait: bool =
             !is_overtaken || snapshot.created_unix_s.abs_diff(newest.created_unix_s) < IDLE_MAX.as_secs();
         if committed.contains(&snapshot.name) {

@@ -119,7 +119,8 @@ impl Source for Snapshots<'_> {
     }
 }
 
-/// A stream of changes that is asked for again where it broke off. It is over when the engine has come to the volume's end, not when it is silent.
+/// A stream of changed ranges that resumes where it broke off. It ends when the engine reports the volume's end, not
+/// when the stream closes.
 struct Difference {
     request: api::DiffSnapshotsRequest,
     size_bytes: u64,
@@ -137,7 +138,7 @@ impl Difference {
                     let opened: Result<Streaming<api::DiffSnapshotsReply>> =
                         cluster.call_once(&doing, async |client| client.diff_snapshots(self.request.clone()).await);
                     confirm()?;
-                    // The snapshots are there: an engine that has just started may say otherwise, by an old catalogue.
+                    // The snapshots exist, so retry: a freshly started engine may deny that from an outdated catalogue.
                     opened.map_err(|error| Error::Unavailable(error.to_string()))?
                 }
             };

@@ -1,4 +1,5 @@
-//! Measures what volumes' backups take, for quotas and usage reports. A pack counts once for each volume whose backups name it.
+//! Measures the space of volumes' backups, for quotas and usage reports. A pack counts once for each volume whose
+//! backups reference it.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use cairn_backup_core::{Error, Repository, Result};
 
 use crate::cluster::Cluster;
 
-/// With all their labels, they fit in one command of the catalogue.
+/// The volumes per report. With all their labels, this many fit in one catalogue command.
 const PAGE_VOLUMES: usize = 100;
 
 pub(crate) fn tenant_of(volume: &api::Volume) -> Option<&str> {
@@ -20,7 +21,7 @@ pub(crate) fn tenant_of(volume: &api::Volume) -> Option<&str> {
 }
 
 impl Cluster {
-    /// Tells the engines what this cluster's backups take: those of one volume, or all.
+    /// Reports to the engines how much space this cluster's backups take: those of one volume, or all.
     pub fn measure_space(&self, repository: &Repository, only: Option<&str>) -> Result<()> {
         let mut by_volume: BTreeMap<String, Vec<BackupId>> = BTreeMap::new();
         repository
@@ -35,7 +36,8 @@ impl Cluster {
         self.report_space(repository.key().id().to_string(), only, &all)
     }
 
-    /// Of the backups under one name: what each volume takes that has had it. Its last backup says whose it is.
+    /// The space of the backups under one volume name, for each volume that has had the name. A volume's last backup
+    /// decides its tenant.
     fn space_of(&self, repository: &Repository, ids: &[BackupId]) -> Result<Vec<api::BackupSpace>> {
         let mut volumes: BTreeMap<u64, (api::BackupSpace, BTreeMap<String, u64>)> = BTreeMap::new();
         for id in ids {
@@ -65,7 +67,7 @@ impl Cluster {
         Ok(measured.filter(|space| space.bytes > 0).collect())
     }
 
-    /// `all` is grouped and sorted by name.
+    /// Sends the space of backups to the engines, in pages. `all` is grouped and sorted by volume name.
     pub(crate) fn report_space(
         &self,
         repository: String,
@@ -92,7 +94,8 @@ impl Cluster {
         }
     }
 
-    /// After a backup. Without a limit or metering, the next collection suffices: measuring reads all of the volume's manifests.
+    /// Updates a volume's backup space after a backup, but only with a quota or metering, since that reads all of its
+    /// manifests. Otherwise the next garbage collection suffices.
     pub(crate) fn note_space(&self, repository: &Repository, volume: &str) -> Result<()> {
         if self.quota(volume)?.is_some() || self.is_metering()? {
             self.measure_space(repository, Some(volume))?;
@@ -126,7 +129,7 @@ impl Cluster {
         Ok(listed.tenants.into_iter().next())
     }
 
-    /// The volume's tenant, its use and its limit, if it has one.
+    /// The volume's tenant, the backup space that it uses, and its limit, if it has one.
     fn quota(&self, volume: &str) -> Result<Option<(String, u64, u64)>> {
         Ok(self.tenant(&self.volume(volume)?)?.and_then(|own| {
             Some((
@@ -137,7 +140,7 @@ impl Cluster {
         }))
     }
 
-    /// Refuses a new backup of a tenant that is at its limit. That of a sleep frees more than it takes.
+    /// Refuses a new backup of a tenant at its quota. A sleep's backup is exempt, since it frees more than it takes.
     pub(crate) fn admit_backup(&self, repository: &Repository, volume: &str, name: &str) -> Result<()> {
         let reached = || {
             self.quota(volume)
@@ -154,7 +157,7 @@ impl Cluster {
         if reached()?.is_none() {
             return Ok(());
         }
-        // Some may have been deleted since.
+        // Measure again, since backups may have been deleted since the last report.
         self.measure_space(repository, None)?;
         reached()?.map_or(Ok(()), |(tenant, used, limit)| {
             Err(Error::Refused(

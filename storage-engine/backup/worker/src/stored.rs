@@ -1,4 +1,4 @@
-//! For stored data: the backups, rounds and volumes that builds before 0.1.0 left, whose settings are only in labels.
+//! Reads the settings of backups, rounds and volumes from builds before 0.1.0, which stored them only in labels.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use cairn_api::spec::VolumeSpec;
 
 use crate::cluster::Cluster;
 
-/// The settings in a backup or round that has no note of all of them.
+/// The settings of a backup or round that has no complete record of them, from its individual labels.
 ///
-/// Its other labels are left out, since they may be the backup's own.
+/// User labels are left out, since they may belong to the backup and not to the volume.
 pub(crate) fn settings_from_labels(replicas: u32, labels: &BTreeMap<String, String>) -> VolumeSpec {
     let known: [(&str, Note<str>); 4] = [
         ("tenant", TENANT),
@@ -29,7 +29,7 @@ pub(crate) fn settings_from_labels(replicas: u32, labels: &BTreeMap<String, Stri
 }
 
 impl Cluster {
-    /// Gives a volume that has no label for its sector size the one among these labels.
+    /// Copies the sector size label from `labels` to a volume that has none.
     ///
     /// Builds before 0.1.0 set that label after the creation, and may have been killed in between. An unused volume that a copy adopts
     /// as its standby may lack it too.

@@ -16,13 +16,14 @@ use tokio::runtime::Handle;
 
 use crate::rotation::{Rotating, SavedFile};
 
-/// An unfinished backup that has stored nothing for so long is given up.
+/// An unfinished backup that has stored nothing for this long is abandoned.
 pub const IDLE_MAX: Duration = Duration::from_secs(86_400);
 
-/// Daily maintenance reads all of a repository in so many days, by default.
+/// The default number of days in which daily maintenance scrubs a whole repository.
 pub const SCRUB_DAYS: u8 = 30;
 
-/// How the files and Secret entries of retired keys begin. They do not end in `.json`, so nothing takes them for targets.
+/// The name prefix of the files and Secret entries with removed targets' keys. The names do not end in `.json`, so
+/// nothing takes them for targets.
 const RETIRED: &str = "retired-";
 
 /// Where a repository is.
@@ -49,7 +50,7 @@ impl Location {
         })
     }
 
-    /// Refuses one that cannot lock backups.
+    /// Fails unless the location is an S3 bucket with object lock.
     pub fn require_locks(&self, runtime: &Handle, patience: Duration) -> Result<()> {
         match self {
             Self::Bucket(bucket, credentials)
@@ -73,35 +74,35 @@ impl fmt::Display for Location {
     }
 }
 
-/// See the module.
+/// A backup target: a repository's location, and the credentials and key that open it.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Target {
-    /// Where.
+    /// The bucket or directory that contains the repository.
     pub location: Location,
     pub(crate) key: RepositoryKey,
-    /// Whether its store did not pass the test when it was added.
+    /// Whether the store failed the probe when the target was added.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unproven: bool,
-    /// Whether volumes may sleep in it although it is a directory that is not known to be on another machine.
+    /// Whether volumes may sleep in this target even if it is a directory that is not known to be on another machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_local_sleep: bool,
-    /// Where it was loaded from.
+    /// The file that the target was loaded from.
     #[serde(skip)]
     pub(crate) file: Option<Arc<SavedFile>>,
 }
 
 impl Target {
-    /// That of its repository.
+    /// The id of the target's repository.
     pub fn id(&self) -> String {
         self.key.id().to_string()
     }
 
-    /// What its key is stored as once the target is removed: it may be the last way to the backups.
+    /// The name under which the key is kept once the target is removed: it may be the only way to open the backups.
     pub fn retired_name(&self) -> String {
         format!("{RETIRED}{}", self.id())
     }
 
-    /// Only its key and the text of its location, without credentials.
+    /// A copy of the target with only its key and the text of its location, without credentials.
     #[must_use]
     pub fn retired(&self) -> Self {
         Self {
@@ -110,12 +111,12 @@ impl Target {
         }
     }
 
-    /// Opens it. A store that stops answering is waited for as long as `patience` says.
+    /// Opens the target's repository. Each request to an unresponsive store is retried for up to `timeout`.
     pub fn open(&self, runtime: &Handle, patience: Duration) -> Result<Repository> {
         Repository::open(self.store(runtime, patience)?, self.key.clone())
     }
 
-    /// Opens it for a backup that is to be a volume's only data, which must not depend on one machine's disk.
+    /// Opens the repository for a backup that will be a volume's only data, which must not depend on one disk.
     pub fn open_for_sleep(&self, runtime: &Handle, patience: Duration) -> Result<Repository> {
         let repository: Repository = self.open(runtime, patience)?;
         repository.check_writable()?;
@@ -130,7 +131,8 @@ impl Target {
         }
     }
 
-    /// That of a saved bucket takes the credentials that are saved later for the same repository at the same place.
+    /// Opens the store. A bucket that was loaded from a file picks up the credentials that are saved there later, for
+    /// the same repository and location.
     pub(crate) fn store(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
         let store: Arc<dyn Store> = self.fixed_store(runtime, patience)?;
         let (Some(file), Location::Bucket(..)) = (&self.file, &self.location) else {
@@ -163,7 +165,8 @@ pub(crate) fn look(idle_max: Duration) -> Result<Look> {
     })
 }
 
-/// Deletes what no backup needs, and gives up unfinished ones that were idle for so long. Only a person may have it forget missing backups.
+/// Deletes what no backup needs, and abandons unfinished backups that were idle for `idle_max`. Only an administrator
+/// may set `forgets_missing`.
 pub fn collect(repository: &Repository, idle_max: Duration, forgets_missing: bool) -> Result<Collected> {
     repository.check_writable()?;
     repository.collect(Collection {
@@ -181,7 +184,7 @@ impl Targets {
         check_name("target", name).map(|()| self.0.join(format!("{name}.json")))
     }
 
-    /// All that there are.
+    /// The names of all saved targets.
     pub fn names(&self) -> BTreeSet<String> {
         let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
         files
@@ -189,7 +192,7 @@ impl Targets {
             .collect()
     }
 
-    /// Reads one.
+    /// Loads a target from its file.
     pub fn load(&self, name: &str) -> Result<Target> {
         let path: PathBuf = self.path(name)?;
         let content: Vec<u8> = fs::read(&path).map_err(|error| self.explain(name, &error))?;
@@ -198,7 +201,7 @@ impl Targets {
         Ok(target)
     }
 
-    /// Writes one, for its owner only.
+    /// Saves a target in a file that only its owner can read.
     pub fn save(&self, name: &str, target: &Target) -> Result<()> {
         self.write(&self.path(name)?, name, target)
     }
@@ -209,7 +212,7 @@ impl Targets {
         self.write(&path, name, &target.retired()).map(|()| path)
     }
 
-    /// The keys that were kept so.
+    /// The removed targets whose keys [`Self::retire`] has kept.
     pub fn retired(&self) -> Vec<Target> {
         let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
         files
@@ -229,7 +232,7 @@ impl Targets {
         })
     }
 
-    /// Forgets one. Its repository stays.
+    /// Deletes a target's file. Its repository stays.
     pub fn remove(&self, name: &str) -> Result<()> {
         fs::remove_file(self.path(name)?).map_err(|error| self.explain(name, &error))
     }

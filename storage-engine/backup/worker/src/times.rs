@@ -10,17 +10,17 @@ fn timestamp(unix_s: u64) -> Timestamp {
     Timestamp::from_second(unix_s.cast_signed()).unwrap_or_default()
 }
 
-/// A name that says when.
+/// A backup name made of a time, as `YYYYMMDD-HHMMSS`.
 pub fn name_at(unix_s: u64) -> String {
     timestamp(unix_s).strftime(NAME).to_string()
 }
 
-/// As RFC 3339 has it.
+/// Formats a time as RFC 3339.
 pub fn time_text(unix_s: u64) -> String {
     timestamp(unix_s).to_string()
 }
 
-/// Reads either of these, or a date with or without a time of day.
+/// Parses the output of [`name_at`] or [`time_text`], or a date with or without a time of day.
 pub fn parse_instant(text: &str) -> Result<u64, String> {
     let civil = || DateTime::strptime(NAME, text).or_else(|_| text.parse()).ok();
     let time: Option<Timestamp> = text.parse().ok().or_else(|| Offset::UTC.to_timestamp(civil()?).ok());

@@ -17,14 +17,14 @@ use crate::mutation::Mutation;
 use crate::repository::Repository;
 use crate::store::Pending;
 
-/// Blocks that are read from the volume while as many are packed: 4 MiB.
+/// Blocks per read from the volume (4 MiB). One batch is read while the previous one is packed.
 const BATCH_BLOCKS: u32 = if cfg!(test) { 16 } else { 1024 };
-/// The backups of so many other volumes are searched for the content of a new one.
+/// How many volumes' newest backups are searched for duplicate content when there is no base backup.
 const NEIGHBOURS_MAX: usize = 32;
-/// A pack of which less than a quarter is still needed is stored anew, unless it never had so many blocks in use.
+/// A pack is rewritten when less than a quarter of its blocks are still needed, unless it never had this many in use.
 const SPARSE_BLOCKS_MIN: u64 = if cfg!(test) { 8 } else { 1024 };
 
-/// Frequent backups leave many packs of which little is needed. Beyond so many, the smaller half is merged.
+/// Frequent backups leave many barely used packs. With more than this many, the smaller half is merged.
 const SMALL_PACKS_MAX: usize = if cfg!(test) { 40 } else { 128 };
 
 pub(super) struct Attempt<'a> {
@@ -33,7 +33,7 @@ pub(super) struct Attempt<'a> {
     id: &'a BackupId,
     reuse: Reuse,
     avoided: Generation,
-    /// The backup that is built on.
+    /// The earlier backup that an incremental one builds on.
     pub(super) base: Option<Manifest>,
 }
 
@@ -67,13 +67,13 @@ impl<'a> Attempt<'a> {
         Ok(attempt)
     }
 
-    /// A backup whose layers stay while this session is open.
+    /// The manifest of a backup, if it is intact and none of its layers is corrupt or awaits garbage collection.
     fn usable(&self, id: &BackupId) -> Result<Option<Manifest>> {
         let found: Option<Manifest> = if_intact(self.repository.manifest(id))?;
         Ok(found.filter(|manifest| manifest.layer_ids().all(|part| !self.avoided.layers.contains(&part))))
     }
 
-    /// Stores all data and layers. `None` if the result is not what the volume holds.
+    /// Stores all data and layers. `None` if a sample of the stored blocks differs from the volume.
     pub(super) fn store(&self, source: &dyn Source) -> Result<Option<Manifest>> {
         let used: &[PackUse] = self.base.as_ref().map_or(&[], |base| &base.packs);
         let sparse = used
@@ -125,7 +125,7 @@ impl<'a> Attempt<'a> {
         Ok(agrees.then_some(manifest))
     }
 
-    /// The manifest, with the least length that each pack must have.
+    /// Builds the manifest. Its pack sizes are lower bounds, which the caller replaces with the measured ones.
     fn describe(&self, packer: &Packer<'_>, layers: Vec<Layer>, survey: &Survey) -> Manifest {
         let mut figures: Figures = packer.footer.figures;
         figures.stored_bytes += packer.layer.stored_bytes;
@@ -169,7 +169,7 @@ impl<'a> Attempt<'a> {
 
     /// Takes over the packs of the volume's unfinished backups.
     fn resume(&self, packer: &mut Packer<'_>) -> Result<()> {
-        // An earlier attempt may have kept what this one has to store anew.
+        // An earlier attempt may have reused packs that this one must avoid, and then its chunks cannot be skipped.
         let may_skip: bool = self.base.as_ref().is_none_or(|base| !self.avoided.touches(base));
         let mut sessions: Vec<(u64, BackupId)> = Vec::new();
         let unfinished: Vec<BackupId> = self.repository.unfinished(&self.id.volume)?;
@@ -195,7 +195,8 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Fills the table from the base, or from the newest backups of this volume and others. Returns the layers of the most similar one.
+    /// Fills the deduplication table from the base backup, or else from the newest backups of this volume and others.
+    /// Returns the layers of the most similar backup.
     fn learn(&self, known: &mut Known<'_>) -> Result<Vec<Layer>> {
         if let Some(base) = &self.base {
             return known

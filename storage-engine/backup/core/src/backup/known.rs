@@ -6,9 +6,9 @@ use crate::error::Result;
 use crate::format::{Extent, Hash, ObjectId, Place};
 use crate::layers::View;
 
-/// Some 40 MiB, for 128 GiB in whole chunks.
+/// Limits the table to about 40 MiB of memory, which covers 128 GiB of full chunks.
 const ENTRIES_MAX: usize = 512 << 10;
-/// Shorter runs are many, and seldom found elsewhere.
+/// Shorter extents are not indexed: they are numerous, and seldom have duplicates.
 const BLOCKS_MIN: u8 = if cfg!(test) { 1 } else { 4 };
 
 pub(super) struct Known<'a> {
@@ -17,7 +17,7 @@ pub(super) struct Known<'a> {
 }
 
 impl<'a> Known<'a> {
-    /// It never names one of these packs.
+    /// An empty table that never returns a location in one of the `replaced` packs.
     pub(super) const fn new(replaced: &'a BTreeSet<ObjectId>) -> Self {
         Self {
             places: BTreeMap::new(),
@@ -53,7 +53,7 @@ impl<'a> Known<'a> {
         Ok(())
     }
 
-    /// Looks among `nearby` first.
+    /// Finds stored content by its hash: first among the `nearby` extents, then in the table.
     pub(super) fn find(&self, hash: &Hash, nearby: &[Extent]) -> Option<Place> {
         let near = nearby
             .iter()

@@ -1,12 +1,12 @@
-//! Creates a backup: writes packs and layers, sees that all it needs is there, verifies a sample, sets object locks, and commits by
-//! creating the manifest. That is read back before anybody is told of success.
+//! Creates a backup: writes packs and layers, checks that all objects it needs exist, verifies a sample, sets object
+//! locks, and commits by creating the manifest. The manifest is read back before success is reported.
 //!
 //! If the snapshot of an earlier backup still exists, the backup is incremental. Changed blocks are read from both snapshots, equal ones
 //! are not stored, and the digest is updated from the difference. An attempt that finds a fault in the data that it reuses is abandoned,
 //! and later attempts reuse less.
 //!
-//! A block that the volume has lost is taken from the backup before if it has not changed since. Otherwise the manifest lists it, and
-//! each later backup reads it again, because a repair is no change.
+//! A block that the volume has lost is taken from the previous backup if it has not changed since. Otherwise the
+//! manifest lists it as lost, and each later backup reads it again, because a repair is not reported as a change.
 
 mod attempt;
 mod known;
@@ -24,7 +24,7 @@ use crate::store::{AHEAD, pipelined};
 use attempt::Attempt;
 pub use source::{Blocks, Change, Changes, Side, Source};
 
-/// Data is locked for up to so much longer than its backup, so that the next backups need not extend its locks.
+/// Data is locked for up to this much longer than its backup, so that the next backups need not extend the locks.
 const LOCK_STEP_S: u64 = 30 * 86_400;
 
 /// What is to be backed up.
@@ -32,47 +32,47 @@ const LOCK_STEP_S: u64 = 30 * 86_400;
 pub struct Request {
     /// The volume's name.
     pub volume: String,
-    /// The backup's.
+    /// The backup's name.
     pub name: String,
     /// The snapshot's size.
     pub size_bytes: u64,
-    /// When it was made.
+    /// When the snapshot was taken.
     pub created_unix_s: u64,
-    /// For the manifest.
+    /// The description of the volume that goes into the manifest.
     pub subject: Subject,
-    /// The backup of [`Side::Base`], with the [`Subject::snapshot`] of that.
+    /// The backup of the [`Side::Base`] snapshot, and that snapshot's identity ([`Subject::snapshot`]).
     pub base: Option<(BackupId, String)>,
     /// The volume that this one is a clone of.
     pub origin: Option<String>,
-    /// Until when nobody is to be able to delete it.
+    /// The end of the object lock that keeps anybody from deleting the backup.
     pub locked_until_unix_s: Option<u64>,
-    /// Downloads no sample, unless the base turns out to be unusable.
+    /// Skips downloading the verification sample, unless the base backup turns out to be unusable.
     pub trusts_base: bool,
 }
 
 /// A backup that is committed.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// Which.
+    /// The backup's id.
     pub id: BackupId,
-    /// What it consists of.
+    /// The backup's manifest.
     pub manifest: Manifest,
-    /// What was found wrong on the way, and made good for this backup.
+    /// Faults that the backup met and worked around.
     pub warnings: Vec<String>,
 }
 
-/// What an attempt takes from the repository.
+/// Which stored data a backup attempt may reuse.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reuse {
-    /// All that did not change.
+    /// All blocks of the base backup that did not change.
     Base,
-    /// What has the hash of something that it has read.
+    /// Only content with the same hash as blocks that the attempt has read from the volume.
     Content,
     Nothing,
 }
 
 impl Repository {
-    /// See the module. `new_id` gives random ids.
+    /// Creates and commits a backup of `source`. `new_id` returns random ids.
     pub fn back_up(
         &self,
         request: &Request,
@@ -110,7 +110,7 @@ impl Repository {
                 Ok(Some(_)) => warnings.push("a manifest was changed on its way to the store".to_owned()),
                 Ok(None) => {
                     warnings.push("blocks differ that the volume did not report as changed".to_owned());
-                    // Another sample might miss them.
+                    // Skip the second incremental attempt, whose sample might miss the differing blocks.
                     ways.next_if_eq(&Reuse::Base);
                 }
                 Err(Error::Damaged { .. }) if self.is_given_up(&id)? => return Err(given_up(&id)),
@@ -148,11 +148,12 @@ impl Repository {
         pipelined(keys.map(|key| ((), self.store.lock(&key, until + step))), AHEAD).try_for_each(|((), locked)| locked)
     }
 
-    /// False if the manifest arrived damaged, and was taken back. The session must not try again: a collector may have seen it end.
+    /// Writes the manifest. False if it arrived corrupt and was deleted again. The session must not retry then: a
+    /// garbage collector may have seen it end.
     fn commit(&self, id: &BackupId, manifest: &Manifest) -> Result<bool> {
         let key: String = id.manifest();
         let lock: Option<u64> = Some(manifest.locked_until_unix_s).filter(|until| *until > 0);
-        // What the store holds decides, not what it answers.
+        // Reading the manifest back decides whether it was written, not the store's response.
         if_intact(self.create_record(&key, manifest, lock))?;
         if if_intact(twice(|| self.read_manifest(&key)))?.is_none() {
             if self.is_given_up(id)? {
@@ -173,7 +174,7 @@ impl Repository {
         }
         let unfinished: Vec<BackupId> = self.unfinished(&id.volume).unwrap_or_default();
         for earlier in unfinished.iter().filter(|other| other.name == id.name) {
-            // It only spares collection the wait.
+            // A failure is harmless: garbage collection then waits until that session expires.
             let _ = self.give_up(earlier);
         }
         Ok(true)

@@ -17,26 +17,26 @@ use crate::mutation::Mutation;
 use crate::repository::Repository;
 use crate::store::Pending;
 
-/// A pack is closed when its frames have so many bytes, or its footer so many extents.
+/// A pack is closed when its frames reach this many bytes, or its footer reaches `PACK_EXTENTS` extents.
 const PACK_BYTES: usize = if cfg!(test) { 200 } else { 30 << 20 };
 const PACK_EXTENTS: usize = 16 << 10;
-/// Room for the last frames and the footer.
+/// Extra buffer capacity for a pack's last frames and its footer.
 const PACK_SLACK_BYTES: usize = PACK_BYTES / 15;
 const FRAME_BYTES: usize = if cfg!(test) { 8 } else { 64 } * BLOCK;
-/// Packs on their way to the store while the next one is filled.
+/// Pack uploads in flight while the next pack is filled.
 const UPLOADS_MAX: usize = 2;
-/// Chunks with lost blocks that a manifest lists: 2 MiB of it.
+/// The most chunks with lost blocks that a manifest lists, which limits that list to 2 MiB.
 const LOST_CHUNKS_MAX: usize = if cfg!(test) { 20 } else { 64 << 10 };
 
 pub(super) struct Packer<'a> {
     repository: &'a Repository,
     pub(super) known: Known<'a>,
     pub(super) layer: LayerWriter<'a>,
-    /// That of the open pack, as far as it goes.
+    /// The footer of the open pack, so far.
     pub(super) footer: Footer,
-    /// What the backup lacks.
+    /// The unreadable blocks that the backup lacks.
     pub(super) lost: Lost,
-    /// Those of them that the base lacks in the same version.
+    /// The blocks of `lost` that the base backup lacks too, and that were not written since.
     pub(super) still_lost: Lost,
     id: ObjectId,
     pack: BytesMut,
@@ -51,7 +51,7 @@ fn split(mask: u64, read: &mut Blocks) -> Bytes {
     read.data.split_to(mask.count_ones() as usize * BLOCK)
 }
 
-/// Puts each block of a mask to its place in the chunk.
+/// Maps the consecutive blocks in `data` to the chunk positions that `mask` selects. The other positions get zeros.
 fn spread(mask: u64, mut data: &[u8]) -> [&[u8]; 64] {
     std::array::from_fn(|index| {
         (mask >> index & 1 == 1)
@@ -78,7 +78,8 @@ impl<'a> Packer<'a> {
         }
     }
 
-    /// Goes on behind a pack of an earlier attempt, if that begins where this one is. Else its content is known at least.
+    /// Resumes after a pack of an earlier attempt, if that pack starts where this attempt has got to. Otherwise the
+    /// pack's content is only used for deduplication.
     pub(super) fn resume(&mut self, mut earlier: Footer) -> Result<()> {
         self.known.learn(&earlier.extents);
         let own: &Footer = &self.footer;
@@ -122,7 +123,7 @@ impl<'a> Packer<'a> {
         Ok(())
     }
 
-    /// The blocks of a mask as the backup before has them, by their places in the chunk.
+    /// Downloads the blocks that `mask` selects from the previous backup, keyed by their positions in the chunk.
     fn fetch_earlier(&self, job: &Job, mask: u64) -> Result<BTreeMap<usize, Bytes>> {
         let mut found: BTreeMap<usize, Bytes> = BTreeMap::new();
         if mask != 0 {
@@ -181,7 +182,7 @@ impl<'a> Packer<'a> {
         Ok(())
     }
 
-    /// Puts the next extent's blocks into the open frame, whose place is known when it is closed.
+    /// Appends the next extent's blocks to the open frame. The frame's location is filled in when it is closed.
     fn append(&mut self, run: Run, blocks: &[&[u8]]) -> Result<Place> {
         if self.frame.len() + run.bytes() > FRAME_BYTES {
             self.close_frame()?;
@@ -244,11 +245,12 @@ impl<'a> Packer<'a> {
         self.layer.extend(&std::mem::take(&mut self.footer.extents))
     }
 
-    /// Between two packs. The next one gets the memory of one that is stored: fresh pages cost a third of a backup's processor time.
+    /// Waits until at most `left` uploads are in flight. The next pack reuses the buffer of a finished upload, because
+    /// fresh pages cost a third of a backup's CPU time.
     fn await_uploads(&mut self, left: usize) -> Result<()> {
         let count: usize = self.uploads.len().saturating_sub(left);
         for (upload, pack) in self.uploads.drain(..count) {
-            // Nobody else writes these keys: one that is there already is from a request that was repeated.
+            // Only this session writes these keys, so an existing object comes from a retried request.
             upload.wait()?;
             self.pack = pack.try_into_mut().unwrap_or_default();
             self.pack.clear();

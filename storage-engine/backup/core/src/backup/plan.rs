@@ -8,33 +8,33 @@ use crate::format::{CHUNK_BLOCKS, Extent, Lost, ObjectId};
 use crate::layers::View;
 use crate::mutation::Mutation;
 
-/// A chunk. The numbers have a bit for each of its blocks.
+/// The work for one chunk. Each mask has a bit for each block of the chunk.
 #[derive(Default)]
 pub(super) struct Job {
     pub(super) chunk: u64,
-    /// What the volume says has changed, and what the base lacks.
+    /// Blocks that the volume reports as changed, plus the lost blocks that the base backup lacks.
     pub(super) changed: u64,
-    /// What the base lacks, and has not changed since.
+    /// Lost blocks that the base backup lacks, and that were not written since.
     pub(super) still_lacking: u64,
-    /// What has to be stored again, changed or not.
+    /// Blocks that must be stored again even if unchanged, because their pack is being replaced.
     pub(super) forced: u64,
-    /// Of these two, what is to be read from the snapshot and from the base. The rest is zeros.
+    /// The blocks to read from the new snapshot, and in `old` from the base snapshot. The others count as zeros.
     pub(super) new: u64,
     pub(super) old: u64,
-    /// What the backup before had here.
+    /// The previous backup's extents in this chunk.
     pub(super) earlier: Vec<Extent>,
 }
 
 pub(super) struct Plan<'a> {
     pub(super) changes: Changes<'a>,
-    /// What is left of the last change.
+    /// The part of the current changed range that no job covers yet.
     pub(super) change: Option<Change>,
     pub(super) earlier: View<'a>,
-    /// Whether the earlier backup is built on, or only a hint for what is stored already.
+    /// Whether the earlier backup is the base, or only a hint for deduplication.
     pub(super) is_incremental: bool,
-    /// What the backup that is built on lacks.
+    /// The lost blocks that the base backup lacks.
     pub(super) lacking: &'a Lost,
-    /// Packs that the backup is to do without.
+    /// Packs that the new backup must not reference.
     pub(super) replaced: &'a BTreeSet<ObjectId>,
     pub(super) next_chunk: u64,
 }

@@ -9,9 +9,9 @@ use crate::store::Pending;
 /// Blocks that differ between two snapshots.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// Which.
+    /// The range of block numbers.
     pub blocks: std::ops::Range<u64>,
-    /// They were trimmed or zeroed.
+    /// Whether the blocks were trimmed or zeroed.
     pub is_zero: bool,
 }
 
@@ -21,29 +21,29 @@ pub type Changes<'a> = Box<dyn Iterator<Item = Result<Change>> + 'a>;
 /// The result of a read.
 #[derive(Clone, Default, Debug)]
 pub struct Blocks {
-    /// That of all runs, one behind the other.
+    /// The data of all requested runs, concatenated.
     pub data: Bytes,
-    /// Those that the volume has lost. Their data is zeros.
+    /// The blocks that the volume has lost. They are zeros in `data`.
     pub lost: Lost,
 }
 
-/// Which snapshot.
+/// Selects one of the two snapshots of an incremental backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
-    /// That of the backup that is built on.
+    /// The snapshot of the earlier backup that the new one builds on.
     Base,
-    /// The one that is backed up.
+    /// The snapshot that is being backed up.
     New,
 }
 
 /// A snapshot of a volume, and perhaps an earlier one.
 pub trait Source {
-    /// From a block on: what changed since the base, or all that the snapshot holds.
+    /// The changes since the base snapshot, or else all allocated blocks, starting at block `first`.
     fn changes(&self, is_since_base: bool, first: u64) -> Changes<'_>;
-    /// Reads these runs.
+    /// Starts reading these runs of blocks from one of the snapshots.
     fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Blocks>;
     /// Fails unless all that was read so far came from the snapshots that the backup began with.
     fn confirm(&self, is_since_base: bool) -> Result<()>;
-    /// So many bytes of the changes are done.
+    /// Reports how many bytes of the changes have been backed up.
     fn progress(&self, changed_bytes: u64);
 }

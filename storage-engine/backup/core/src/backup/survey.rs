@@ -15,15 +15,15 @@ use crate::format::{BLOCK, BLOCK_BYTES, BackupId, CHUNK_BLOCKS, Extent, Layer, L
 use crate::layers::View;
 use crate::repository::Repository;
 
-/// Random extents that are compared, extents in their turn, and chunks whose holes are: at most 28 MiB.
+/// The sample's size, at most 28 MiB: random extents, sequential extents, and chunks whose holes are checked.
 const EXTENTS: usize = 32;
 const EXTENTS_IN_TURN: usize = 64;
 const CHUNKS: usize = 16;
 
 pub(super) struct Survey {
-    /// How many blocks of each pack are needed, and where the last frame with any ends.
+    /// For each pack, how many of its blocks are needed, and the end offset of the last frame that has any.
     pub(super) packs: BTreeMap<ObjectId, (u64, u32)>,
-    /// The block at which the next backup's turn begins.
+    /// The block at which the next backup's sequential sample starts.
     pub(super) next_turn: u64,
     extents: Vec<Extent>,
     holes: Vec<Run>,
@@ -42,10 +42,10 @@ impl Survey {
             .filter_map(|_| draw().checked_rem(chunks))
             .map(|chunk| (chunk, !lost.mask(chunk)))
             .collect();
-        // Those with the lowest lots.
+        // A uniform sample: the extents that drew the lowest random numbers.
         let mut sample: BTreeMap<u64, Extent> = BTreeMap::new();
         let mut packs: BTreeMap<ObjectId, (u64, u32)> = BTreeMap::new();
-        // With the first one of the next turn.
+        // The sequential sample, plus the extent at which the next backup's starts.
         let mut in_turn: Vec<Extent> = Vec::new();
         let mut view = View::new(repository, layers);
         while let Some(extents) = view.next()? {
@@ -81,7 +81,7 @@ impl Survey {
         })
     }
 
-    /// Leaves this turn to a later backup. Holes are still compared, which needs only the volume.
+    /// Leaves the sample of stored data to a later backup. Holes are still checked, which needs only the volume.
     pub(super) fn postpone_downloads(&mut self, turn: u64) {
         self.extents.clear();
         self.next_turn = turn;
@@ -96,7 +96,7 @@ impl Survey {
             .sum()
     }
 
-    /// Whether the sample is what the snapshot holds, as far as that can be read.
+    /// Whether the sampled blocks equal the snapshot's. Blocks that the volume has lost are ignored.
     pub(super) fn agrees_with(&self, repository: &Repository, source: &dyn Source) -> Result<bool> {
         let holes: Blocks = source.read(Side::New, self.holes.clone()).wait()?;
         let mut agrees: bool = holes.data.chunks(BLOCK).all(is_zero);

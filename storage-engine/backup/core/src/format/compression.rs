@@ -24,17 +24,17 @@ pub(crate) fn compress(plain: &[u8]) -> io::Result<Vec<u8>> {
     Ok(packed)
 }
 
-/// `None` if it is malformed, or longer than `bytes_max`.
+/// Decompresses into one buffer. `None` if the input is malformed, or the output exceeds `bytes_max`.
 pub(crate) fn decompress_within(packed: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
     let mut plain: Vec<u8> = Vec::with_capacity(bytes_max);
     DECOMPRESSOR.with_borrow_mut(|context| context.decompress(&mut plain, packed).ok())?;
     Some(plain)
 }
 
-/// `None` if it is malformed.
+/// Decompresses data of any size. `None` if the input is malformed.
 pub(crate) fn decompress(packed: &[u8]) -> Option<Vec<u8>> {
     DECOMPRESSOR.with_borrow_mut(|context| {
-        // The last stream may have failed half way.
+        // The context's previous stream may have failed halfway.
         context.reset(ResetDirective::SessionOnly).ok()?;
         let mut plain: Vec<u8> = Vec::new();
         Decoder::with_context(packed, context).read_to_end(&mut plain).ok()?;

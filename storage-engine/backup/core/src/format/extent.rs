@@ -4,10 +4,10 @@ use bytes::{Buf as _, BufMut as _};
 
 use super::names::{Id, ObjectId};
 
-/// The unit of change.
+/// The size of a block, which is the granularity of change tracking.
 pub const BLOCK_BYTES: u64 = 4096;
 pub(crate) const BLOCK: usize = 4096;
-/// Blocks of a chunk, and the most of a frame: 256 KiB.
+/// The blocks in a chunk (256 KiB), and the most blocks in a compressed frame.
 pub const CHUNK_BLOCKS: u64 = 64;
 const EXTENT_BYTES: usize = 54;
 
@@ -18,22 +18,22 @@ pub(crate) fn is_zero(block: &[u8]) -> bool {
     block == [0; BLOCK]
 }
 
-/// Blocks that follow one another.
+/// A range of consecutive blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
-    /// The first one.
+    /// The number of the first block.
     pub block: u64,
-    /// How many, at most 64.
+    /// The number of blocks, at most 64.
     pub blocks: u8,
 }
 
 impl Run {
-    /// Its length in bytes.
+    /// The run's length in bytes.
     pub fn bytes(self) -> usize {
         usize::from(self.blocks) * BLOCK
     }
 
-    /// Its blocks.
+    /// The run's block numbers.
     pub fn range(self) -> std::ops::Range<u64> {
         self.block..self.block + u64::from(self.blocks)
     }
@@ -46,7 +46,7 @@ impl Run {
         u64::MAX >> (CHUNK_BLOCKS - u64::from(self.blocks)) << (self.block % CHUNK_BLOCKS)
     }
 
-    /// Its blocks' places in their chunk.
+    /// The positions of the run's blocks within their chunk.
     pub(crate) fn indices(self) -> std::ops::Range<usize> {
         let first = (self.block % CHUNK_BLOCKS) as usize;
         first..first + usize::from(self.blocks)
@@ -74,21 +74,21 @@ pub(crate) struct Frame {
     pub(crate) bytes: u32,
 }
 
-/// Where an extent begins.
+/// The location of an extent's data in a pack.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct Place {
     pub(crate) frame: Frame,
-    /// Blocks of the frame before it.
+    /// The number of blocks in the frame that precede the extent.
     pub(crate) skip: u8,
 }
 
-/// See the module.
+/// A run of a volume's blocks, and where its data is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
     pub(crate) run: Run,
     /// `None` for zeros.
     pub(crate) place: Option<Place>,
-    /// Unknown for what is left of a longer one.
+    /// The content hash. `None` for zeros, and for the remainder of a partly overwritten extent.
     pub(crate) hash: Option<Hash>,
 }
 
@@ -105,7 +105,7 @@ impl Extent {
         self.place.map(|place| place.frame.pack)
     }
 
-    /// What is left of it beside the blocks of `covered`.
+    /// The parts of the extent outside the blocks that the mask `covered` selects.
     pub(crate) fn without(self, covered: u64) -> impl Iterator<Item = Self> {
         runs(self.run.chunk(), self.run.mask() & !covered).map(move |run: Run| {
             let skipped = ((run.block - self.run.block) % CHUNK_BLOCKS) as u8;

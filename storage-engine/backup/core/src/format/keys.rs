@@ -63,21 +63,21 @@ fn significant(letters: impl Iterator<Item = char>) -> String {
         .collect()
 }
 
-/// What people keep outside the cluster: it opens the [`RepositoryKey`].
+/// The key that users keep outside the cluster. It decrypts the [`RepositoryKey`].
 pub struct RecoveryKey(Zeroizing<[u8; 32]>);
 
 impl RecoveryKey {
-    /// Of random bytes.
+    /// Creates a key from random bytes.
     pub fn new(random: [u8; 32]) -> Self {
         Self(Zeroizing::new(random))
     }
 
-    /// One line.
+    /// The key as one line of text.
     pub fn to_text(&self) -> String {
         format!("{RECOVERY_PREFIX}{}\n", to_hex(&*self.0))
     }
 
-    /// From a file as editors save it: any case, line ends and blanks, UTF-8 or UTF-16, with comments behind `#`.
+    /// Parses a recovery file as editors save it: any case, line ends and blanks, UTF-8 or UTF-16, and `#` comments.
     pub fn parse(file: &[u8]) -> Option<Self> {
         let decoded = UTF_8.decode(file).0;
         let lines = decoded.split(['\r', '\n']);
@@ -85,13 +85,14 @@ impl RecoveryKey {
         from_hex(text.strip_prefix(RECOVERY_PREFIX)?).map(Self::new)
     }
 
-    /// The key, and in a comment what the header has: with this file, the repository opens without any header.
+    /// The text of a recovery file: this key, and the wrapped repository key in a comment. With this file, the
+    /// repository opens even if all its headers are lost.
     pub fn to_file(&self, key: &RepositoryKey) -> Result<String> {
         let Header { id, wrapped_key, .. } = Header::new(key, self)?;
         Ok(format!("{}# {WRAPPED_PREFIX}{id}{wrapped_key}\n", self.to_text()))
     }
 
-    /// The repository's key from such a file.
+    /// Unwraps the repository key from the comment that [`Self::to_file`] writes.
     pub fn key_in(&self, file: &[u8]) -> Option<RepositoryKey> {
         let text: String = significant(UTF_8.decode(file).0.chars());
         let digits: &str = text.split_once(WRAPPED_PREFIX)?.1;
@@ -108,7 +109,7 @@ impl RecoveryKey {
     }
 }
 
-/// What everything in a repository is encrypted and hashed with.
+/// The key with which everything in a repository is encrypted and hashed.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct RepositoryKey {
@@ -117,7 +118,7 @@ pub struct RepositoryKey {
 }
 
 impl RepositoryKey {
-    /// Of random bytes.
+    /// Creates a key from random bytes.
     pub fn new(random: [u8; 32]) -> Self {
         Self {
             secret: Zeroizing::new(random),
@@ -130,13 +131,13 @@ impl RepositoryKey {
         Id(self.hash(b"repository"))
     }
 
-    /// A hash that tells nothing to who lacks the key.
+    /// A keyed hash, which reveals nothing about the input without the key.
     pub fn hash(&self, bytes: &[u8]) -> [u8; 16] {
         let whole: blake3::Hash = blake3::keyed_hash(&self.hashing, bytes);
         whole.as_bytes().first_chunk().copied().unwrap_or_default()
     }
 
-    /// All zeros for a block of zeros.
+    /// The keyed hash of a block. A block of zeros has the all-zero hash.
     pub(crate) fn block_hash(&self, block: &[u8]) -> Hash {
         if is_zero(block) {
             Hash::default()
@@ -205,8 +206,8 @@ impl TryFrom<String> for RepositoryKey {
     }
 }
 
-/// A hash of a volume's whole content: the sum of a keyed hash of each block that is not zero, with its number. It follows from the last one
-/// and what changed, and is checked in any order. It knows nothing of extents, so their mistakes show in it.
+/// A hash of a volume's whole content: the sum of a keyed hash of each non-zero block and its number. It can be updated
+/// from the changed blocks alone, and checked in any order. It is independent of extents, so it reveals errors in them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Digest(pub Id);
 
@@ -224,7 +225,7 @@ impl Digest {
     }
 }
 
-/// `cairn.json`.
+/// The repository header, stored as `cairn.json`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Header {
     format: String,
@@ -257,7 +258,7 @@ impl Header {
         recovery.unwrap_key(self.id, &self.wrapped_key)
     }
 
-    /// Whether they differ in nothing but the id. Those of two repositories never do.
+    /// Whether two headers contain the same wrapped key, which those of different repositories never do.
     pub(crate) fn wraps_like(&self, other: &Self) -> bool {
         self.wrapped_key == other.wrapped_key
     }

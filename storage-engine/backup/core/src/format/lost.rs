@@ -8,24 +8,24 @@ use serde::{Deserialize, Serialize};
 
 use super::extent::{BLOCK_BYTES, CHUNK_BLOCKS, Extent, runs};
 
-/// A set of blocks: by chunk, a bit for each.
+/// A set of lost blocks, as a 64-bit mask for each chunk.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Lost(BTreeMap<u64, u64>);
 
 impl Lost {
-    /// Whether it has none.
+    /// Whether the set has no blocks.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Their size.
+    /// The total size of the blocks.
     pub fn bytes(&self) -> u64 {
         let blocks = self.0.values().map(|mask| u64::from(mask.count_ones()));
         blocks.sum::<u64>() * BLOCK_BYTES
     }
 
-    /// Consecutive blocks, in order.
+    /// The blocks as ascending ranges of consecutive block numbers.
     pub fn ranges(&self) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for run in self.0.iter().flat_map(|(chunk, mask)| runs(*chunk, *mask)) {
@@ -37,36 +37,36 @@ impl Lost {
         ranges
     }
 
-    /// Those in these chunks.
+    /// The subset of blocks that lie in these chunks.
     #[must_use]
     pub fn within(&self, chunks: &[u64]) -> Self {
         let own = chunks.iter().filter_map(|chunk| Some((*chunk, *self.0.get(chunk)?)));
         Self(own.collect())
     }
 
-    /// Those that another set does not have.
+    /// The blocks of this set that are not in `other`.
     pub(crate) fn without(&self, other: &Self) -> Self {
         let own = self.0.iter().map(|(chunk, mask)| (*chunk, mask & !other.mask(*chunk)));
         Self(own.filter(|(_, mask)| *mask != 0).collect())
     }
 
-    /// Those that another set has too.
+    /// The blocks that are in both sets.
     pub(crate) fn shared_with(&self, other: &Self) -> Self {
         let own = self.0.iter().map(|(chunk, mask)| (*chunk, mask & other.mask(*chunk)));
         Self(own.filter(|(_, mask)| *mask != 0).collect())
     }
 
-    /// What is left of extents beside these blocks.
+    /// The parts of `extents` that do not overlap these blocks.
     pub(crate) fn beside<'a>(&'a self, extents: &'a [Extent]) -> impl Iterator<Item = Extent> {
         extents.iter().flat_map(|own| own.without(self.mask(own.run.chunk())))
     }
 
-    /// Adds those of another set.
+    /// Adds the blocks of another set.
     pub fn append(&mut self, other: &Self) {
         other.0.iter().for_each(|(chunk, mask)| self.insert(*chunk, *mask));
     }
 
-    /// Whether it has this block.
+    /// Whether the set contains this block.
     pub fn contains(&self, block: u64) -> bool {
         self.mask(block / CHUNK_BLOCKS) >> (block % CHUNK_BLOCKS) & 1 == 1
     }
@@ -85,7 +85,7 @@ impl Lost {
         self.0.len()
     }
 
-    /// The first chunk from this one on that has any.
+    /// The first chunk at or after `from` that has a lost block.
     pub(crate) fn next_chunk(&self, from: u64) -> Option<u64> {
         self.0.range(from..).next().map(|(chunk, _)| *chunk)
     }

@@ -1,4 +1,4 @@
-//! Names and bytes of a repository's objects.
+//! The names and encodings of a repository's objects.
 
 pub(crate) mod compression;
 mod extent;
@@ -19,5 +19,5 @@ pub use origin::Origin;
 pub use records::{Figures, Manifest, Subject};
 pub(crate) use records::{Footer, Generation, Layer, PackUse, SessionRecord, TOMBSTONE};
 
-/// The format that is written, and the newest that is read.
+/// The format version that is written, and the newest that can be read.
 pub const VERSION: u8 = 1;

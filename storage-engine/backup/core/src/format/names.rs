@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// The object that makes a place a repository.
+/// The key of the header object, whose presence marks a bucket or directory as a repository.
 pub const HEADER: &str = "cairn.json";
 
-/// Refuses what cannot be a part of a key in every store. `what` says whose name it is.
+/// Refuses a name that is not valid in an object key of every store. `what` is the kind of name, for the message.
 pub fn check_name(what: &str, name: &str) -> Result<()> {
     if is_portable(name) {
         return Ok(());
     }
     let shown: String = name.escape_debug().take(PORTABLE_BYTES_MAX + 1).collect();
-    // A collector that passes over such a key would delete the backup's data.
+    // The rule is strict because a collector that skipped an unparsable key would delete the backup's data.
     let remedy: &str = if what == "volume" && is_storable(name) {
         ". `cairn volume clone` gives an existing volume another name"
     } else {
@@ -42,7 +42,7 @@ pub(super) fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
         .ok()
 }
 
-/// A random number that names a repository, a session or a generation. None may be used twice: keys are derived from it.
+/// A random id of a repository, a session or a generation. It must never be reused: encryption keys derive from it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Id(pub [u8; 16]);
@@ -73,7 +73,7 @@ impl TryFrom<String> for Id {
     }
 }
 
-/// A pack or a part of a layer: its session, and its number among those of its kind.
+/// The id of a pack or layer part: the session that wrote it, and its number among that session's objects of its kind.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct ObjectId(pub(crate) Id, pub(crate) u32);
 
@@ -86,7 +86,7 @@ impl ObjectId {
         format!("layers/{}/{}", self.0, self.1)
     }
 
-    /// Of the end of a key.
+    /// Parses the last two segments of an object key.
     pub(crate) fn parse(key: &str) -> Option<Self> {
         let mut parts = key.rsplit('/');
         let number: u32 = parts.next()?.parse().ok()?;
@@ -94,20 +94,21 @@ impl ObjectId {
     }
 }
 
-/// A backup. All of it stands in its key, so that a listing reads no object. They sort by volume, the oldest first.
+/// A backup's id. All fields are part of its manifest's key, so listing backups reads no object. Ids sort by volume,
+/// then oldest first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BackupId {
     /// The volume's name.
     pub volume: String,
-    /// Higher than those of the volume's backups before it, whatever clocks say.
+    /// A counter that increases with each backup of the volume, independently of clocks.
     pub sequence: u64,
-    /// When its snapshot was made.
+    /// When the backup's snapshot was taken.
     pub created_unix_s: u64,
-    /// Its name.
+    /// The backup's name.
     pub name: String,
     /// The volume's size.
     pub size_bytes: u64,
-    /// Who wrote it.
+    /// The session that wrote the backup.
     pub session: Id,
 }
 
@@ -148,7 +149,7 @@ impl BackupId {
         (id.key(folder) == key).then_some(id)
     }
 
-    /// Whether a sleeping volume may depend on it.
+    /// Whether the backup was made to archive a volume (sleep), and so may be that volume's only data.
     pub fn is_of_sleep(&self) -> bool {
         self.name.starts_with(cairn_api::reserved::ASLEEP)
     }

@@ -5,19 +5,19 @@
 use super::names::check_name;
 use super::records::Subject;
 
-/// A cluster, one of its volumes, and a snapshot of that.
+/// A backup's source: a cluster, one of its volumes, and a snapshot of that volume.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Origin {
     /// The cluster's id.
     pub cluster: String,
     /// The volume's id in that cluster.
     pub volume_id: u64,
-    /// Higher for a later snapshot, whatever clocks say.
+    /// The snapshot's id, which is higher for a later snapshot, independently of clocks.
     pub snapshot_id: u64,
 }
 
 impl Origin {
-    /// From [`Subject::snapshot`], which is `CLUSTER/VOLUME/SNAPSHOT/INDEX`.
+    /// Parses [`Subject::snapshot`], which is `CLUSTER/VOLUME/SNAPSHOT/INDEX`.
     pub fn of(subject: &Subject) -> Self {
         let number = |place: usize| subject.snapshot.split('/').nth(place)?.parse().ok();
         Self {
@@ -28,7 +28,7 @@ impl Origin {
         }
     }
 
-    /// The same for all backups of one volume.
+    /// The cluster id and volume id, which all backups of one volume share.
     pub fn volume(&self) -> (&str, u64) {
         (&self.cluster, self.volume_id)
     }

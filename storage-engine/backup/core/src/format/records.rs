@@ -14,45 +14,45 @@ use super::lost::Lost;
 use super::names::{BackupId, Id, ObjectId};
 use crate::mutation::Mutation;
 
-/// Stands under a manifest's key, so that its session can never commit. Shorter than any envelope.
+/// Written under a manifest's key to abandon its session, which can then never commit. Shorter than any real manifest.
 pub(crate) const TOMBSTONE: &[u8] = b"cairn: given up\n";
 
-/// Bounds [`Manifest::lost_earlier`] to 10 MiB. Blocks that it leaves out only count as lost later than they were.
+/// Limits [`Manifest::lost_earlier`] to 10 MiB. Blocks beyond the limit merely count as lost since a later backup.
 const EARLIER_CHUNKS_MAX: usize = 128 << 10;
 
-/// What is backed up.
+/// Describes the volume and snapshot that a backup was made from.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Subject {
-    /// The id of its cluster.
+    /// The id of the volume's cluster.
     pub cluster: String,
-    /// Tells its snapshot from all others of all clusters.
+    /// The snapshot's identity, which is unique across clusters.
     pub snapshot: String,
     /// How many replicas the volume had.
     pub replicas: u32,
-    /// Whether it was encrypted.
+    /// Whether the volume was encrypted.
     pub encrypted: bool,
     /// The volumes that were backed up at the same instant, under the same name.
     pub together: Vec<String>,
-    /// What programs have noted, such as the claim.
+    /// Metadata that the backup's creator has attached, such as the PVC.
     pub labels: BTreeMap<String, String>,
 }
 
-/// What a backup cost.
+/// Statistics of one backup.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Figures {
-    /// Written or trimmed since the backup that it builds on; without one, all data.
+    /// Bytes written or trimmed since the base backup. Without a base, all data.
     pub changed_bytes: u64,
-    /// Read from the volume's snapshots.
+    /// Bytes read from the volume's snapshots.
     pub read_bytes: u64,
-    /// Added to the store.
+    /// Bytes added to the store.
     pub stored_bytes: u64,
-    /// Of that, what an earlier attempt had stored.
+    /// The part of `stored_bytes` that an interrupted attempt had uploaded.
     pub resumed_bytes: u64,
-    /// Compared between store and volume before the commit.
+    /// Bytes compared between the store and the volume before the commit.
     pub sampled_bytes: u64,
 }
 
-/// Extents in the order of their blocks, in objects with consecutive numbers.
+/// One level of a backup's block index: extents sorted by block, stored in consecutively numbered objects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Layer {
     pub(crate) first: ObjectId,
@@ -66,48 +66,49 @@ impl Layer {
     }
 }
 
-/// A pack, how many of its blocks a backup needs, and the most that one before it did.
+/// A pack, the number of its blocks that a backup needs, and the highest such number of any ancestor backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct PackUse(pub(crate) ObjectId, pub(crate) u64, pub(crate) u64);
 
-/// A backup. It names all that it needs, and no other manifest.
+/// The record that commits a backup. It names all packs and layers that the backup needs, and no other manifest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Manifest {
-    /// What it is of.
+    /// The volume and snapshot that were backed up.
     pub subject: Subject,
-    /// Of the whole content.
+    /// The digest of the volume's whole content.
     #[serde(alias = "partial_digest")]
     pub digest: Digest,
-    /// The blocks that it lacks. Whoever restores it must keep them from reading as zeros.
+    /// The lost blocks that the backup lacks. A restore must keep them from reading as zeros.
     #[serde(default, skip_serializing_if = "Lost::is_empty")]
     pub lost: Lost,
-    /// The session of the backup since which all of them have been lacking, and unchanged.
+    /// The session of the backup since which all `lost` blocks have been missing without being written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost_since: Option<Id>,
-    /// Those for which that holds since an earlier backup, by its session, the oldest first. No block is listed twice. Release 0.1.0
-    /// ignores this, and does not pass it on.
+    /// The `lost` blocks that have been missing and unwritten since an even earlier backup, by that backup's session,
+    /// oldest first. No block is listed twice. Release 0.1.0 ignores this field, and does not pass it on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost_earlier: Vec<(Id, Lost)>,
-    /// What it cost.
+    /// The backup's statistics.
     pub figures: Figures,
-    /// Before this nobody can delete it; 0 without a lock.
+    /// The end of the object lock that keeps anybody from deleting the backup; 0 without a lock.
     pub locked_until_unix_s: u64,
-    /// The same for its packs and layers, at least.
+    /// The earliest end of the object locks on the backup's packs and layers.
     pub(crate) data_locked_until_unix_s: u64,
-    /// The newest first.
+    /// The layers of the block index, newest first.
     pub(crate) layers: Vec<Layer>,
-    /// In their order.
+    /// The packs that the backup needs, sorted by id.
     pub(crate) packs: Vec<PackUse>,
-    /// How long each was at the commit. Earlier releases do not say.
+    /// The size of each pack at the commit. Empty in manifests of earlier releases.
     #[serde(default)]
     pub(crate) pack_bytes: Vec<u64>,
-    /// Where the sample of the next backup goes on.
+    /// The block at which the next backup's sequential verification sample starts.
     #[serde(default)]
     pub(crate) next_sample_block: u64,
 }
 
-/// Earlier releases would restore zeros for lost blocks. They need `digest`, so a manifest that lists any has that under another name.
+/// Earlier releases would restore zeros for lost blocks. They require the field `digest`, so a manifest with lost
+/// blocks renames it to `partial_digest`, which makes them refuse the backup.
 impl Serialize for Manifest {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.lost.is_empty() {
@@ -127,13 +128,13 @@ impl<'de> Deserialize<'de> for Manifest {
 }
 
 impl Manifest {
-    /// Says what the backup lacks, if anything.
+    /// A warning with the size of the lost blocks that the backup lacks, if there are any.
     pub fn lack(&self, id: &BackupId) -> Option<String> {
         let bytes: ByteSize = ByteSize(self.lost.bytes());
         (bytes.0 > 0).then(|| format!("backup {id} is incomplete: it lacks {bytes} of blocks that its volume had lost"))
     }
 
-    /// The blocks that both lack, if they are known to be the same versions of those blocks.
+    /// The lost blocks that both backups lack, and that are known not to have been written between them.
     pub(crate) fn lost_in_common(&self, other: &Self) -> Lost {
         if Mutation::LostVersionIgnored.is_on() {
             return self.lost.shared_with(&other.lost);
@@ -148,13 +149,15 @@ impl Manifest {
         common
     }
 
-    /// Sessions, the oldest first, each with blocks that have been lacking and unchanged since its backup. The last has all of them.
+    /// Sessions, oldest first, each with the lost blocks that have been missing and unwritten since its backup. The
+    /// last entry has all lost blocks.
     fn losses(&self) -> impl Iterator<Item = (Id, &Lost)> {
         let earlier = self.lost_earlier.iter().map(|(since, lost)| (*since, lost));
         earlier.chain(self.lost_since.map(|since| (since, &self.lost)))
     }
 
-    /// [`Self::lost_earlier`] for the next backup, given its [`Self::lost_since`], and what it still lacks of this one's, unchanged.
+    /// Computes [`Self::lost_earlier`] for the next backup, from its [`Self::lost_since`] and the lost blocks that it
+    /// inherits unwritten from this one.
     pub(crate) fn losses_before(&self, next_since: Option<Id>, still_lost: &Lost) -> Vec<(Id, Lost)> {
         let (mut earlier, mut listed, mut chunks): (Vec<(Id, Lost)>, Lost, usize) = Default::default();
         for (since, lost) in self.losses().filter(|(since, _)| Some(*since) != next_since) {
@@ -168,7 +171,7 @@ impl Manifest {
         earlier
     }
 
-    /// What a restore writes.
+    /// The amount of data that a restore writes.
     pub fn data_bytes(&self) -> u64 {
         self.packs
             .iter()
@@ -190,7 +193,7 @@ impl Manifest {
             .chain(self.layer_ids().map(ObjectId::layer))
     }
 
-    /// The key and size of each pack that it names. For manifests without sizes, that of the data before compression.
+    /// The key and size of each pack. For old manifests without sizes, the uncompressed size of the needed blocks.
     pub fn pack_sizes(&self) -> impl Iterator<Item = (String, u64)> {
         self.packs.iter().enumerate().map(|(place, own)| {
             (
@@ -201,17 +204,17 @@ impl Manifest {
     }
 }
 
-/// A backup that has begun.
+/// The object that announces a backup in progress.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct SessionRecord {
-    /// It uses nothing that these condemn.
+    /// The garbage collections that the session knows of. It uses no object that they have marked for deletion.
     pub(crate) generations: BTreeSet<Id>,
-    /// False for those of earlier releases.
+    /// Whether the session writes a receipt after its commit. False for sessions of earlier releases.
     #[serde(default)]
     pub(crate) leaves_receipt: bool,
 }
 
-/// Packs and layers: those that no backup needed when a collector looked, or in a receipt those of one backup.
+/// A set of packs and layer parts: those that a collector has marked for deletion, or in a receipt those of one backup.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Generation {
     pub(crate) packs: BTreeSet<ObjectId>,
@@ -230,7 +233,7 @@ impl Generation {
         self.packs.is_empty() && self.layers.is_empty()
     }
 
-    /// Those that have written them.
+    /// The sessions that wrote these objects.
     pub(crate) fn sessions(&self) -> BTreeSet<Id> {
         self.packs.iter().chain(&self.layers).map(|object| object.0).collect()
     }
@@ -270,7 +273,7 @@ impl Generation {
         self.layers.retain(|part| !other.layers.contains(part));
     }
 
-    /// Takes out what a backup needs.
+    /// Removes the objects that a backup needs from this set.
     pub(crate) fn spare(&mut self, manifest: &Manifest) {
         for pack in manifest.pack_ids() {
             self.packs.remove(&pack);
@@ -286,14 +289,15 @@ impl Generation {
     }
 }
 
-/// The end of a pack: all that its backup found in some chunks, so that another attempt can go on behind them.
+/// The trailer of a pack: the backup's extents for a range of chunks, so that a later attempt can resume after them.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Footer {
     pub(crate) snapshot: String,
-    /// The session of the backup that it builds on. From a lost block on it is its own, so that no other attempt goes on behind it.
+    /// The session of the base backup. After a lost block it is the pack's own session instead, so that no other
+    /// attempt resumes from this pack.
     pub(crate) base: Option<Id>,
     pub(crate) chunks: std::ops::Range<u64>,
-    /// These two from the volume's beginning to the end of the chunks.
+    /// Like `figures`, this is cumulative from the start of the volume to the end of `chunks`.
     pub(crate) digest: Digest,
     pub(crate) figures: Figures,
     #[serde(skip)]

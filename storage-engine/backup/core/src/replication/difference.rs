@@ -1,6 +1,6 @@
 //! The extents that turn one backup into another. Neither need descend from the other.
 //!
-//! The layers that both share are read only where the old backup has covered them and the new one does not.
+//! The layers that both backups share are read only for blocks that the old backup overrides and the new one does not.
 
 use crate::error::Result;
 use crate::format::{Extent, Layer, runs};
@@ -48,7 +48,7 @@ impl<'a> Difference<'a> {
         Ok(self.old.peek()?.into_iter().chain(self.new.peek()?).min())
     }
 
-    /// The next extents from `chunk` on, which is moved behind them.
+    /// Returns the next batch of extents from `chunk` on, and advances `chunk` past them.
     pub(super) fn window(&mut self, chunk: &mut u64) -> Result<Vec<Extent>> {
         let (mut window, mut blocks): (Vec<Extent>, u64) = (Vec::new(), 0);
         while blocks < WINDOW_BLOCKS

@@ -1,7 +1,7 @@
 //! Makes the volumes' fences match the role.
 //!
-//! A worker takes a token first, and reads the role afterwards. Whoever acts on a later role takes a later token, so a worker that was
-//! paused for any time can neither write nor let clients in.
+//! A worker takes a fencing token first, and reads the role afterwards. Whoever acts on a later role takes a later
+//! token, so a worker that was paused for any time can neither write nor unfence a volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,16 +14,17 @@ use crate::mutation::Mutation;
 pub(super) type Tokens = BTreeMap<String, u64>;
 
 impl Replicator<'_> {
-    /// Renews a primary's leases and lets its clients in, or fences a former primary's. It is quick, and may run beside a long round.
+    /// Renews a primary's leases and unfences its volumes, or fences a former primary's volumes. It is quick, and may
+    /// run concurrently with a long sync round.
     pub fn guard(self) -> Result<Role> {
         self.journal.living(self.match_fences()?)
     }
 
-    /// The same, and returns the last role, also of a deleted copy.
+    /// Like [`Self::guard`], but returns the last role even if the copy was deleted.
     pub(super) fn match_fences(self) -> Result<Option<Role>> {
         let asked_s: u64 = self.site.now_s();
         let role: Option<Role> = self.journal.last_role()?;
-        // Also if the new primary has deleted the copy since.
+        // A former primary is fenced even if the new primary has deleted the copy since.
         if let Some(role) = &role
             && let Some(tenure) = role.tenures.get(self.site.id())
         {
@@ -33,7 +34,7 @@ impl Replicator<'_> {
         Ok(role)
     }
 
-    /// Only renews the leases, for which no volume has to be available.
+    /// Only renews a primary's leases, which works even while its volumes are unavailable.
     pub fn renew(self) -> Result<()> {
         let (asked_s, role): (u64, Role) = (self.site.now_s(), self.journal.role()?);
         if role.phase_of(self.site.id()) != Some(Phase::Primary) || role.settings.fence_after_s == 0 {
@@ -44,7 +45,7 @@ impl Replicator<'_> {
         })
     }
 
-    /// It counts from before the role was read.
+    /// Renews a volume's lease. The lease counts from `asked_s`, a time before the role was read.
     pub(super) fn lease(self, settings: &Settings, volume: &str, asked_s: u64) -> Result<()> {
         let spent_s: u64 = if Mutation::LeaseCountedLate.is_on() {
             0
@@ -87,13 +88,13 @@ impl Replicator<'_> {
             }
             (_, VolumeState::Open) => self.fence(role, &only, true).map(drop),
             (_, VolumeState::Fenced) if Mutation::FencedLeaseEnded.is_on() => self.site.lease(volume, 0),
-            // Its expired lease stays. A worker that is paused here would otherwise end the lease of a later promotion.
+            // Keep the expired lease: a worker paused here would otherwise end the lease of a later promotion.
             (_, VolumeState::Fenced) => self.site.give_up_lease(volume),
         }
     }
 
-    /// Fails for a standby volume that the last promotion has not completed, such as one that was in the bin then. A promotion ends
-    /// with a snapshot of its own epoch, and marks that.
+    /// Fails for a standby volume that the last promotion did not complete, such as one that was in the bin then. A
+    /// completed promotion leaves a mark that names a snapshot of the promotion's epoch.
     pub(super) fn require_promoted(self, role: &Role, volume: &str) -> Result<()> {
         let Holding::Standby(name) = self.site.mark(volume)?.holding else {
             return Ok(());
@@ -111,7 +112,7 @@ impl Replicator<'_> {
         )))
     }
 
-    /// Takes tokens that are valid for this role.
+    /// Fences the volumes and returns their tokens, after confirming that this role is still the current one.
     pub(super) fn fence(self, role: &Role, volumes: &BTreeSet<String>, force: bool) -> Result<Tokens> {
         let mut tokens: Tokens = Tokens::new();
         for volume in volumes {
@@ -124,7 +125,7 @@ impl Replicator<'_> {
                     .and_then(|()| self.site.fence(volume, true))?,
                 token => token?,
             };
-            // It may have been released meanwhile.
+            // The volume may have been released from the copy meanwhile.
             if let Err(error) = self.require_member(volume) {
                 if self.site.mark(volume)? == Mark::RELEASED {
                     self.site.unfence(volume, token)?;

@@ -1,4 +1,4 @@
-//! The standby's rounds.
+//! Applies sync rounds on the standby.
 //!
 //! Nothing is assumed about a volume's current content. It is first reset to a snapshot whose content is on record, and then gets the
 //! difference from there. The same steps therefore resume after a crash, undo half a round, and take a former primary back.
@@ -16,7 +16,7 @@ use crate::format::{Digest, Extent, Lost, Manifest};
 use crate::mutation::Mutation;
 use crate::repository::Repository;
 
-/// The newest round of the current history.
+/// The newest sync round that belongs to the current primary's history, not to one that a failover abandoned.
 fn newest<'a>(role: &'a Role, records: &'a BTreeMap<String, Record>) -> Option<&'a Round> {
     let rounds = records.values().filter_map(Record::round).chain(&role.round);
     rounds
@@ -29,7 +29,7 @@ impl Replicator<'_> {
         let records: BTreeMap<String, Record> = self.journal.records()?;
         let own: Record = records.get(self.site.id()).cloned().unwrap_or_default();
         let (round, positions): (&Round, BTreeMap<String, Position>) = match (&own.work, newest(role, &records)) {
-            // A long download is finished first, or it might never end.
+            // Finish a download in progress first, or newer rounds might keep it from ever ending.
             (Some(Work::Download(round, positions)), _) if role.admits(round) && !positions.is_empty() => {
                 (round, positions.clone())
             }
@@ -45,7 +45,8 @@ impl Replicator<'_> {
         self.download(role, &own, round, positions)
     }
 
-    /// Whether a standby volume lacks the snapshot of the round on record, as after a salvage. That may have lost its fence, too.
+    /// Whether a standby volume lacks the snapshot of its recorded round, as after a salvage, which may also have
+    /// removed its fence.
     fn has_lost_round(self, role: &Role, own: &Record, round: &Round) -> Result<bool> {
         for volume in role.members_of(round) {
             if self.site.state(&volume)? != VolumeState::Outside
@@ -58,8 +59,8 @@ impl Replicator<'_> {
         Ok(false)
     }
 
-    /// A worker may have ended between saving a round and marking it. A former primary's volume keeps its mark until its writes are
-    /// preserved.
+    /// Writes the marks that a worker missed by dying between saving a round and marking the volumes. A former
+    /// primary's volume keeps its mark until its unsent writes are preserved.
     fn catch_marks_up(self, role: &Role, own: &Record) -> Result<()> {
         for volume in own.round().map(|round| role.members_of(round)).unwrap_or_default() {
             if self.site.state(&volume)? == VolumeState::Fenced && self.site.mark(&volume)?.holding != Holding::Own {
@@ -69,7 +70,8 @@ impl Replicator<'_> {
         Ok(())
     }
 
-    /// Tells a release what the saved record says.
+    /// Marks the volumes with the last complete round of the saved record, so that a release without the repository
+    /// knows which snapshot to return to.
     fn mark<'v>(self, role: &Role, own: &Record, mut volumes: impl Iterator<Item = &'v String>) -> Result<()> {
         let mark: Mark = Mark {
             version: (role.epoch, own.sequence),
@@ -78,8 +80,8 @@ impl Replicator<'_> {
         volumes.try_for_each(|volume| self.site.add_mark(volume, &mark))
     }
 
-    /// Refuses a round that would put an encrypted volume's data on an unencrypted one. That one is not replaced automatically: it has
-    /// the last complete round, or a former primary's writes.
+    /// Refuses a round that would put an encrypted volume's data on an unencrypted standby. The standby is not replaced
+    /// automatically, because it has the last complete round, or a former primary's writes.
     fn require_encryption(self, round: &Round, volumes: &BTreeSet<String>) -> Result<()> {
         for volume in volumes.iter().filter(|volume| round.members[*volume].shape.encrypted) {
             if self.site.state(volume)? != VolumeState::Outside && !self.site.shape(volume)?.encrypted {
@@ -91,7 +93,7 @@ impl Replicator<'_> {
         Ok(())
     }
 
-    /// The only way by which another cluster's data gets into a volume.
+    /// Applies a sync round to this cluster's volumes. No other code writes another cluster's data to a volume.
     pub(super) fn download(
         self,
         role: &Role,
@@ -106,13 +108,13 @@ impl Replicator<'_> {
             .iter()
             .filter(|(volume, _)| volumes.contains(*volume))
             .collect();
-        // A refusal should come before any volume is created.
+        // Create the volumes that are likely to be refused first, so that a refusal leaves nothing behind.
         members.sort_by_cached_key(|(volume, member)| !self.site.may_refuse(volume, &member.shape));
         for (volume, member) in members {
             self.site.provide(volume, &member.shape, member.id()?.size_bytes)?;
         }
         let tokens: Tokens = self.fence(role, &volumes, true)?;
-        // A name may have got another volume since. From here on, the tokens stand for the volumes.
+        // Check again: a volume may have been replaced under its name. From here on, the tokens prevent that.
         self.require_encryption(round, &volumes)?;
         for (volume, token) in &tokens {
             let before: Option<&Member> = own.round().and_then(|held| held.members.get(volume));
@@ -134,7 +136,7 @@ impl Replicator<'_> {
         let is_new: bool = positions.is_empty() && own.round() != Some(round);
         download.record.work = Some(Work::Download(round.clone(), positions));
         self.save(&mut download.record)?;
-        // The primary deletes a round only after it has recorded the next, and has then read this record.
+        // The primary deletes a round only after recording the next and reading this record, so the newest one is safe.
         if is_new && newest(role, &self.journal.records()?) != Some(round) {
             return Err(self.journal.overtaken());
         }
@@ -152,7 +154,7 @@ struct Download<'a> {
 }
 
 impl Download<'_> {
-    /// Keeps what clients have written here in a snapshot, unless it is exactly a round that the other cluster has had.
+    /// Saves what clients wrote to a former primary in a snapshot, unless the other cluster has had that content.
     fn preserve(&mut self, volume: &str) -> Result<()> {
         let (site, role) = (self.copy.site, self.role);
         let tenure: Option<&Tenure> = role.tenures.get(site.id());
@@ -163,7 +165,7 @@ impl Download<'_> {
             .get(volume)
             .filter(|own| own.1 == lineage)
             .map(|own| own.0);
-        // An undeleted volume is not the one that the record speaks of.
+        // The mark is checked too, because the record does not describe a volume that was undeleted since.
         if (preserved > tenure.map(|own| own.epoch) && site.mark(volume)?.holding != Holding::Own)
             || Mutation::DivergenceDropped.is_on()
         {
@@ -178,8 +180,9 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Whether a snapshot has nothing but the round that this cluster has handed over, or the one that it is about to get. An earlier
-    /// round does not count: if the primary was replaced by a namesake, this may be all that is left of it.
+    /// Whether a snapshot equals the round that this cluster handed over, or the one that it is about to apply. An
+    /// earlier round does not count: if the primary volume was replaced by one of the same name, this snapshot may be
+    /// all that is left of it.
     fn equals_round(&self, volume: &str, snapshot: &str) -> Result<bool> {
         let site: &dyn Site = self.copy.site;
         let handed_over: Option<(u64, u64)> = self.role.tenures.get(site.id()).and_then(|own| own.handed_over);
@@ -195,7 +198,7 @@ impl Download<'_> {
         if common.and(held).is_some() {
             return Ok(false);
         }
-        // No snapshot is left to compare it with, so it is read.
+        // The round's snapshot is gone, so read the whole volume and compare digests.
         let repository: &Repository = &self.copy.journal.repository;
         let digest: Digest = digest_of_all(site, repository, volume, snapshot)?;
         for member in common.into_iter().chain([next]) {
@@ -207,7 +210,7 @@ impl Download<'_> {
         Ok(false)
     }
 
-    /// This comes before the first write, and before older snapshots are deleted.
+    /// Marks the volumes as standbys. This must precede the first write, and the deletion of older snapshots.
     fn mark(&self) -> Result<()> {
         self.copy.mark(self.role, &self.record, self.tokens.keys())
     }
@@ -218,7 +221,7 @@ impl Download<'_> {
             let member: &Member = &self.round.members[volume];
             if let Err(error) = self.update(volume, member) {
                 if matches!(error, Error::Damaged { .. }) {
-                    // The primary's next round does without that object.
+                    // Mark the object as corrupt, so that the primary's next round avoids it.
                     self.copy.journal.repository.note_damage(&error, member.id()?.session)?;
                     self.record.work = None;
                     self.copy.save(&mut self.record)?;
@@ -237,7 +240,7 @@ impl Download<'_> {
             .try_for_each(|volume| self.copy.prune(self.role, &self.record, volume))
     }
 
-    /// Takes snapshots that hold no other worker's writes.
+    /// Takes a group snapshot, and confirms with the fencing tokens that no other worker has written to the volumes.
     fn cut(&self, volumes: &BTreeSet<String>, suffix: &str) -> Result<String> {
         let name: String = self.copy.new_name(self.role, &self.record)? + suffix;
         self.copy.site.cut(volumes, &name)?;
@@ -307,8 +310,9 @@ impl Download<'_> {
             &target.layers,
         );
         let mut rewriter: Rewriter<'_> = Rewriter::new(self.copy.site, volume, self.tokens[volume]);
-        // Layers have lost blocks as zeros. So the base's are made that, and the target's are marked after all other writes.
-        // Those that both lack stay as they are: a former primary may have them intact, or have the checksums to repair them.
+        // Layers represent lost blocks as zeros. So the base's lost blocks are zeroed first, and the target's are
+        // marked after all other writes. Blocks that both lack stay untouched: a former primary may have them intact,
+        // or have the checksums to repair them.
         let lacking: Lost = base.as_ref().map(|base| base.lost.clone()).unwrap_or_default();
         let spared: Lost = base
             .as_ref()

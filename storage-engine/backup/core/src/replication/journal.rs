@@ -14,12 +14,12 @@ use crate::format::{BackupId, Id, check_name};
 use crate::mutation::Mutation;
 use crate::repository::Repository;
 
-/// A record may be replaced between a listing and its reading.
+/// How often a listing is tried, since a record may be replaced between being listed and being read.
 const LISTINGS_MAX: usize = 4;
 
-/// One copy in a repository.
+/// The state of one copy (replication group) in a repository: its roles, and each cluster's progress record.
 pub struct Journal {
-    /// The repository.
+    /// The repository through which the clusters replicate.
     pub repository: Repository,
     /// The copy's name.
     pub name: String,
@@ -29,7 +29,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// The copy need not exist.
+    /// Opens the journal of the copy with this name, which need not exist yet.
     pub fn new(repository: Repository, name: &str) -> Result<Self> {
         check_name("copy", name)?;
         Ok(Self {
@@ -54,7 +54,7 @@ impl Journal {
         format!("copies/{}/{rest}/{number:012}", self.name)
     }
 
-    /// The last two parts of each key.
+    /// The parent folder (`roles` or a cluster's id) and the number of each of the copy's objects.
     fn list(&self) -> Result<BTreeSet<(String, u64)>> {
         self.repository.scan(&format!("copies/{}/", self.name), |object| {
             let mut parts = object.key.rsplit('/');
@@ -85,7 +85,7 @@ impl Journal {
             return self.repository.check_presence().map(|()| None);
         }
         self.epoch.fetch_max(epoch, Ordering::Relaxed);
-        // This also shows that the store does not just answer "not found" to everything.
+        // Reading an existing role also proves that the store does not answer "not found" to everything.
         let key: String = self.key("roles", epoch);
         self.repository
             .record(&key)
@@ -99,7 +99,7 @@ impl Journal {
         self.living(self.last_role()?)
     }
 
-    /// The role that this one has replaced.
+    /// The role of the previous epoch.
     pub(super) fn role_before(&self, role: &Role) -> Result<Option<Role>> {
         self.repository.record(&self.key("roles", role.epoch - 1)).wait()
     }
@@ -194,7 +194,7 @@ impl Journal {
             .collect())
     }
 
-    /// Fails if another worker has replaced the record since it was read.
+    /// Writes a cluster's record under its next sequence number. Fails if another worker has replaced it meanwhile.
     pub(super) fn save(&self, site: &str, writer: Id, record: &mut Record) -> Result<()> {
         let folder: String = format!("sites/{site}");
         (record.sequence, record.writer) = (record.sequence + 1, writer);
@@ -205,7 +205,7 @@ impl Journal {
             .filter(|(owner, _)| owner == site)
             .map(|(_, sequence)| sequence)
             .collect();
-        // A number whose record was replaced and deleted can be created again.
+        // Creation alone proves nothing: an old sequence number is free again once its record was deleted.
         if own.last() != Some(&record.sequence) {
             return Err(self.overtaken());
         }
@@ -239,7 +239,7 @@ impl Journal {
         Ok(all)
     }
 
-    /// Deletes the backups before a complete round that no cluster has or is downloading.
+    /// Deletes the backups of rounds before `newest`, except those that a cluster has applied or is transferring.
     pub(super) fn expire(&self, newest: &Round) -> Result<()> {
         let earlier: BTreeSet<BackupId> = self.backups_before(newest.number)?;
         let mut records: BTreeMap<String, Record> = self.records()?;

@@ -1,7 +1,9 @@
-//! Keeps the volumes' membership in step with a role that the store may refuse, or whose worker may die.
+//! Keeps the volumes' membership in a copy consistent with its role record, even if the store refuses the new role or
+//! the worker dies.
 //!
-//! A volume joins before the role says so, and a refusal takes that back. It leaves only afterwards, since the role promises its lease
-//! until then. The role before names those volumes, so any worker can finish that.
+//! A volume joins before the new role is written, and leaves again if the write is refused. A removed volume leaves
+//! only after the write, since the old role promises its lease until then. The previous role names the removed volumes,
+//! so any worker can finish their removal.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +14,8 @@ use super::site::{Mark, VolumeState};
 use crate::error::{Error, Result};
 
 impl Replicator<'_> {
-    /// After a failed request that has read this epoch. A later role may have these volumes, and then keeps them.
+    /// Removes the volumes that a failed request has added, unless the role has advanced beyond `epoch`: a later role
+    /// may include them.
     pub(super) fn take_enrolment_back(self, epoch: u64, volumes: &BTreeSet<String>) -> Result<()> {
         if self.journal.last_role()?.map_or(0, |role| role.epoch) != epoch {
             return Ok(());
@@ -20,7 +23,7 @@ impl Replicator<'_> {
         volumes.iter().try_for_each(|volume| dismiss(self.site, volume))
     }
 
-    /// The volumes that this cluster, as the primary, has left out of the current role.
+    /// The volumes that this cluster, as the primary, removed from the copy in the current role.
     fn leavers(self, role: &Role) -> Result<BTreeSet<String>> {
         let staying: &BTreeSet<String> = match role.phase_of(self.site.id()) {
             Some(Phase::Primary) => &role.settings.volumes,
@@ -32,12 +35,12 @@ impl Replicator<'_> {
         Ok(before.map(|own| &own.settings.volumes - staying).unwrap_or_default())
     }
 
-    /// Takes them out of the copy, and returns them.
+    /// Takes the volumes that the current role has dropped out of the copy, and returns their names.
     pub(super) fn dismiss_leavers(self, role: &Role) -> Result<BTreeSet<String>> {
         let leavers: BTreeSet<String> = self.leavers(role)?;
         for volume in &leavers {
             let state: VolumeState = self.site.state(volume)?;
-            // Only a volume that is just joining again has no mark.
+            // A member without a mark is just joining again, and must stay.
             if state == VolumeState::Outside || self.site.mark(volume)? == Mark::default() {
                 continue;
             }
@@ -51,14 +54,15 @@ impl Replicator<'_> {
         Ok(leavers)
     }
 
-    /// The same, also for those in the bin.
+    /// Like `dismiss_leavers`, and also for deleted volumes in the recycle bin.
     pub(super) fn finish_removal(self, role: &Role) -> Result<BTreeSet<String>> {
         let leavers: BTreeSet<String> = self.dismiss_leavers(role)?;
         leavers.iter().try_for_each(|own| self.site.dismiss_deleted(own))?;
         Ok(leavers)
     }
 
-    /// A lease can expire before an interrupted removal is finished. Only a person releases a volume that needs a rollback.
+    /// Unfences a removed volume whose lease expired before its removal finished. A volume that would need a rollback
+    /// stays fenced until an administrator releases it.
     fn reopen(self, role: &Role, volume: &str) -> Result<()> {
         let only: BTreeSet<String> = [volume.to_owned()].into();
         let token: u64 = self.fence(role, &only, false)?[volume];

@@ -1,4 +1,5 @@
-//! A copy of a group of volumes in another cluster, through a repository. `docs/internals/copies.md` has the argument.
+//! Asynchronous replication of a group of volumes (a *copy*) to another cluster, through a repository.
+//! `docs/internals/copies.md` has the safety argument.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -34,17 +35,18 @@ pub use site::{Holding, Mark, Patch, Site, Snapshot, VolumeState};
 use crate::error::Result;
 use crate::mutation::Mutation;
 
-/// One cluster's side of a copy. It keeps no state, so any call may be interrupted, repeated, or run beside another worker's.
+/// One cluster's side of a copy. It keeps no state, so any call may be interrupted, repeated, or run concurrently with
+/// another worker's.
 #[derive(Clone, Copy)]
 pub struct Replicator<'a> {
-    /// The copy.
+    /// The copy's records in the repository.
     pub journal: &'a Journal,
-    /// The cluster.
+    /// The local cluster.
     pub site: &'a dyn Site,
 }
 
 impl Replicator<'_> {
-    /// Does what this cluster's role asks for now. A primary sends a round only if one `is_due`.
+    /// Performs the next action of this cluster's role. A primary sends a sync round only if `is_due`.
     pub fn step(self, is_due: bool) -> Result<()> {
         let last: Option<Role> = self.match_fences()?;
         last.iter().try_for_each(|role| self.dismiss_leavers(role).map(drop))?;

@@ -12,29 +12,29 @@ use crate::format::{BackupId, Digest, Id};
 const VOLUMES_MAX: usize = 64;
 const DAY_S: u64 = 86_400;
 
-/// What the cluster named in a role is doing. All others are standbys.
+/// The state of the cluster that a role names. All other clusters are standbys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Phase {
-    /// It brings its volumes to the role's round.
+    /// The cluster is bringing its volumes to the role's round, to become the primary.
     Promoting,
-    /// Its clients write, and it sends rounds.
+    /// The cluster serves clients' writes, and sends sync rounds.
     Primary,
-    /// It fences its clients, and sends the last round.
+    /// The cluster is fencing its clients and sending its last round.
     Demoting,
-    /// The role's round has all its writes.
+    /// The cluster has handed over: the role's round contains all of its writes.
     Demoted,
-    /// The copy has ended.
+    /// The copy was deleted.
     Deleted,
 }
 
-/// What a user has asked for.
+/// The user's configuration of a copy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Settings {
-    /// The group.
+    /// The names of the replicated volumes.
     pub volumes: BTreeSet<String>,
     /// The time between the starts of two rounds.
     pub interval_s: u64,
-    /// A primary that cannot confirm its role for so long is fenced; 0 for never.
+    /// A primary that cannot confirm its role for this long is fenced; 0 for never.
     pub fence_after_s: u64,
 }
 
@@ -58,42 +58,42 @@ impl Settings {
     }
 }
 
-/// The volumes that a cluster's clients could last write, and the last epoch whose role named that cluster.
+/// A cluster's last period as the primary: its final epoch, and the volumes that its clients could write.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Tenure {
     pub(super) epoch: u64,
     pub(super) volumes: BTreeSet<String>,
-    /// The number of the round that its successor has started from.
+    /// The number of the round that the next primary started from.
     pub(super) handed_over: Option<(u64, u64)>,
 }
 
-/// Which cluster is the primary. The role with the highest epoch counts.
+/// The record that says which cluster is a copy's primary. The one with the highest epoch is in force.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Role {
-    /// One more than that of the role before.
+    /// The role's number, one higher than its predecessor's.
     pub epoch: u64,
-    /// A cluster's id.
+    /// The id of the cluster that is, was or is becoming the primary.
     pub site: String,
-    /// What that cluster is doing.
+    /// The state of the cluster in `site`.
     pub phase: Phase,
-    /// The settings.
+    /// The copy's configuration.
     pub settings: Settings,
-    /// The round that was handed over last.
+    /// The sync round that the last failover handed over.
     pub round: Option<Round>,
     /// The epoch of the last promotion. Earlier rounds, except for `round`, may be of an abandoned history.
     pub(crate) since: u64,
-    /// How long the former primary may still be writing.
+    /// How long a promotion must wait, because the former primary may still be writing.
     pub wait_s: u64,
     pub(super) tenures: BTreeMap<String, Tenure>,
 }
 
 impl Role {
-    /// `None` if the role names another cluster.
+    /// The phase of the cluster `site`, or `None` if the role names another cluster.
     pub fn phase_of(&self, site: &str) -> Option<Phase> {
         (self.site == site).then_some(self.phase)
     }
 
-    /// Whether a round is of the current history.
+    /// Whether a round belongs to the current primary's history, not to one that a failover abandoned.
     pub fn admits(&self, round: &Round) -> bool {
         let is_sending: bool = matches!(self.phase, Phase::Primary | Phase::Demoting);
         self.round.as_ref() == Some(round) || (is_sending && (self.since..=self.epoch).contains(&round.number.0))
@@ -108,84 +108,84 @@ impl Role {
     }
 }
 
-/// A volume's properties.
+/// The properties that a standby volume takes from its primary.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Shape {
-    /// Its replica count.
+    /// The volume's replica count.
     pub replicas: u32,
-    /// Whether it is encrypted.
+    /// Whether the volume is encrypted.
     pub encrypted: bool,
-    /// What else the worker has noted, such as its PVC.
+    /// Further metadata of the volume, such as its PVC and its settings.
     pub notes: BTreeMap<String, String>,
 }
 
-/// A volume in a round.
+/// One volume's part of a sync round.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// The key of its backup's manifest.
+    /// The key of the manifest of the volume's backup.
     pub(crate) backup: String,
-    /// The first round that it descends from. Another volume of the same name has another.
+    /// The number of the volume's first round, which distinguishes it from other volumes that have had its name.
     pub(super) lineage: (u64, u64),
-    /// Its properties.
+    /// The volume's properties.
     pub shape: Shape,
-    /// What its backup lacks.
+    /// The size of the lost blocks that the volume's backup lacks.
     #[serde(default)]
     pub lost_bytes: u64,
 }
 
 impl Member {
-    /// The backup with its content.
+    /// The id of the backup that has the volume's content.
     pub fn id(&self) -> Result<BackupId> {
         BackupId::parse(&self.backup).ok_or_else(|| Error::altered(&self.backup))
     }
 }
 
-/// Backups of all volumes of the group, of one instant.
+/// One sync cycle: crash-consistent backups of all volumes of a copy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Round {
     /// The epoch, and the sequence number of the primary's record.
     pub(crate) number: (u64, u64),
-    /// That instant, by the primary's clock.
+    /// When the round's snapshots were taken, by the primary's clock.
     pub unix_s: u64,
-    /// What was written or trimmed since the round before.
+    /// Bytes written or trimmed since the previous round.
     pub changed_bytes: u64,
-    /// The data and index that it has added to the repository.
+    /// Bytes of data and index that the round added to the repository.
     pub stored_bytes: u64,
-    /// By volume name.
+    /// The round's volumes, by name.
     pub members: BTreeMap<String, Member>,
 }
 
-/// How far a download is: the snapshot has the new backup's content before the chunk, and the base's from there on.
+/// A download's checkpoint: `snapshot` has the new backup's content before `chunk`, and the base's from there on.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// `None` for zeros, as is the base.
+    /// The snapshot to resume from. `None`, here and in `base`, stands for an all-zero volume.
     pub(super) snapshot: Option<String>,
     pub(super) base: Option<String>,
     pub(super) chunk: u64,
-    /// What the chunks before have added to the base's digest.
+    /// What the chunks before `chunk` have added to the base backup's digest.
     pub(super) added: Digest,
 }
 
 /// The round that a cluster is working on.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Work {
-    /// The name of its snapshots and backups.
+    /// An upload, with the name of the round's snapshots and backups.
     Upload(String),
     Download(Round, BTreeMap<String, Position>),
 }
 
-/// What one cluster has. It says only what snapshots contain, so an outdated record is never wrong.
+/// One cluster's progress. It only states what immutable snapshots contain, so an outdated record is never wrong.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) sequence: u64,
-    /// Tells apart two workers that write the same.
+    /// A random id, which distinguishes otherwise identical records of two workers.
     pub(super) writer: Id,
-    /// Its last complete round, and the name of the snapshots that hold it.
+    /// The cluster's last complete round, and the name of the snapshots that contain it.
     pub(super) complete: Option<(Round, String)>,
     pub(super) work: Option<Work>,
-    /// For each volume, an epoch in which it held no client's writes that exist nowhere else, and its lineage.
+    /// For each volume, an epoch at which it had no unsaved client writes, and its lineage (`Member::lineage`).
     pub(super) preserved: BTreeMap<String, (u64, (u64, u64))>,
-    /// Why a standby's last attempt at a round has failed. Only the admission of a demotion reads it.
+    /// Why a standby's last attempt at a round failed. It is only read to refuse a demotion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) obstacle: Option<String>,
 }
@@ -202,7 +202,7 @@ impl Record {
         })
     }
 
-    /// Whether it refers to the snapshots or backups of this name.
+    /// Whether the record refers to the snapshots or backups of this name.
     pub(super) fn names(&self, name: &str) -> bool {
         self.complete.as_ref().is_some_and(|(_, own)| own == name)
             || match &self.work {

@@ -16,7 +16,7 @@ fn delete_snapshots(site: &dyn Site, volume: &str, is_meant: impl Fn(&str) -> bo
         .try_for_each(|name| site.delete_snapshot(volume, name))
 }
 
-/// A fenced volume keeps its rounds and its mark, for a release.
+/// Takes a volume out of its copy. A fenced volume keeps its snapshots and its mark, which a later release needs.
 pub(super) fn dismiss(site: &dyn Site, volume: &str) -> Result<()> {
     match site.state(volume)? {
         VolumeState::Outside => Ok(()),
@@ -29,7 +29,7 @@ pub(super) fn dismiss(site: &dyn Site, volume: &str) -> Result<()> {
     }
 }
 
-/// A fenced volume's mark. A salvage may have taken a former standby back to half a round.
+/// A fenced volume's mark, corrected for a salvage, which may have taken a former standby back to a half-applied round.
 fn believed_mark(site: &dyn Site, volume: &str) -> Result<Mark> {
     let mark: Mark = site.mark(volume)?;
     if mark.holding != Holding::Own || site.unchecked_salvage(volume)?.is_none() || Mutation::SalvageIgnored.is_on() {
@@ -64,7 +64,7 @@ fn last_round(site: &dyn Site, volumes: &[&String]) -> Result<Option<(String, u6
     Ok(Some((name, unix_s)))
 }
 
-/// Those that are fenced, and the standbys whose fence a salvage has lost.
+/// The volumes that are fenced, and the standbys that have lost their fence in a salvage.
 fn fenced<'a>(site: &dyn Site, volumes: &'a BTreeSet<String>) -> Result<Vec<&'a String>> {
     let is_fenced = |volume: &str| Ok(site.is_fenced(volume)? || site.mark(volume)?.holding != Holding::Own);
     volumes
@@ -78,11 +78,12 @@ fn fenced<'a>(site: &dyn Site, volumes: &'a BTreeSet<String>) -> Result<Vec<&'a 
 pub struct Rollback {
     /// The time of the round that the volumes go back to.
     pub unix_s: u64,
-    /// Those that go back although clients were the last to write to them, as far as their marks say. A snapshot keeps their content.
+    /// The volumes that are rolled back although their marks say that clients wrote to them last. A snapshot keeps
+    /// their content.
     pub with_own_writes: Vec<String>,
 }
 
-/// Changes nothing, and fails if a release would be refused. `None` if all volumes keep their content.
+/// A dry run of [`release`], which fails if that would be refused. `None` if all volumes would keep their content.
 pub fn preview_release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<Rollback>> {
     let fenced: Vec<&String> = fenced(site, volumes)?;
     let Some((_, unix_s)) = last_round(site, &fenced)? else {
@@ -100,11 +101,12 @@ pub fn preview_release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Op
     }))
 }
 
-/// Makes ordinary volumes of them. Those of a standby go back to their last complete round, whose snapshots' time is returned.
+/// Turns members of a copy into ordinary volumes. Standby volumes are rolled back to their last complete round, whose
+/// time is returned.
 pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64>> {
-    // What is going to be refused must leave the copy as it is.
+    // Check first, so that a refused release changes nothing.
     preview_release(site, volumes)?;
-    // A worker checks membership after taking a token. So it never uses one that is later than those taken below.
+    // Dismiss before fencing: workers check membership after taking a token, so none uses a later one than those below.
     if !Mutation::DismissedLast.is_on() {
         volumes.iter().try_for_each(|volume| site.dismiss(volume))?;
     }
@@ -118,7 +120,7 @@ pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64
         let present: String = name_of((0, 0), site.new_id()?) + PARTIAL;
         for (&volume, &token) in fenced.iter().zip(&tokens) {
             let only: BTreeSet<String> = [volume.clone()].into();
-            // It may be a former primary's, with writes that nothing else has.
+            // The volume may be a former primary's, with writes that exist nowhere else.
             if site.mark(volume)?.holding == Holding::Own {
                 site.cut(&only, &format!("{DIVERGED_PREFIX}0-{:.8}", site.new_id()?.to_string()))?;
             }
@@ -130,7 +132,7 @@ pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64
             generation.map_or(Ok(()), |own| site.note_whole(volume, own))?;
         }
     }
-    // Before any complete round is deleted, so that an interrupted release can be repeated.
+    // Mark before deleting any complete round, so that an interrupted release can be repeated.
     volumes
         .iter()
         .try_for_each(|volume| site.add_mark(volume, &Mark::RELEASED))?;

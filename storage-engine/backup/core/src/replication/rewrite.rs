@@ -12,10 +12,10 @@ use crate::format::{BLOCK_BYTES, CHUNK_BLOCKS, Digest, Extent, Lost, Run};
 use crate::mutation::Mutation;
 use crate::repository::Repository;
 
-/// What is read or written at once.
+/// The most runs of blocks that are read or written in one batch.
 const BATCH_RUNS: usize = if cfg!(test) { 3 } else { 128 };
 const BATCH_BYTES: usize = 4 << 20;
-/// Changed ranges that are kept in memory: 64 MiB.
+/// The most changed ranges that are buffered in memory (64 MiB).
 const RANGES_MAX: usize = if cfg!(test) { 30 } else { 4 << 20 };
 
 /// Whether nothing was written between two snapshots, or at all if there is no `base`.
@@ -58,7 +58,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Visits each range with its content. What lies beyond the snapshot's end is zeros, and so are the lost blocks, which it returns.
+    /// Passes each range to `visit` with its content, and returns the lost blocks. Those, and blocks beyond the
+    /// snapshot's end, read as zeros.
     fn read(
         mut self,
         ranges: impl Iterator<Item = Result<Range<u64>>>,
@@ -140,8 +141,9 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Undoes what was written after the snapshot `to`, or all of it. The snapshot `present` has the volume's current content.
-    /// It is deleted before the writes if possible, because an overwrite then needs no space, and the disk may be full.
+    /// Rolls the volume back to the snapshot `to`, or to all zeros. The snapshot `present` has the volume's current
+    /// content. It is deleted before the writes if possible, because an overwrite then needs no space, and the disk may
+    /// be full.
     pub(super) fn reset(&mut self, to: Option<&str>, present: &str) -> Result<()> {
         let source: Box<dyn Source> = self.site.source(self.volume, to, present)?;
         let mut ranges = source
@@ -172,7 +174,7 @@ impl<'a> Rewriter<'a> {
         self.site.mark_lost(self.volume, self.token, lost)
     }
 
-    /// The digest of what a snapshot has in the place of these extents.
+    /// The digest of a snapshot's content in the block ranges of these extents.
     pub(super) fn digest_of(
         &self,
         repository: &Repository,

@@ -1,4 +1,5 @@
-//! What users ask of a copy. Each request is one new role, which [`Replicator::step`] then carries out.
+//! Creates, configures, demotes, promotes and deletes a copy. Each request writes one new role, which
+//! [`Replicator::step`] then carries out.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +8,20 @@ use super::records::{Phase, Record, Role, Round, Settings};
 use super::site::VolumeState;
 use crate::error::{Error, Result};
 
-/// Beyond a lease: for its last renewal to arrive, and for the engines to fence.
+/// How long a promotion waits beyond the lease: for the last renewal to arrive, and for the engines to fence.
 const LEASE_MARGIN_S: u64 = 20;
 
 /// A promotion that is ready to be made.
 pub struct Promotion {
     role: Role,
-    /// What the volumes will hold.
+    /// The sync round that the promoted volumes will contain.
     pub round: Round,
     /// Why a newer round is not used.
     pub obstacle: Option<Error>,
 }
 
 impl Promotion {
-    /// The volumes that have joined since the round, and are not here.
+    /// The volumes that joined the copy after the round, and so do not exist in this cluster.
     pub fn missing(&self) -> Vec<&str> {
         self.role
             .settings
@@ -109,7 +110,8 @@ impl Replicator<'_> {
         self.finish_removal(&self.journal.role()?).map(drop)
     }
 
-    /// A promotion waits for as long as the role says. So a lease is set or shortened before the role says so, and extended afterwards.
+    /// A promotion waits for the lease time in the role. So a lease is set or shortened before the new role is written,
+    /// and extended only afterwards.
     fn shorten_leases(self, settings: &Settings, before: &Settings, asked_s: u64) -> Result<()> {
         if settings.fence_after_s == 0 || (1..=settings.fence_after_s).contains(&before.fence_after_s) {
             return Ok(());
@@ -119,7 +121,8 @@ impl Replicator<'_> {
             .each(&staying, &|volume| self.lease(settings, volume, asked_s))
     }
 
-    /// A fenced volume outside the group may hold half a round, or another history.
+    /// Adds the volumes to the copy. A fenced volume from outside is refused: it may contain a half-applied round, or
+    /// another primary's history.
     fn enrol(self, settings: &Settings, before: Option<&Settings>) -> Result<()> {
         for volume in &settings.volumes {
             if before.is_none_or(|before| !before.volumes.contains(volume))
@@ -195,7 +198,8 @@ impl Replicator<'_> {
         self.save(&mut record)
     }
 
-    /// Catches up for a promotion. `None` if this cluster needs none; an unfinished demotion of its own is cancelled.
+    /// Applies the outstanding rounds before a promotion. `None` if this cluster needs no promotion; an unfinished
+    /// demotion of its own is cancelled.
     pub fn prepare_promotion(self, force: bool) -> Result<Option<Promotion>> {
         let role: Role = self.journal.role()?;
         match role.phase_of(self.site.id()) {
@@ -228,7 +232,7 @@ impl Replicator<'_> {
                 Error::NotFound(format!("copy '{}' has no complete round yet", self.journal.name))
             }));
         };
-        // What cannot be done must fail before the role is taken, which fences the primary.
+        // Any failure must come before the role is taken, because that fences the primary.
         let mut is_ready: bool = obstacle.is_none();
         for volume in &role.members_of(&round) {
             is_ready &= self.site.state(volume)? != VolumeState::Outside && self.held(&own, volume)?.is_some();
@@ -242,7 +246,7 @@ impl Replicator<'_> {
             .ok_or_else(|| self.journal.overtaken())
     }
 
-    /// Takes the role, unless it has changed since the promotion was prepared.
+    /// Makes this cluster the new primary, unless the role has changed since the promotion was prepared.
     pub fn promote(self, Promotion { mut role, round, .. }: Promotion) -> Result<()> {
         role.tenures
             .entry(role.site.clone())
@@ -267,8 +271,8 @@ impl Replicator<'_> {
         })
     }
 
-    /// Another worker may have applied a newer round after a forced promotion was prepared, and the chosen one have expired since.
-    /// The promotion then starts from the newer one. Otherwise this returns the error.
+    /// Restarts a forced promotion from a newer round, if another worker applied one after the promotion was prepared,
+    /// and the chosen round has expired since. Otherwise returns `error`.
     pub(super) fn promote_newer(self, role: Role, error: Error) -> Result<()> {
         if matches!(error, Error::Damaged { .. })
             && let Some((round, _)) = self.own_record(&role)?.complete
@@ -283,12 +287,12 @@ impl Replicator<'_> {
         Err(error)
     }
 
-    /// Ends the copy, on the primary. Its volumes stay, and are returned.
-    /// With `force` any cluster may, and the primary is then fenced.
+    /// Deletes the copy, on the primary, and returns its volumes, which stay. With `force` any cluster may delete it,
+    /// and the primary is then fenced.
     pub fn delete(self, force: bool) -> Result<BTreeSet<String>> {
         let role: Role = match self.journal.last_role()? {
             Some(role) if role.phase == Phase::Deleted => return self.finish_deletion(&role),
-            // Before the fences are matched, so that this refusal changes nothing.
+            // Refuse before `guard` adjusts any fence, so that the refusal changes nothing.
             Some(role) if !force && role.phase_of(self.site.id()) != Some(Phase::Primary) => {
                 return Err(self.not_primary(&role));
             }

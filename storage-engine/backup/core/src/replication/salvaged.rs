@@ -1,8 +1,9 @@
-//! Volumes that a salvage has taken back behind what their roles and marks say.
+//! Handles volumes that a salvage has rolled back to an older state than their roles and marks describe.
 //!
-//! A salvage keeps the survivor's fence. If that replica stopped during a download, it has half a round, although the cluster may have
-//! been promoted or released since. Only its log can tell. A promotion ends with a snapshot after its last write, and a primary takes
-//! snapshots only afterwards. So a volume that has one of those is whole, and any other stays fenced.
+//! A salvage keeps the surviving replica's fence. If that replica stopped during a download, it has a half-applied
+//! round, although the cluster may have been promoted or released since. Only the volume's own log can tell. A
+//! promotion ends with a snapshot after its last write, and a primary takes snapshots only afterwards. So a volume that
+//! has one of those snapshots is consistent, and any other stays fenced.
 
 use super::Replicator;
 use super::records::{PARTIAL, Record, Role, number_of};
@@ -11,7 +12,8 @@ use crate::error::{Error, Result};
 use crate::mutation::Mutation;
 
 impl Replicator<'_> {
-    /// Fails if a primary's fenced volume may hold half a round. It counts as long as the caller's token does.
+    /// Fails if a primary's fenced volume may contain a half-applied round. The result is valid as long as the caller's
+    /// fencing token is.
     pub(super) fn require_whole(self, role: &Role, volume: &str) -> Result<()> {
         let Some(generation) = self.site.unchecked_salvage(volume)? else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The primary's rounds. A round is recorded before its snapshots are taken, so the next worker resumes it.
+//! Sends the primary's sync rounds. A round is recorded before its snapshots are taken, so the next worker resumes it.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Figures, Manifest, Subject};
 use crate::repository::Repository;
 
-/// Only a volume's first changed round in each such period downloads a sample, and the first after a failover. Fixed periods need no
-/// state, so the budget also holds for workers that send one round each.
+/// A verification sample is downloaded only in a volume's first changed round of each period of this length, and in the
+/// first after a failover. Fixed periods need no state, so the limit also applies to workers that send one round each.
 const SAMPLE_PERIOD_S: u64 = 6 * 3600;
 
-/// A volume's backup, what it has cost, and the bytes that it lacks.
+/// A volume's backup, its statistics, and the size of the lost blocks that it lacks.
 type Uploaded = (BackupId, Figures, u64);
 
 impl Replicator<'_> {
@@ -27,7 +27,7 @@ impl Replicator<'_> {
         Ok(name_of((role.epoch, record.sequence), self.site.new_id()?))
     }
 
-    /// Deletes a volume's snapshots from before a saved record that it does not name.
+    /// Deletes the copy's snapshots of a volume that are older than the saved record and not named in it.
     pub(super) fn prune(self, role: &Role, record: &Record, volume: &str) -> Result<()> {
         let is_obsolete = |name: &&String| {
             !record.names(name) && number_of(name).is_some_and(|number| number < (role.epoch, record.sequence))
@@ -39,7 +39,8 @@ impl Replicator<'_> {
             .try_for_each(|name| self.site.delete_snapshot(volume, name))
     }
 
-    /// A worker that acts on an outdated role must not replace what its successor has recorded.
+    /// Reads this cluster's record, then confirms the role: a worker with an outdated role must not replace what its
+    /// successor has recorded.
     pub(super) fn own_record(self, role: &Role) -> Result<Record> {
         let record: Record = self.journal.records()?.remove(self.site.id()).unwrap_or_default();
         self.journal.confirm(role).map(|()| record)
@@ -76,7 +77,7 @@ impl Replicator<'_> {
     }
 
     fn upload_all(self, role: &Role, record: &Record, name: &str) -> Result<Round> {
-        // A demotion sends a round without letting clients in.
+        // A demotion does not unfence the volumes, so it has to make the checks that unfencing would.
         if role.phase == Phase::Demoting {
             for volume in &role.settings.volumes {
                 self.require_promoted(role, volume)?;
@@ -98,7 +99,7 @@ impl Replicator<'_> {
                 .remove(name)
                 .ok_or_else(|| self.journal.overtaken())?;
             let mut shape: Shape = self.site.shape(volume)?;
-            // A new primary may not have all of them yet.
+            // Keep the previous round's notes, since a new primary may not have all of them yet.
             let earlier = record
                 .round()
                 .and_then(|round| round.members.get(volume))
@@ -149,7 +150,7 @@ impl Replicator<'_> {
             .zip(self.site.snapshots(volume)?.contains_key(name).then_some(name.as_str())))
     }
 
-    /// Builds on the last complete round, whichever cluster has sent it.
+    /// Backs up one volume incrementally from the last complete round, whichever cluster sent that.
     fn upload(self, held: Option<(&Member, &str)>, volume: &str, mut request: Request) -> Result<Uploaded> {
         let repository: &Repository = &self.journal.repository;
         if let Some((member, snapshot)) = held

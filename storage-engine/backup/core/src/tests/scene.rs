@@ -50,7 +50,7 @@ impl Scene {
         self.back_up().unwrap()
     }
 
-    /// Collects, and gives up all that is unfinished.
+    /// Collects, and abandons all that is unfinished.
     pub(super) fn collect(&self) -> Collected {
         self.repository.collect(self.world.collection(0, false)).unwrap()
     }

@@ -14,21 +14,21 @@ use super::reply::{Reply, one_line};
 use super::transfer::{AnyError, Pulse, root_cause};
 use super::transport::Transport;
 
-/// Where a request goes.
+/// The destination of a request to an AWS service.
 #[derive(Debug)]
 pub struct AwsCall<'a> {
     /// The service's name in signatures.
     pub service: &'a str,
-    /// Its region.
+    /// The service's region.
     pub region: &'a str,
-    /// Its URL.
+    /// The service's URL.
     pub endpoint: &'a str,
-    /// The action, as `X-Amz-Target` has it.
+    /// The action, for the `X-Amz-Target` header.
     pub target: &'a str,
 }
 
 impl AwsCall<'_> {
-    /// Returns the status and the body, or why there is no answer.
+    /// Sends the request. Returns the response's status and body, or why there is no response.
     pub async fn send(&self, credentials: Credentials, body: Bytes) -> Result<(u16, Bytes), String> {
         match self.exchange(credentials, body).await {
             Ok(reply) => Ok((reply.status, reply.body)),

@@ -1,7 +1,8 @@
 //! Makes sure that an object has arrived as it was sent.
 //!
-//! Each upload has its MD5, and for S3 a CRC32C too, since those stores differ in which they compare. An entity tag that is the content's
-//! MD5 settles it. Without one, the store is sent wrong checksums once. If it takes those, every upload is read back.
+//! Each upload carries its MD5, and for S3 a CRC32C too, since S3 stores differ in which they check. An ETag that
+//! equals the content's MD5 proves the upload intact. Otherwise the store is tested once with wrong checksums. If it
+//! accepts those, every upload is read back.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ pub(super) fn headers(provider: Provider, body: &[u8]) -> BTreeMap<&'static str,
 }
 
 impl Call {
-    /// With checksums, which the store should compare before it takes the body.
+    /// A PUT request with checksum headers, which the store should verify before it accepts the body.
     pub(super) fn put(provider: Provider, key: &str, body: Bytes) -> Self {
         let mut call: Self = Self::new(Method::PUT, Some(key));
         call.headers = headers(provider, &body);
@@ -66,7 +67,7 @@ impl Objects {
             call.expects_mismatch = true;
             let reply: Reply = self.client.ask(&call).await?;
             if reply.is_ok() {
-                // Those who only back up need no right to delete.
+                // Credentials that only back up need no permission to delete.
                 let _ = self.delete(&key).await;
             }
             Ok(reply.is_mismatch())
@@ -74,7 +75,7 @@ impl Objects {
         self.compares.get_or_try_init(trial).await.copied()
     }
 
-    /// Fails if the object that `call` has created holds something else, or is not there.
+    /// Fails if the object that `call` has created has other content, or does not exist.
     pub(super) async fn confirm(&self, key: &str, call: &Call, reply: &Reply) -> Result<()> {
         let is_sure: bool = key.starts_with(FOLDER) || call.body.is_empty() || is_acknowledged(call, reply);
         if is_sure || self.compares_checksums().await? {

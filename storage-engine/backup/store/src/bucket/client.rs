@@ -1,7 +1,7 @@
 //! The HTTP client of a bucket: signs requests, and retries them with exponential backoff and jitter while the store is
 //! unavailable.
 //!
-//! The retry budget (`patience`) counts from the last progress of the first failed attempt. The first attempt times out
+//! The retry budget (`timeout`) counts from the last progress of the first failed attempt. The first attempt times out
 //! after a third of the budget without progress, within 1 to 30 seconds. Later attempts get the rest of the budget.
 
 use std::collections::BTreeMap;
@@ -24,21 +24,21 @@ use crate::task::random;
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
-/// For how long a try may be silent: any at least, and the first at most.
+/// The bounds of an attempt's idle timeout: the minimum for any attempt, and the maximum for the first.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 const FIRST_SILENCE_MAX: Duration = Duration::from_secs(30);
 const REDIRECTS_MAX: usize = 3;
-/// A body up to so long is sent at once, so that the store's refusal of it arrives.
+/// A body up to this size is sent in one piece, so the store's rejection arrives instead of a connection reset.
 const SHORT_BYTES_MAX: usize = 4096;
 
 pub(super) struct Call {
     method: Method,
-    /// In the repository; `None` for the bucket itself.
+    /// The object's key in the repository; `None` addresses the bucket itself.
     key: Option<String>,
     pub(super) query: BTreeMap<&'static str, String>,
     pub(super) headers: BTreeMap<&'static str, String>,
     pub(super) body: Bytes,
-    /// Its checksums are wrong on purpose, so it is not sent again.
+    /// Whether the checksums are wrong on purpose, so that a mismatch is not retried.
     pub(super) expects_mismatch: bool,
 }
 
@@ -84,7 +84,7 @@ impl Client {
         })
     }
 
-    /// The store's last word, which may be a refusal.
+    /// Sends a request, retrying transient failures, and returns the final response, which may be an error status.
     pub(super) async fn ask(&self, call: &Call) -> Result<Reply> {
         let (mut pause, mut failing): (Duration, Option<Instant>) = (PAUSE_MIN, None);
         let mut silence: Duration = (self.patience / 3).clamp(SILENCE_MIN, FIRST_SILENCE_MAX);
@@ -124,7 +124,7 @@ impl Client {
                     self.bucket
                 )));
             }
-            // Requests that were refused together do not come back together.
+            // Jitter, so that requests that failed together do not retry together.
             let [lot]: [u8; 1] = random()?;
             let rest: Duration = (pause / 2 + pause * u32::from(lot) / 512).min(left);
             tokio::time::sleep(rest).await;
@@ -132,7 +132,7 @@ impl Client {
         }
     }
 
-    /// One try. If an earlier one may have met the object that it creates, it asks for that first.
+    /// One attempt at a request. If an earlier one may have failed because the object exists, a HEAD checks that first.
     async fn attempt(
         &self,
         call: &Call,

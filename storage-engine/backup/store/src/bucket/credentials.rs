@@ -5,17 +5,17 @@ use serde::{Deserialize, Serialize};
 
 use super::provider::Provider;
 
-/// Where short-lived credentials come from. None is asked unless a target names it, and none stands in for another.
+/// The source of short-lived credentials. Only the one that a target names is used, with no fallback to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Identity {
-    /// That of the pod or task.
+    /// The workload identity of the pod or task.
     Workload,
-    /// That of the virtual machine, from its metadata service.
+    /// The identity of the virtual machine, from its metadata service.
     Instance,
 }
 
-/// See the module. The fields tell the kinds apart, so that an access key is stored as it always was.
+/// The kinds of credentials. They are serialized without a tag, so that an access key is stored as in every release.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum Secret {
@@ -38,12 +38,12 @@ pub(super) enum Secret {
     },
 }
 
-/// A key or an identity.
+/// A bucket's credentials: a static key, or the choice of a cloud identity.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Credentials(pub(super) Secret);
 
-/// A variable that is blank is not set.
+/// Trims a variable's value, and treats a blank one as unset.
 pub(super) fn filled(value: Option<String>) -> Option<String> {
     value
         .map(|value| value.trim().to_owned())
@@ -72,7 +72,7 @@ impl Credentials {
         }))
     }
 
-    /// Whether they name an identity, and hold no key.
+    /// Whether the credentials name a cloud identity instead of containing a key.
     pub const fn is_identity(&self) -> bool {
         matches!(self.0, Secret::None { .. })
     }

@@ -1,6 +1,6 @@
 //! One request whose secrets must reach no other host: it takes no proxy, follows no redirect, and trusts only the caller's CA.
 //!
-//! Each has its own connection. Such requests are rare, and a pooled connection could go stale.
+//! Each request has its own connection. Such requests are rare, and a pooled connection could go stale.
 
 use std::error::Error;
 use std::io;
@@ -17,28 +17,28 @@ use super::reply::Reply;
 use super::transfer::{Pulse, causes};
 use super::transport::Transport;
 
-/// Why there is no answer.
+/// Why an HTTP request got no response.
 #[derive(Debug)]
 pub enum HttpError {
-    /// Asking again may help.
+    /// A retry may succeed.
     Transient(String),
-    /// Asking again will not help.
+    /// A retry will fail in the same way.
     Lasting(String),
 }
 
-/// The limits of a request.
+/// The trusted CA and the limits of one direct HTTP request.
 #[derive(Debug)]
 pub struct DirectCall<'a> {
     /// A PEM file with the CAs of the server's certificate. Without it, no server is trusted over TLS.
     pub ca: Option<&'a Path>,
-    /// For the connection, the request and the answer together.
+    /// The time limit for connecting, sending the request and reading the response together.
     pub timeout: Duration,
-    /// The longest body of an answer.
+    /// The largest response body that is accepted.
     pub answer_bytes_max: usize,
 }
 
 impl DirectCall<'_> {
-    /// Returns the status and the body.
+    /// Sends the request, and returns the response's status and body.
     pub async fn send(&self, request: Request<Bytes>) -> Result<(StatusCode, Bytes), HttpError> {
         let roots: RootCertStore = self.ca.map_or_else(|| Ok(RootCertStore::empty()), read_roots)?;
         let transport: Transport =
@@ -62,7 +62,7 @@ fn read_roots(path: &Path) -> Result<RootCertStore, HttpError> {
     Ok(roots)
 }
 
-/// A certificate or a host name that TLS refuses will also be refused a moment later.
+/// Sorts errors into transient and lasting ones. A certificate or host name that TLS rejects will be rejected again.
 fn classify(error: &(dyn Error + 'static)) -> HttpError {
     let cause: &(dyn Error + 'static) = causes(error).last().unwrap_or(error);
     match handshake_refusal(error) {
@@ -82,7 +82,8 @@ fn handshake_refusal<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls:
     cause.downcast_ref()
 }
 
-/// Why a server is not trusted. `openssl req -x509` alone makes certificates that many clients take and this one does not.
+/// Describes a TLS failure. Plain `openssl req -x509` makes CA certificates, which many clients accept from a server
+/// and rustls does not.
 fn explain(refusal: &rustls::Error) -> String {
     let text: String = format!("TLS: {refusal}");
     if text.contains("CaUsedAsEndEntity") {

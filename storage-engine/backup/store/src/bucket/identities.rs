@@ -1,8 +1,9 @@
 //! Sets up the providers of `object_store`, which fetch short-lived credentials and renew them before they expire.
 //!
-//! Left to itself, that crate falls back on the machine's metadata service whenever variables are missing. Where there is none, a command
-//! would hang; where there is one, it would act as the machine. So its builders get only the variables of the identity that the target
-//! names, and only a complete set. They repeat no request: the client does, within its patience.
+//! By default, that crate falls back on the machine's metadata service whenever variables are missing. Without such a
+//! service, a command would hang; with one, it would act as the machine. So its builders get only the variables of the
+//! identity that the target names, and only a complete set. They retry no request: the bucket's client does, within its
+//! timeout.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -25,10 +26,10 @@ use super::transfer::{AnyError, Pulse};
 use super::transport::Transport;
 use crate::task::now_unix_s;
 
-/// The builders want a bucket's name, which their credentials do not depend on.
+/// A placeholder for the bucket name that the builders require, and that their credentials do not depend on.
 const ANY: &str = "any";
 
-/// The variables that an identity needs, and those that it may have.
+/// The environment variables that an identity requires, and its optional ones.
 type Variables = (&'static [&'static str], &'static [&'static str]);
 
 /// Web identity (IRSA), ECS and EKS Pod Identity, in the order of Amazon's own clients.
@@ -52,9 +53,9 @@ const AZURE_WORKLOAD: Variables = (
 );
 const AZURE_INSTANCE: Variables = (&[], &["AZURE_CLIENT_ID", "IDENTITY_ENDPOINT"]);
 const AWS_METADATA: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
-/// Where the crate turns when Google's metadata host fails, even one that the user has named.
+/// The address that `object_store` falls back on when Google's metadata host fails, even one that the user has named.
 const GOOGLE_METADATA_IP: &str = "169.254.169.254";
-/// The crate panics if one of these is no URL.
+/// Variables that are validated first, because `object_store` panics if one of them is not a URL.
 const URLS: [&str; 5] = [
     AWS_METADATA,
     "AWS_ENDPOINT_URL_STS",
@@ -77,7 +78,7 @@ fn variable(name: &str) -> Result<Option<String>> {
     }
 }
 
-/// The first of these sets that is complete, with its names as the crate's keys.
+/// Reads the first of these sets of variables that is complete, as configuration keys of `object_store` with values.
 fn settings<Key: std::str::FromStr<Err = object_store::Error>>(choices: &[Variables]) -> Result<Vec<(Key, String)>> {
     let is_set = |name: &&str| filled(std::env::var(name).ok()).is_some();
     let Some((needed, optional)) = choices.iter().find(|(needed, _)| needed.iter().all(is_set)) else {
@@ -107,7 +108,7 @@ fn once() -> RetryConfig {
     }
 }
 
-/// The crate would look for STS at `amazonaws.com` in every partition.
+/// A builder with an explicit STS endpoint, since `object_store` would use `amazonaws.com` in every AWS partition.
 fn aws_builder(region: &str) -> AmazonS3Builder {
     AmazonS3Builder::new()
         .with_bucket_name(ANY)
@@ -120,7 +121,7 @@ fn aws_builder(region: &str) -> AmazonS3Builder {
 }
 
 pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Result<AwsCredentialProvider> {
-    // It becomes part of the host name that the identity's token is sent to.
+    // The region becomes part of the host name that the identity's token is sent to.
     if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
         return Err(Error::Invalid(format!(
             "the target's region '{}' is not an AWS region: write it like eu-west-1",
@@ -182,7 +183,7 @@ pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCred
         .with_retry(once())
         .with_http_connector(service);
     let built = match (key, variable("GOOGLE_APPLICATION_CREDENTIALS")?) {
-        // The crate's error may quote the key.
+        // Hide the error of `object_store`, which may quote the key.
         (Some(key), _) => builder.with_service_account_key(key).build().map_err(|_| {
             Error::Invalid(
                 "GOOGLE_SERVICE_ACCOUNT_KEY is not a service account key: give it the content of the key's JSON file"
@@ -209,7 +210,7 @@ fn redirected(uri: Uri, only_metadata_host: Option<&str>) -> std::result::Result
     }
 }
 
-/// Carries the crate's requests. Whatever may pass becomes an [`HttpError`], and nothing else does.
+/// The HTTP client for the token requests of `object_store`. Exactly the transient failures become an [`HttpError`].
 #[derive(Clone, Debug)]
 struct Service {
     transport: Transport,

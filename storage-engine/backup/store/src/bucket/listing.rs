@@ -9,7 +9,7 @@ use super::client::{Call, Client};
 use super::provider::Provider;
 use super::reply::{Reply, child, text, unix_s};
 
-/// An object or one version of it. Those of a key come one after the other, the newest first.
+/// An object, or one version of it. The versions of a key are listed consecutively, newest first.
 pub(super) struct Entry {
     pub(super) object: Object,
     pub(super) version: Option<String>,
@@ -43,7 +43,7 @@ impl<'a> Listing<'a> {
             .ask(&call)
             .await?
             .accepted(&self.client.bucket, "list objects")?;
-        // What is not understood must not pass for "nothing there".
+        // An unparsable response must not be taken for an empty listing.
         let entries: Option<Vec<Entry>> = match self.client.bucket.provider {
             Provider::Azure => self.read_blobs(&reply, call),
             Provider::S3 | Provider::Google => self.read(&reply, call),
@@ -57,7 +57,7 @@ impl<'a> Listing<'a> {
         })
     }
 
-    /// A page may be empty and yet not the last.
+    /// Parses a page of an Azure listing. A page may be empty and yet not the last.
     fn read_blobs(&mut self, reply: &Reply, call: Call) -> Option<Vec<Entry>> {
         let document = reply.document()?;
         let root: Node<'_, '_> = document.root_element();

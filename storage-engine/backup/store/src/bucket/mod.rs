@@ -1,7 +1,8 @@
 //! A store in a bucket of S3, Google or Azure.
 //!
-//! The crate `object_store` obtains credentials and signs. The requests are made here, for all three: that crate's own send no MD5, take any
-//! 404 for an absent object, and tell nothing of archives, versions or locks.
+//! The crate `object_store` obtains credentials and signs requests. The requests are built here, for all three
+//! providers: that crate's own send no MD5, take any 404 for an absent object, and expose neither archive tiers,
+//! versions nor locks.
 //!
 //! Only with S3 are versions and locks used. In a versioned bucket, an object is its *oldest* version. Object Lock protects only a version:
 //! anyone with credentials can put a newer version or a delete marker on top, and that must not hide the data. Deleting an object deletes
@@ -51,10 +52,10 @@ use proxy::Routes;
 use reply::Reply;
 pub use settings::Bucket;
 
-/// First versions that are remembered.
+/// The capacity of the cache of objects' oldest version ids.
 const VERSIONS_MAX: usize = 16 << 10;
 
-/// See the module.
+/// A [`Store`] in a bucket of S3, Google Cloud Storage or Azure Blob Storage.
 pub struct BucketStore {
     objects: Arc<Objects>,
     runtime: Handle,
@@ -64,12 +65,12 @@ struct Objects {
     client: Client,
     is_versioned: bool,
     first_versions: Mutex<BTreeMap<String, String>>,
-    /// Whether it compares checksums.
+    /// Whether the store verifies the checksums of uploads, once that has been tested.
     compares: OnceCell<bool>,
 }
 
 impl BucketStore {
-    /// A store that does not answer is waited for as long as `patience` says.
+    /// Opens a bucket. Each request to an unresponsive store is retried for up to `timeout`.
     pub fn open(bucket: Bucket, credentials: Credentials, patience: Duration, runtime: Handle) -> Result<Self> {
         let routes = Routes::find(|name| std::env::var(name).ok());
         Self::over(Client::new(bucket, credentials, routes, patience)?, runtime)
@@ -182,7 +183,7 @@ impl Objects {
         Ok(found)
     }
 
-    /// Asks about an object's first version. `None` without such an object.
+    /// Sends a request about an object, for its oldest version if the bucket is versioned. `None` if it does not exist.
     async fn ask(&self, key: &str, mut call: Call) -> Result<Option<Reply>> {
         if self.is_versioned {
             let mut version: Option<String> = self.known().get(key).cloned();
@@ -216,7 +217,7 @@ impl Objects {
         }
         let reply: Reply = self.client.ask(&call).await?;
         if reply.is_taken() {
-            // Packs and layers have one writer: it is this one's, from a request that was repeated.
+            // Packs and layers have a single writer, so the existing object comes from a retry of this request.
             if key.starts_with("packs/") || key.starts_with("layers/") {
                 self.confirm(key, &call, &reply).await?;
             }
@@ -227,7 +228,7 @@ impl Objects {
         self.confirm(key, &call, &reply).await.map(|()| true)
     }
 
-    /// `None` without such an object.
+    /// The object's size, or `None` if it does not exist.
     async fn length(&self, key: &str) -> Result<Option<u64>> {
         let Some(reply) = self.ask(key, Call::new(Method::HEAD, Some(key))).await? else {
             return Ok(None);
@@ -317,7 +318,8 @@ impl Objects {
             .and_then(|reply| reply::unix_s(&reply.field("RetainUntilDate"))))
     }
 
-    /// The others would ignore the headers of a lock, and take a retention for the object's new content.
+    /// Refuses locks outside S3. Google and Azure would ignore the lock headers, and store a retention request as the
+    /// object's new content.
     fn require_s3(&self) -> Result<()> {
         match self.client.bucket.provider {
             Provider::S3 => Ok(()),
@@ -341,7 +343,7 @@ impl Objects {
             key: key.to_owned(),
             how: Damage::Missing,
         })?;
-        // To shorten a lock is refused.
+        // The store refuses to shorten a lock, and a longer one is good enough.
         if !reply.is_ok() && self.locked_until(key, &["COMPLIANCE"]).await? >= Some(until) {
             return Ok(());
         }

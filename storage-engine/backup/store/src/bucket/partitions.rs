@@ -1,8 +1,8 @@
 //! The domains of AWS's partitions, as in `partitions.json` of its SDKs.
 
-/// Also that of GovCloud.
+/// The domain of the standard partition and of GovCloud.
 const USUAL: &str = "amazonaws.com";
-/// By the beginning of a region's name.
+/// The domains of the other partitions, by the prefix of a region's name.
 const OTHERS: [(&str, &str); 6] = [
     ("cn-", "amazonaws.com.cn"),
     ("eusc-de-", "amazonaws.eu"),

@@ -4,14 +4,14 @@
 use serde::{Deserialize, Serialize};
 use url::Url;
 
-/// How the hosts of storage accounts end, in each of Azure's clouds.
+/// The host name suffixes of storage accounts in each of Azure's clouds.
 const AZURE_DOMAINS: [&str; 3] = [
     ".blob.core.windows.net",
     ".blob.core.chinacloudapi.cn",
     ".blob.core.usgovcloudapi.net",
 ];
 
-/// Whose protocol a bucket speaks.
+/// The object storage API that a bucket uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Provider {
@@ -25,7 +25,7 @@ pub enum Provider {
 }
 
 impl Provider {
-    /// By a bucket's URL: S3, unless scheme or host say otherwise.
+    /// Infers the provider from a bucket's URL: S3, unless the scheme or host says otherwise.
     pub fn of(url: &str) -> Self {
         let is_azure = |host: &str| AZURE_DOMAINS.iter().any(|domain| host.ends_with(domain));
         match Url::parse(url) {
@@ -35,7 +35,7 @@ impl Provider {
         }
     }
 
-    /// The variables that hold its credentials, for messages.
+    /// The names of the environment variables with the provider's credentials, for messages.
     pub const fn variables(self) -> &'static str {
         match self {
             Self::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
@@ -48,7 +48,7 @@ impl Provider {
         *self == Self::S3
     }
 
-    /// For messages.
+    /// The name of the provider's API, for messages.
     pub(super) const fn api(self) -> &'static str {
         match self {
             Self::S3 => "an S3 API",
@@ -57,7 +57,7 @@ impl Provider {
         }
     }
 
-    /// How its URLs are written.
+    /// The syntax of the provider's bucket URLs, for messages.
     pub(super) const fn forms(self) -> &'static str {
         match self {
             Self::S3 => "https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX]",
@@ -66,7 +66,7 @@ impl Provider {
         }
     }
 
-    /// The header by which a write fails if the object exists. Google heeds `If-None-Match` for reads only.
+    /// The header that makes a write fail if the object exists. Google honours `If-None-Match` for reads only.
     pub(super) const fn condition(self) -> (&'static str, &'static str) {
         match self {
             Self::S3 | Self::Azure => ("if-none-match", "*"),

@@ -22,9 +22,9 @@ use super::credentials::filled;
 use super::transfer::{AnyError, root_cause};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long an address has to itself before the name's next one is tried too (RFC 8305, section 5).
+/// How long a connection attempt runs before the host's next address is tried too (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// A proxy's loopback is not this machine's.
+/// Loopback addresses bypass the proxy, whose loopback is not this machine's.
 const ALWAYS_DIRECT: &str = "localhost,127.0.0.0/8,::1";
 
 pub(super) fn is_loopback(uri: &Uri) -> bool {
@@ -42,7 +42,7 @@ fn plain_host(entry: &str) -> &str {
     }
 }
 
-/// See the module.
+/// A connector that chooses between a direct connection and a proxy for each URL.
 #[derive(Clone, Debug)]
 pub(super) struct Routes {
     proxies: Arc<Matcher>,
@@ -75,14 +75,15 @@ impl Routes {
             .collect::<Vec<&str>>()
             .join(",");
         let proxies = Matcher::builder().no(format!("{ALWAYS_DIRECT},{direct}"));
-        // The matcher takes the star for all names, but not for addresses.
+        // The matcher applies `NO_PROXY=*` to all host names, but not to IP addresses.
         Self::new(match direct == "*" {
             true => proxies.build_lossy(),
             false => proxies.http(get("HTTP_PROXY")).https(get("HTTPS_PROXY")).build_lossy(),
         })
     }
 
-    /// Metadata services speak no TLS, and answer for the machine that asks, which must not be the proxy.
+    /// Routes that send no plain HTTP through a proxy. Metadata services use no TLS, and answer for the machine that
+    /// connects, which must not be the proxy.
     pub(super) fn for_identities(&self) -> Self {
         Self {
             proxies_plain: false,
@@ -142,7 +143,7 @@ impl Service<Uri> for Routes {
     }
 }
 
-/// A connection that tells the pool whether its requests must name their host.
+/// A connection that tells the pool whether it leads to a proxy, whose requests need absolute URLs.
 pub(super) struct Link {
     stream: TokioIo<TcpStream>,
     is_proxied: bool,

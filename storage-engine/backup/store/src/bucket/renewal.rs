@@ -1,7 +1,8 @@
 //! Uses a token until it expires, and renews it in the background.
 //!
-//! The providers of `object_store` withhold a token for its last minutes, so a token service that fails or hangs then would stop all
-//! requests. Nor do they say when it expires: that is read from the service's reply on its way to them.
+//! The providers of `object_store` withhold a token for its last minutes, so a token service that fails or hangs then
+//! would stop all requests. They do not expose the expiry either, so it is read from the service's response before they
+//! get it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,9 +11,9 @@ use async_trait::async_trait;
 use object_store::{CredentialProvider, Result};
 use tokio::sync::{Mutex, watch};
 
-/// For a request's way to the store, and for clocks that differ.
+/// A token is retired this long before it expires, to allow for request latency and clock skew.
 const MARGIN: Duration = Duration::from_secs(30);
-/// Between two renewals in the background, and for each.
+/// The minimum interval between background renewals, and the timeout of each.
 const PAUSE: Duration = Duration::from_secs(10);
 
 type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
@@ -37,7 +38,7 @@ struct Tokens<T> {
 }
 
 impl<T> Tokens<T> {
-    /// The provider asks its service only if that is due.
+    /// Gets a token from the provider, which contacts its service only if a renewal is due.
     async fn fetch(&self) -> Result<Arc<T>> {
         let expiry = self.expiry.lock().await;
         expiry.note(None);

@@ -8,7 +8,7 @@ use roxmltree::{Document, Node};
 
 use super::settings::Bucket;
 
-/// By how much the clock here may differ from the store's. A lock cannot be taken back, so its date had better be right.
+/// The largest tolerated clock skew against the store. An object lock is irrevocable, so its date must be right.
 const SKEW_MAX_S: u64 = 600;
 
 pub(super) struct Reply {
@@ -21,12 +21,12 @@ pub(super) fn child<'a, 'input>(node: Node<'a, 'input>, name: &str) -> Option<No
     node.children().find(|child| child.has_tag_name(name))
 }
 
-/// The text of a child.
+/// The text of an XML node's child element with this name.
 pub(super) fn text<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
     child(node, name)?.text()
 }
 
-/// Of a time as S3 writes it, or as HTTP and Azure do.
+/// Parses a timestamp in the format of S3 (RFC 3339), or of HTTP and Azure (RFC 2822).
 pub(super) fn unix_s(time: &str) -> Option<u64> {
     time.parse::<Timestamp>()
         .or_else(|_| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(time))
@@ -36,7 +36,7 @@ pub(super) fn unix_s(time: &str) -> Option<u64> {
         .ok()
 }
 
-/// Somebody else's words, made fit for a message.
+/// Makes a remote service's text safe for a message: one line, no control characters, at most 300 characters.
 pub(super) fn one_line(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
     words
@@ -52,7 +52,7 @@ impl Reply {
         Document::parse(str::from_utf8(&self.body).ok()?).ok()
     }
 
-    /// Empty if there is none.
+    /// The text of a top-level element of the XML body, or an empty string.
     pub(super) fn field(&self, name: &str) -> String {
         self.document()
             .and_then(|document| text(document.root_element(), name).map(str::to_owned))
@@ -63,7 +63,7 @@ impl Reply {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Of an error. Azure has it in a header too, which is all that the answer to a HEAD has.
+    /// The store's error code. Azure also sends it in a header, which is all that a response to HEAD has.
     pub(super) fn code(&self) -> String {
         self.header("x-ms-error-code")
             .map_or_else(|| self.field("Code"), str::to_owned)
@@ -73,7 +73,7 @@ impl Reply {
         self.status / 100 == 2
     }
 
-    /// A 404 of a proxy, or about the bucket, says nothing of an object.
+    /// Whether the object does not exist. A 404 from a proxy, or about the bucket, does not prove that.
     pub(super) fn is_absent(&self) -> bool {
         self.status == 404 && ["NoSuchKey", "NoSuchVersion", "BlobNotFound"].contains(&self.code().as_str())
     }
@@ -87,7 +87,7 @@ impl Reply {
         !self.is_ok() && ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"].contains(&self.code().as_str())
     }
 
-    /// Whether a body has arrived otherwise than its checksums say.
+    /// Whether the store reports that the request's body did not match its checksums.
     pub(super) fn is_mismatch(&self) -> bool {
         let codes: [&str; 5] = [
             "BadDigest",
@@ -96,11 +96,11 @@ impl Reply {
             "XAmzContentChecksumMismatch",
             "XAmzContentSHA256Mismatch",
         ];
-        // Azure's emulator has no code for it.
+        // Azure's emulator has no error code for a mismatch.
         self.status == 400 && (codes.contains(&self.code().as_str()) || self.field("Message").contains("contentMD5"))
     }
 
-    /// Whether a refusal says that it is for a retention or a legal hold.
+    /// Whether the store gives a retention or a legal hold as the reason for its refusal.
     pub(super) fn blames_lock(&self) -> bool {
         let words: String = self.words().to_lowercase();
         [
@@ -146,7 +146,7 @@ impl Reply {
         }
     }
 
-    /// Itself if it is a success. `doing` is what was asked for.
+    /// Returns a successful reply, and turns any other into an error with a remedy. `doing` names the operation.
     pub(super) fn accepted(self, bucket: &Bucket, doing: &str) -> Result<Self> {
         const RENEWAL: &str = "to `cairn backup target add`, or in the BackupTarget's Secret";
         if self.is_ok() {

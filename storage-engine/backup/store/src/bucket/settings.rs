@@ -12,18 +12,18 @@ const GOOGLE: &str = "https://storage.googleapis.com";
 /// A bucket, or a folder in one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Bucket {
-    /// The bucket's URL, with a slash at its end.
+    /// The bucket's URL, with a trailing slash.
     pub(super) url: String,
-    /// Empty, or with a slash at its end.
+    /// The repository's key prefix: empty, or with a trailing slash.
     pub(super) prefix: String,
-    /// Only S3 has one.
+    /// The S3 region; empty for other providers.
     pub(super) region: String,
     #[serde(default, skip_serializing_if = "Provider::is_s3")]
     pub(super) provider: Provider,
 }
 
 impl Bucket {
-    /// Whose protocol it speaks.
+    /// The API that the bucket uses.
     pub const fn provider(&self) -> Provider {
         self.provider
     }
@@ -37,7 +37,7 @@ impl Bucket {
         }
     }
 
-    /// Of `https://HOST/BUCKET/PREFIX`, of `gs://BUCKET/PREFIX`, or of `s3://BUCKET/PREFIX` at `endpoint` or at AWS.
+    /// Parses `https://HOST/BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, or `s3://BUCKET/PREFIX` at `endpoint` or at AWS.
     pub fn parse(provider: Provider, text: &str, region: &str, endpoint: Option<&str>) -> Result<Self> {
         let refuse = |why: &str| {
             Error::Invalid(format!(
@@ -47,7 +47,7 @@ impl Bucket {
             ))
         };
         if text.contains(['@', '?', '#']) {
-            // It is not repeated: there may be a secret in it.
+            // The message does not quote the URL, which may contain a secret.
             return Err(Error::Invalid(format!(
                 "the URL of a bucket has no '@', '?' or '#': give credentials as {}",
                 provider.variables()
@@ -78,7 +78,7 @@ impl Bucket {
             .filter(|part| !part.is_empty())
             .map(|part| format!("{part}/"));
         let host: &str = url.host_str().unwrap_or_default();
-        // PrivateLink's hosts begin with the word "bucket", and not with one's name.
+        // PrivateLink's host names begin with the literal word "bucket", not with a bucket's name.
         let is_in_host: bool = is_aws(host) && host.contains(".s3.") && !host.starts_with("bucket.vpce-");
         let depth: usize = match provider {
             Provider::S3 if is_in_host => 0,
@@ -95,7 +95,7 @@ impl Bucket {
         })
     }
 
-    /// This bucket, if `text` names it. It keeps its region and endpoint unless they are given.
+    /// Parses `text` with this bucket's region and endpoint as defaults. `None` unless it names this same bucket.
     pub fn parse_again(
         &self,
         provider: Provider,

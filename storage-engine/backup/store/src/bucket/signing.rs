@@ -36,7 +36,7 @@ pub(super) enum Current {
 }
 
 impl Signer {
-    /// Asks nobody yet.
+    /// Sets up the source of credentials, without any network request.
     pub(super) fn new(bucket: &Bucket, Credentials(secret): Credentials, transport: &Transport) -> Result<Self> {
         let azure = |made: Option<AzureCredential>, refusal: &str| match made {
             Some(credential) => Ok(Self::Azure(Arc::new(StaticCredentialProvider::new(credential)))),
@@ -78,7 +78,7 @@ impl Signer {
         }
     }
 
-    /// Fails with [`Error::Unavailable`] and the bare reason if another try may succeed.
+    /// Gets valid credentials. Fails with [`Error::Unavailable`] and the bare reason if a retry may succeed.
     pub(super) async fn current(&self, bucket: &Bucket, time_max: Duration) -> Result<Current> {
         let fetch = async {
             match self {
@@ -109,7 +109,7 @@ impl Signer {
 }
 
 impl Current {
-    /// The crate panics otherwise.
+    /// Whether the credentials are valid in HTTP headers. Signing in `object_store` panics otherwise.
     fn fits_in_headers(&self, bucket: &Bucket) -> bool {
         let fits = |text: &String| !text.contains(char::is_control);
         match self {
@@ -119,7 +119,7 @@ impl Current {
         }
     }
 
-    /// The body is covered by its MD5, which is among the signed headers.
+    /// Signs a request. The body is covered by its MD5, which is among the signed headers.
     pub(super) fn sign(
         &self,
         bucket: &Bucket,

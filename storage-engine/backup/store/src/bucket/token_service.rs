@@ -6,15 +6,15 @@ use serde_json::Value;
 
 use super::reply::{Reply, one_line, unix_s};
 
-/// Who gives an identity its tokens.
+/// The service that issues an identity's tokens.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TokenService {
-    /// STS, or the agent of ECS or EKS Pod Identity. The agents tell transient errors by the status alone.
+    /// STS, or the agent of ECS or EKS Pod Identity. The agents signal transient errors by the HTTP status alone.
     AwsWorkload,
     Ec2Metadata,
     Entra,
     AzureMetadata,
-    /// Its OAuth endpoint, or the metadata service, which tells transient errors by the status alone.
+    /// Google's OAuth endpoint, or its metadata service, which signals transient errors by the HTTP status alone.
     Google,
 }
 
@@ -51,10 +51,10 @@ impl TokenService {
                 "ThrottlingException",
             ]
             .contains(&code.as_str()),
-            // The session has ended, and the next try begins another.
+            // The metadata session has expired, and the next attempt opens another.
             Self::Ec2Metadata => reply.status == 401,
             Self::Entra => ["server_error", "temporarily_unavailable"].contains(&code.as_str()),
-            // It is being updated, for up to 70 s.
+            // The metadata service is being updated, which takes up to 70 s.
             Self::AzureMetadata => matches!(reply.status, 404 | 410),
             Self::Google => field(reply, "error_description")
                 .iter()
@@ -69,7 +69,7 @@ impl TokenService {
         let number = |name: &str| field(reply, name)?.parse::<u64>().ok();
         Some(Duration::from_secs(match self {
             Self::AwsWorkload | Self::Ec2Metadata => unix_s(&field(reply, "Expiration")?)?.saturating_sub(now_unix_s),
-            // It caches tokens, and its `expires_in` counts from their issue.
+            // This service caches tokens, and its `expires_in` counts from when they were issued.
             Self::AzureMetadata => number("expires_on")?.saturating_sub(now_unix_s),
             Self::Entra | Self::Google => number("expires_in")?,
         }))

@@ -11,12 +11,12 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, timeout_at};
 
-/// What is handed to the connection at a time.
+/// The most bytes of an upload that are handed to the connection at once.
 const PIECE_BYTES: usize = 64 << 10;
 
 pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// An error and what has caused it, down to the first cause.
+/// An error and its chain of sources, down to the root cause.
 pub(super) fn causes<'a>(
     error: &'a (dyn std::error::Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
@@ -28,7 +28,7 @@ pub(super) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     causes(error).last().unwrap_or(error).to_string()
 }
 
-/// When a request last moved.
+/// The time at which a request last made progress.
 #[derive(Clone)]
 pub(super) struct Pulse(Arc<Mutex<Instant>>);
 
@@ -45,7 +45,7 @@ impl Pulse {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Ends `work` once nothing has moved for so long.
+    /// Runs `work`, and fails once it has made no progress for `silence_max`.
     pub(super) async fn watch<T>(
         &self,
         silence_max: Duration,
@@ -70,7 +70,7 @@ impl Pulse {
     }
 }
 
-/// What is left to send.
+/// A request body: the bytes left to send, and the tracker of the upload's progress.
 pub(super) struct Upload(pub(super) Bytes, pub(super) Pulse);
 
 impl Body for Upload {

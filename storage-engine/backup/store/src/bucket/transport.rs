@@ -1,4 +1,4 @@
-//! One exchange over HTTP, with connections that are kept for the next.
+//! Sends single HTTP requests over pooled connections.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::proxy::Routes;
 use super::reply::Reply;
 use super::transfer::{AnyError, Pulse, Upload};
 
-/// A request that keeps moving may take so long, and a second for each [`BYTES_PER_S_MIN`] that it sends.
+/// The time limit of a request that keeps making progress, plus one second for each [`BYTES_PER_S_MIN`] that it sends.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
 const BYTES_PER_S_MIN: u64 = 64 << 10;
 
@@ -30,7 +30,7 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// A machine without certificate authorities will do unless `needs_tls`.
+    /// Loads the system's CA certificates only if `needs_tls`, so plain HTTP works on a machine without any.
     pub(super) fn new(routes: Routes, needs_tls: bool) -> Result<Self> {
         let tls: Tls<WantsClientCert> = match needs_tls {
             true => with_system_roots(tls_builder()?)
@@ -73,7 +73,7 @@ impl Transport {
         if [Method::PUT, Method::POST].contains(request.method()) {
             request.headers_mut().insert(CONTENT_LENGTH, bytes.into());
         }
-        // Inside a tunnel, the proxy's password would reach the store.
+        // Only for plain HTTP: inside a TLS tunnel, the proxy's password would reach the store.
         if request.uri().scheme_str() == Some("http")
             && let Some(proxy) = self.routes.proxy(request.uri())
             && let Some(login) = proxy.basic_auth()
@@ -110,7 +110,7 @@ fn with_system_roots(tls: Tls<WantsVerifier>) -> std::io::Result<Tls<WantsClient
     hyper_rustls::ConfigBuilderExt::with_native_roots(tls)
 }
 
-/// From the system's file: a program that asks the keychain can only be linked with Apple's SDK.
+/// Reads the CA certificates from a file, because a program that uses the keychain can only be linked with Apple's SDK.
 #[cfg(target_os = "macos")]
 fn with_system_roots(tls: Tls<WantsVerifier>) -> std::io::Result<Tls<WantsClientCert>> {
     let text: Vec<u8> = std::fs::read(std::env::var_os("SSL_CERT_FILE").unwrap_or_else(|| "/etc/ssl/cert.pem".into()))?;

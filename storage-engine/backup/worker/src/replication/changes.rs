@@ -1,4 +1,4 @@
-//! What a worker has changed in its cluster, by which a command tells a refusal from a failure of work that it has begun.
+//! Tracks what a worker has changed in its cluster, so that a command can tell a refusal from a partial failure.
 //!
 //! A former primary is fenced as soon as its worker has read the role, or an unrelated fault would leave two primaries. Such a fence
 //! stays if a later step fails. Leases, marks and reports do not count, since they only repeat what the bucket says.
@@ -19,7 +19,7 @@ pub(super) enum Change {
 }
 
 impl Change {
-    /// The change that this one takes back.
+    /// The earlier change that this one cancels.
     const fn undoes(self) -> Option<Self> {
         match self {
             Self::Dismissed => Some(Self::Enrolled),
@@ -28,7 +28,7 @@ impl Change {
         }
     }
 
-    /// Follows "it has", and precedes the volume.
+    /// The verb for a message of the form "it has VERB 'VOLUME'".
     const fn verb(self) -> &'static str {
         match self {
             Self::Created => "created",
@@ -42,7 +42,7 @@ impl Change {
     }
 }
 
-/// The changes that still hold.
+/// The changes that have not been cancelled by a later one.
 #[derive(Default)]
 pub(super) struct Changes(Mutex<BTreeSet<(Change, String)>>);
 
@@ -57,7 +57,7 @@ impl Changes {
         }
     }
 
-    /// Each follows "it has".
+    /// Describes each change as a phrase that completes "it has ...".
     pub(super) fn words(&self) -> Vec<String> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.iter()

@@ -1,4 +1,4 @@
-//! Finds standby volumes that clients would not take for their primaries: larger ones, and those with another sector size.
+//! Finds standby volumes that do not match their primaries: larger ones, and those with another sector size.
 //!
 //! A volume never shrinks and keeps its sector size, so that happens when a standby is expanded or a primary is replaced. Rounds still
 //! apply, since such a standby is better than none. But only a forced failover may hand it to clients.
@@ -14,7 +14,7 @@ use super::CopyWorker;
 use super::standby::{self, sector_size};
 use super::status::Status;
 
-/// How a volume differs from the one that a round was taken of.
+/// Describes how a standby volume's size or sector size differs from its primary's in a round.
 fn difference(volume: &Volume, round: &Round) -> Option<String> {
     let member: &Member = round.members.get(&volume.name)?;
     let size_bytes: u64 = member.id().ok()?.size_bytes;
@@ -46,7 +46,7 @@ impl CopyWorker {
         Ok(found)
     }
 
-    /// By volume, the placement of a round's primary that this cluster has not provided. It stops neither rounds nor failovers.
+    /// By volume, the primary's placement settings that this cluster has not met. They block no round or failover.
     pub fn unmet_placement(&self, round: &Round) -> Result<BTreeMap<String, String>> {
         let mut found: BTreeMap<String, String> = BTreeMap::new();
         for (name, member) in &round.members {
@@ -59,7 +59,7 @@ impl CopyWorker {
         Ok(found)
     }
 
-    /// Tells the primary of a difference, so that it is not demoted for a promotion that would be refused.
+    /// Records a mismatch in the repository, so that the primary is not demoted for a promotion that would be refused.
     pub(super) fn note_difference(&self, status: &Status, members: &[Volume]) -> Result<()> {
         let first = |round: &Round| members.iter().find_map(|volume| difference(volume, round));
         if status.primary == self.cluster.id() || status.round.as_ref().and_then(first).is_none() {

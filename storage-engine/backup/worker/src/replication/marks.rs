@@ -1,5 +1,5 @@
-//! Marks as labels. Each version has its own key, so a late update cannot replace a newer mark. The key also names the copy, since
-//! another copy's epochs start again at 1.
+//! Stores a volume's replication marks as labels. Each version has its own key, so a late update cannot replace a newer
+//! mark. The key also names the copy, since another copy's epochs start again at 1.
 
 use cairn_api::control::Volume;
 use cairn_api::notes::{COPY_MARKS, LabelMap, MARK_NO_ROUND, MARK_OWN, short};
@@ -7,7 +7,7 @@ use cairn_backup_core::replication::{Holding, Mark};
 
 use crate::latest::Labels;
 
-/// Whether a worker has created the volume, and it has no round yet.
+/// Whether the volume is a newly created standby that has not received a round yet.
 pub(super) fn is_empty(volume: &Volume) -> bool {
     COPY_MARKS
         .members(&volume.labels)
@@ -35,7 +35,7 @@ pub(super) fn newest<'a>(labels: impl LabelMap<'a>, copy: &str) -> Option<Mark> 
     marks.max_by_key(|mark| mark.version)
 }
 
-/// The update that adds a mark and removes older ones, unless it is not the newest.
+/// The label update that adds a mark and removes older ones. `None` if the volume has the same or a newer version.
 pub(super) fn adding<'a>(labels: impl LabelMap<'a>, copy: &str, mark: &Mark) -> Option<Labels> {
     let (epoch, sequence): (u64, u64) = mark.version;
     let value: &str = match &mark.holding {

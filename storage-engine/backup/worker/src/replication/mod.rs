@@ -1,4 +1,4 @@
-//! The worker of a copy in another cluster. [`cairn_backup_core::replication`] has the protocol.
+//! The worker that replicates volumes to another cluster. [`cairn_backup_core::replication`] has the protocol.
 
 mod changes;
 mod likeness;
@@ -33,7 +33,7 @@ use crate::cluster::Cluster;
 use crate::target::{IDLE_MAX, Target, collect};
 
 const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
-/// How often a standby looks for a new round, unless the interval is shorter.
+/// How often a standby polls for a new round, unless the copy's interval is shorter.
 const POLL_PAUSE: Duration = Duration::from_secs(10);
 const COLLECTION_PAUSE: Duration = Duration::from_secs(3600);
 
@@ -72,7 +72,8 @@ pub fn copies_in(cluster: &Cluster, target: &Target) -> Result<BTreeSet<String>>
     Ok(names)
 }
 
-/// A standby refuses an encrypted volume in place of an unencrypted one, also if its worker has not tried that yet.
+/// Refuses to demote an encrypted volume whose standby is unencrypted. The standby would reject its round, even if it
+/// has not tried yet.
 fn check_standby(volume: &Volume, rounds: &BTreeMap<String, Round>) -> Result<()> {
     let is_plain = |round: &Round| round.members.get(&volume.name).is_some_and(|own| !own.shape.encrypted);
     if volume.encryption.is_none() || rounds.is_empty() || !rounds.values().all(is_plain) {
@@ -90,12 +91,13 @@ pub struct CopyWorker {
     site: ClusterSite,
     lock: PathBuf,
     cluster: Cluster,
-    /// The lost bytes of each volume that the last repair has left. It is not repeated until they change.
+    /// By volume, the lost bytes that the last repair left. The repair is not repeated until that number changes.
     unrepaired: Mutex<BTreeMap<String, u64>>,
 }
 
 impl CopyWorker {
-    /// Workers with the same `folder` take turns. Others are safe beside them, but interrupt their rounds.
+    /// Workers with the same `folder` take turns through a lock file in it. Other workers are safe to run concurrently,
+    /// but interrupt each other's rounds.
     pub fn new(
         cluster: &Cluster,
         repository: Repository,
@@ -113,7 +115,7 @@ impl CopyWorker {
         })
     }
 
-    /// The protocol.
+    /// The replication protocol, bound to this worker's copy and cluster.
     pub fn replicator(&self) -> Replicator<'_> {
         Replicator {
             journal: &self.journal,
@@ -121,7 +123,7 @@ impl CopyWorker {
         }
     }
 
-    /// Waits for this worker's turn, which lasts as long as the result.
+    /// Waits for the lock that this copy's workers share. It is held until the returned file is dropped.
     pub fn turn(&self) -> Result<File> {
         let locked = self
             .lock
@@ -132,8 +134,8 @@ impl CopyWorker {
         locked.map_err(|error| Error::Failed(format!("cannot lock {}: {error}", self.lock.display())))
     }
 
-    /// Begins a planned failover, unless its last round could not be sent. Without `force`, one that could not be cancelled is refused,
-    /// too. See [`Replicator::demote`].
+    /// Begins a planned failover, unless its last round could not be sent. Without `force`, a failover that could not
+    /// be cancelled is refused too. See [`Replicator::demote`].
     pub fn demote(&self, force: bool) -> Result<()> {
         let role: Role = self.journal.role()?;
         if role.phase_of(self.cluster.id()) == Some(Phase::Primary) {
@@ -152,7 +154,8 @@ impl CopyWorker {
         self.replicator().demote(force)
     }
 
-    /// See [`Replicator::prepare_promotion`]. Every state admits a promotion that only cancels or repeats this cluster's last request.
+    /// See [`Replicator::prepare_promotion`]. The volumes' states are not checked if the promotion only cancels or
+    /// repeats this cluster's last request.
     pub fn prepare_promotion(&self, force: bool) -> Result<Option<Promotion>> {
         let role: Role = self.journal.role()?;
         if matches!(role.phase_of(self.cluster.id()), None | Some(Phase::Demoted)) {
@@ -163,7 +166,7 @@ impl CopyWorker {
                     .persist(|| self.site.member(volume)?.map_or(Ok(()), admit))?;
             }
         }
-        // Before the last round is applied, since no round makes a volume smaller or changes its sectors.
+        // Check before applying the last round, since no round shrinks a volume or changes its sector size.
         if !force
             && role.phase == Phase::Demoted
             && role.site != self.cluster.id()
@@ -177,7 +180,7 @@ impl CopyWorker {
         self.replicator().prepare_promotion(force)
     }
 
-    /// What this worker has changed so far. Each item follows "it has".
+    /// What this worker has changed so far, as phrases that complete "it has ...".
     pub fn changes(&self) -> Vec<String> {
         let mut changes: Vec<String> = self.site.changes.words();
         changes.extend(
@@ -232,7 +235,7 @@ impl CopyWorker {
             while pause(wait) {
                 let prepared: Result<()> = prepare();
                 let stepped: Result<Duration> = self.step(&mut sent);
-                // At random, so that two workers do not interrupt each other for ever.
+                // A random delay after a failure, so that two workers do not interrupt each other forever.
                 wait = stepped
                     .clone()
                     .unwrap_or_else(|_| POLL_PAUSE * (u32::from(random().map_or(0, |[byte]| byte)) + 32) / 256);
@@ -251,7 +254,7 @@ impl CopyWorker {
             }
         })?;
         if sent.is_none_or(|(epoch, _)| epoch != role.epoch) {
-            // The first round of a new role or member can take hours, and needs a deadline too. The step meets the same errors.
+            // Report a deadline first: a new role's first round can take hours. The step itself reports any error.
             drop(self.report());
         }
         let interval: Duration = Duration::from_secs(role.settings.interval_s);
@@ -261,7 +264,7 @@ impl CopyWorker {
             Some(_) => self.step_noting_obstacle(false)?,
         }
         let (_, at) = sent.insert(recent.unwrap_or((role.epoch, begun)));
-        // Never none, so that a command gets its turn.
+        // Always pause a little, so that a waiting command can take the lock.
         Ok(interval
             .saturating_sub(at.elapsed())
             .clamp(Duration::from_millis(100), POLL_PAUSE))

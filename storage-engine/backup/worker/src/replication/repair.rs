@@ -1,4 +1,5 @@
-//! Repairs the lost blocks of a copy's volumes from this cluster's last round. No later round writes a block that has not changed.
+//! Repairs the lost blocks of a copy's volumes from this cluster's last round. Later rounds would not fix them, since
+//! they write only blocks that have changed.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -11,7 +12,8 @@ use super::CopyWorker;
 use crate::repair::Repaired;
 
 impl CopyWorker {
-    /// A step of the protocol between two repairs. Its round may be the first to meet a loss, and then lacks what the one before has.
+    /// Runs a replication step, with a repair before and after it. Both use the previous round: the new round may be
+    /// the first to meet a lost block, and then lacks it.
     pub fn step_with_repairs(&self) -> Result<()> {
         drop(self.report_lost_role());
         let before: Option<Round> = self.own_round();
@@ -21,7 +23,8 @@ impl CopyWorker {
         Ok(())
     }
 
-    /// An outage is no obstacle, nor is another worker, and the primary's next round does without a corrupt object.
+    /// Runs a replication step, and records a lasting failure for the primary. Outages, conflicts with other workers
+    /// and corrupt objects are not recorded, since a later round overcomes them.
     pub(super) fn step_noting_obstacle(&self, is_due: bool) -> Result<()> {
         self.replicator().step(is_due).inspect_err(|error| {
             if !matches!(
@@ -33,7 +36,7 @@ impl CopyWorker {
         })
     }
 
-    /// A failure is only logged: it must not hold up a round or a failover.
+    /// Repairs lost blocks from the last round. A failure is only logged: it must not delay a round or a failover.
     pub fn repair(&self) {
         self.repair_from(self.own_round().as_ref());
     }

@@ -11,7 +11,7 @@ use cairn_client::reports::newest_report;
 use super::status::{GRACE_S, Status};
 use super::{CopyWorker, Role};
 
-/// Clients are stopped during a failover, so a long interval must not delay its deadline.
+/// The deadline of a failover. Clients are stopped meanwhile, so a long sync interval must not extend it.
 const FAILOVER_S_MAX: u64 = 300;
 
 impl CopyWorker {
@@ -24,7 +24,7 @@ impl CopyWorker {
             .iter()
             .filter(|name| !status.missing.contains(name));
         let mut members: Vec<Volume> = names.filter_map(|name| self.cluster.volume_once(name).ok()).collect();
-        // Until the next round, nothing else would try that volume.
+        // Tell the primary about a deleted standby volume now, since nothing else would notice before the next round.
         let was_here = |name: &&String| {
             status
                 .round
@@ -57,7 +57,8 @@ impl CopyWorker {
         Ok(status)
     }
 
-    /// Replaces a former primary's report before its download, which can take hours. Its fence would count as a fault meanwhile.
+    /// Updates a former primary's report before its download, which can take hours. Under the old report, its fenced
+    /// volumes would count as a fault.
     pub(super) fn report_lost_role(&self) -> Result<()> {
         let role: Role = self.journal.role()?;
         let names = role.settings.volumes.iter().filter(|_| role.site != self.cluster.id());
@@ -75,7 +76,7 @@ impl CopyWorker {
             .inspect(|_| self.report_problem(None, 0))
     }
 
-    /// For a copy that has no volume to carry its report.
+    /// Reports a problem to the cluster directly, for a copy that has no volume whose labels could carry its report.
     fn report_problem(&self, problem: Option<(&str, String)>, valid_s: u64) {
         let request: ReportProblemsRequest = ReportProblemsRequest {
             source: copy_id(&self.journal.name, self.journal.repository.key().id()),

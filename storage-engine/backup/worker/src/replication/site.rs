@@ -1,4 +1,5 @@
-//! A real cluster as the site of a copy. A label makes a volume a member, and the attachment of a reserved client fences it.
+//! Implements replication's `Site` on a real cluster. A label makes a volume a member of a copy, and an attachment by a
+//! reserved client fences it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -32,12 +33,12 @@ use crate::settings;
 use crate::source::Snapshots;
 use crate::space::tenant_of;
 
-/// A renewal that takes longer is abandoned, since a lease counts from its arrival.
+/// The timeout of a lease renewal. It must be bounded, since a lease counts from the renewal's arrival.
 const RENEWAL_TIME_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct ClusterSite {
     cluster: Cluster,
-    /// The value of its volumes' label; `None` stands for any copy.
+    /// The value of the membership label on the copy's volumes; `None` stands for any copy.
     copy: Option<String>,
     placement: Placement,
     begun: Instant,
@@ -69,7 +70,7 @@ impl ClusterSite {
         Ok(if_found(self.cluster.volume(name))?.filter(|found| self.is_member(found)))
     }
 
-    /// With its leader's word on who has it.
+    /// Waits until the volume has a leader, since only the leader knows who has it attached.
     fn served(&self, name: &str) -> Result<api::Volume> {
         self.cluster.persist(|| {
             Some(self.cluster.volume_once(name)?)
@@ -78,7 +79,7 @@ impl ClusterSite {
         })
     }
 
-    /// A volume's labels, and the copy that it is in or was in last, if this site stands for that.
+    /// A volume's labels, and the copy that it is or was last in, unless that is another copy than this site's.
     fn labels(&self, volume: &str) -> Result<(Labels, Option<String>)> {
         let labels: Labels = self.cluster.volume(volume)?.labels.into_iter().collect();
         let copy: Option<String> = COPY_LEFT
@@ -102,7 +103,8 @@ impl ClusterSite {
         Ok(all)
     }
 
-    /// Engines keep a member from taking the snapshots that a failover needs, but it may have had them before.
+    /// Fails if a volume has too many snapshots to take those that a failover needs. The engines keep that reserve for
+    /// members, but the volume may have used it up before joining.
     pub(super) fn check_reserve(&self, volume: &str) -> Result<()> {
         let all: Vec<api::Snapshot> = self.ready_snapshots(volume)?;
         copies::check_snapshots(volume, all.iter().map(|own| own.name.as_str()), 0).map_err(Error::Locked)
@@ -140,8 +142,9 @@ pub(super) fn admit(volume: &api::Volume, operation: Operation) -> Result<()> {
     }
 }
 
-/// As a worker leaves it that is killed right after creating it, or an administrator who has placed it. No round could take back a
-/// larger size, no tenant loses a volume to another, and no data gets a master key or a sector size that nobody chose.
+/// Whether an existing volume can be adopted as a standby: it is unused, as when a worker was killed right after
+/// creating it, or an administrator has placed it. It must also fit: no round could shrink a larger volume, no tenant
+/// may lose a volume to another, and no data may get a master key or a sector size that nobody chose.
 fn is_spare(found: &api::Volume, shape: &Shape, size_bytes: u64, placement: &Placement) -> bool {
     let mut states = found.replicas.iter().filter_map(|replica| replica.status.as_ref());
     let primary: Option<String> = settings::read(&shape.notes).and_then(|(_, spec)| spec.tenant);
@@ -203,7 +206,7 @@ impl Site for ClusterSite {
 
     fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()> {
         let (labels, copy): (Labels, Option<String>) = self.labels(volume)?;
-        // A worker may have enrolled the volume again since it was dismissed, and no later mark could replace this one.
+        // Skip the final mark if a worker has enrolled the volume again, since no later mark could replace it.
         copy.filter(|_| *mark != Mark::RELEASED || COPY_LEFT.is_set(&labels))
             .and_then(|copy| marks::adding(&labels, &copy, mark))
             .map_or(Ok(()), |update| self.cluster.label(volume, update))
@@ -256,7 +259,7 @@ impl Site for ClusterSite {
             let mut update: Labels = COPY_MARKS.clear(&volume.labels, |_, _| true);
             update.extend([COPY_LEFT.clear(), COPY_LEASE.clear()]);
             self.label_as_member(&volume.name, update)?;
-            // Only from now on does its label keep it awake.
+            // The membership label keeps the volume awake only from now on, so it may be asleep already.
             if self.cluster.volume(&volume.name)?.asleep {
                 self.cluster.wake(&volume.name)?;
             }
@@ -325,7 +328,7 @@ impl Site for ClusterSite {
 
     fn fence(&self, volume: &str, force: bool) -> Result<u64> {
         let before: api::Volume = self.cluster.volume(volume)?;
-        // Each attempt has its own token, so that one which lands late cannot give the volume back to this worker.
+        // Each attempt has its own token, so that a delayed request cannot give the volume back to this worker.
         let attached: api::Attachment =
             self.cluster
                 .call(&format!("cannot fence volume '{volume}'"), async |client| {
@@ -356,7 +359,7 @@ impl Site for ClusterSite {
     }
 
     fn confirm(&self, volume: &str, token: u64) -> Result<()> {
-        // Opening renews the attachment, perhaps through another engine than that connection's.
+        // Drop the cached connection: reopening renews the attachment, perhaps through another engine.
         self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
         Writer::open(&self.cluster, volume, token)?;
         let now: (u64, u32) = (token, self.cluster.volume(volume)?.generation);

@@ -1,11 +1,11 @@
-//! A standby volume's settings: those of its primary, except for placement that its own cluster cannot or does not want to give it.
+//! Gives a standby volume its primary's settings, except for placement that its own cluster cannot meet or overrides.
 //!
 //! Most settings are compared with the primary's in every round. Placement is inherited when the volume is created, and then follows
 //! only changes on the primary, so that each cluster keeps its own pools and counts across failovers. Only a standby that has no zones, or
 //! no strict spread, always tries to get its primary's.
 //!
-//! Placement never holds up a round. What the cluster refuses is noted in a label before the round counts, and tried again with every
-//! round, until it succeeds, the primary takes it back, or somebody gives the standby another value.
+//! Placement never delays a round. What the cluster refuses is recorded in a label before the round counts, and retried
+//! with every round, until it succeeds, the primary reverts it, or somebody gives the standby another value.
 //!
 //! A primary that was promoted by a build before 0.1.0 never got its predecessor's settings. Its defaults must not strip that
 //! volume's protection. So until either volume has had all of the other's settings, a default counts only if the primary has changed to it.
@@ -26,11 +26,11 @@ use crate::{settings, stored};
 /// Where new standby volumes go.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// `None` for the primary's pool, or the default one if this cluster has no other.
+    /// The pool of standby volumes. `None` for the primary's pool, or the default one if this cluster has no other.
     pub pool: Option<String>,
-    /// `None` for the primary's count.
+    /// The replica count of standby volumes. `None` for the primary's count.
     pub replicas: Option<u32>,
-    /// The master key of encrypted ones, empty for the cluster's default. `None` for the key with the name of the primary's.
+    /// The master key of encrypted standbys, empty for the cluster's default. `None` for the primary's key name.
     pub key_name: Option<String>,
 }
 
@@ -41,7 +41,7 @@ impl Placement {
         self.key_name.clone().or_else(primary).filter(|_| shape.encrypted)
     }
 
-    /// The part of a change that the worker's flags leave to the primary.
+    /// Removes from a change of settings those that the worker's flags override.
     fn leaves(&self, change: VolumeSpec) -> VolumeSpec {
         VolumeSpec {
             replicas: change.replicas.filter(|_| self.replicas.is_none()),
@@ -51,7 +51,7 @@ impl Placement {
     }
 }
 
-/// Of a volume or a round, as text.
+/// The sector size in the labels of a volume or a round, as text.
 pub(super) fn sector_size<'a>(labels: impl LabelMap<'a>) -> &'a str {
     SECTOR_SIZE.text(labels).unwrap_or("4096")
 }
@@ -75,7 +75,7 @@ pub(super) fn first_settings(shape: &Shape, own: &Placement) -> (VolumeSpec, Vol
     (named, placement)
 }
 
-/// The primary's pool, if a new standby is in another one that nobody has chosen.
+/// The primary's pool, if a new standby has landed in a different pool without anybody choosing that.
 fn replaced_pool<'a>(own: &Placement, primary: &'a VolumeSpec, given: &str) -> Option<&'a str> {
     let pool: &str = primary.pool.as_deref()?;
     (own.pool.is_none() && !["", settings::DEFAULT_POOL, given].contains(&pool)).then_some(pool)
@@ -120,8 +120,8 @@ pub(super) fn configure(
     own: &Placement,
 ) -> Result<()> {
     let volume: api::Volume = cluster.volume(name)?;
-    // A note of this cluster's own is older than the volume's settings, unless the volume was just created again. Rounds that
-    // builds before 0.1.0 stored may hand such a note on.
+    // Settings that came from this cluster are older than the volume's current ones, unless the volume was just
+    // recreated. Rounds that builds before 0.1.0 stored may pass such settings on.
     let is_news = |(sender, _): &(String, VolumeSpec)| sender != cluster.id() || marks::is_empty(&volume);
     let Some((sender, primary)) = settings::read(&shape.notes).filter(is_news) else {
         return Ok(());
@@ -137,7 +137,7 @@ pub(super) fn configure(
         .and_then(|shape| settings::read(&shape.notes))
         .and_then(|(same, earlier)| (same == sender).then_some(earlier));
     let owed: VolumeSpec = own.leaves(owed(&volume, &placement, earlier.as_ref()));
-    // A limit that an earlier release has recorded may be the volume's own though it equals the primary's default. So it stays.
+    // Keep a limit that equals the primary's tenant default: an earlier release did not record if it was explicit.
     let defaults: VolumeSpec = settings::defaults(&shape.notes, &volume);
     let all: VolumeSpec = wanted
         .changes_from(&cluster.own_settings(&volume)?)
@@ -154,7 +154,7 @@ pub(super) fn configure(
         return Ok(());
     }
     let mut updated: Result<()> = update(cluster, name, token, &change);
-    // Its own labels do not fit beside the primary's.
+    // The standby's own labels do not fit beside the primary's, so replace them.
     if let Err(Error::Invalid(_)) = updated {
         change.labels = all.labels;
         updated = update(cluster, name, token, &change);
@@ -162,14 +162,15 @@ pub(super) fn configure(
     match updated {
         Ok(()) if becomes_configured => cluster.label(name, [COPY_CONFIGURED.set(&true)])?,
         Err(Error::Unavailable(_) | Error::Conflict(_)) => return updated,
-        // A refused setting must not cost a round.
+        // A refused setting must not fail the round.
         Err(error) => tracing::warn!(volume = name, %error, "a standby volume lacks a setting of its primary"),
         Ok(()) => {}
     }
     follow_placement(cluster, &volume, token, &owed)
 }
 
-/// A word of the label [`COPY_UNMET`]. It holds only while the volume keeps its `present` value.
+/// One entry of the label [`COPY_UNMET`]: a setting's name and a hash of its `present` value. The entry lapses when
+/// that value changes.
 fn unmet_word(setting: &Setting, present: &VolumeSpec) -> String {
     let value: String = (setting.get)(present).unwrap_or_default();
     format!("{}:{}", setting.name, short(blake3::hash(value.as_bytes())))
@@ -182,7 +183,8 @@ fn unmet_label(volume: &api::Volume, refused: &VolumeSpec) -> String {
     Vec::from_iter(named.map(|setting| unmet_word(setting, &present))).join(" ")
 }
 
-/// The part of its primary's `placement` that a standby should have and lacks. `earlier` is of the same primary's previous round.
+/// The part of its primary's `placement` that a standby should have and lacks. `earlier` has the settings from the same
+/// primary's previous round.
 fn owed(volume: &api::Volume, placement: &VolumeSpec, earlier: Option<&VolumeSpec>) -> VolumeSpec {
     let (present, plain) = (VolumeSpec::from(volume), VolumeSpec::from(&api::Volume::default()));
     let noted: &str = COPY_UNMET.text(&volume.labels).unwrap_or_default();
@@ -201,7 +203,7 @@ fn owed(volume: &api::Volume, placement: &VolumeSpec, earlier: Option<&VolumeSpe
     }
 }
 
-/// The placement that a standby lacks after a round of this shape, in words.
+/// Describes the primary's placement settings that a standby still lacks after a round.
 pub(super) fn unmet(volume: &api::Volume, shape: &Shape) -> Option<String> {
     let (_, primary): (String, VolumeSpec) = settings::read(&shape.notes)?;
     let lacking: VolumeSpec = owed(volume, &primary.by_inheritance().1, None);
@@ -235,7 +237,7 @@ fn update(cluster: &Cluster, name: &str, token: u64, change: &VolumeSpec) -> Res
     cluster.persist(|| cluster.update_once(&doing, &request))
 }
 
-/// Tries each kind of change once, and notes what is left.
+/// Tries each group of placement changes once, and records the refused ones in a label.
 fn follow_placement(cluster: &Cluster, volume: &api::Volume, token: u64, owed: &VolumeSpec) -> Result<()> {
     let name: &str = &volume.name;
     let mut refused: VolumeSpec = VolumeSpec::default();
@@ -263,7 +265,7 @@ fn follow_placement(cluster: &Cluster, volume: &api::Volume, token: u64, owed: &
     Ok(())
 }
 
-/// Asks for a replica count, or for one group of [`PLACEMENTS`].
+/// Requests a replica count, or one group of [`PLACEMENTS`], for a standby volume.
 fn place(cluster: &Cluster, name: &str, token: u64, group: &VolumeSpec) -> Result<()> {
     let doing: String = format!("cannot place standby volume '{name}' like its primary");
     if let Some(replicas) = group.replicas {

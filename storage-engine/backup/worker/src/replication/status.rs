@@ -14,13 +14,13 @@ pub const STANDBY_METRIC: [&str; 2] = [
     "cairn_copy_standby_timestamp_seconds",
     "The standby has the volumes as of this Unix time; 0 before its first round",
 ];
-/// The same for the interval.
+/// The metric for the copy's interval, and its help text.
 pub const INTERVAL_METRIC: [&str; 2] = ["cairn_copy_interval_seconds", "The time between two rounds"];
 
-/// How late a round may be.
+/// How late a round may be before the copy counts as overdue.
 pub(super) const GRACE_S: u64 = 60;
 
-/// See the module.
+/// The state of a copy, as one of its clusters sees it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
     /// The copy's name.
@@ -29,26 +29,26 @@ pub struct Status {
     pub role: CopyRole,
     /// The id of the cluster that is the primary, or was last.
     pub primary: String,
-    /// What that one is doing.
+    /// The state of the cluster in `primary`.
     pub phase: Phase,
-    /// The settings.
+    /// The copy's configuration.
     #[serde(flatten)]
     pub settings: Settings,
-    /// The instant of the newest round in the repository.
+    /// The snapshot time of the newest round in the repository.
     pub sent_unix_s: Option<u64>,
-    /// What clients wrote for that round.
+    /// The bytes that clients wrote or trimmed for the newest round.
     pub changed_bytes: u64,
-    /// What it has added to the repository.
+    /// The bytes that the newest round added to the repository.
     pub stored_bytes: u64,
     /// By volume, the bytes that the round lacks, because the primary has lost them.
     pub lost_bytes: BTreeMap<String, u64>,
-    /// The instant of the standby's last complete round.
+    /// The snapshot time of the standby's last complete round.
     pub standby_unix_s: Option<u64>,
     /// This cluster's snapshots with writes that a forced promotion has left behind.
     pub diverged: Vec<String>,
     /// The volumes that clients cannot use here.
     pub fenced: Vec<String>,
-    /// Those that this cluster does not have yet, or has deleted or released.
+    /// The volumes that this cluster does not have yet, or has deleted or released.
     pub missing: Vec<String>,
     /// By standby volume, the placement of its primary that this cluster has not provided.
     pub unmet_placement: BTreeMap<String, String>,
@@ -57,7 +57,7 @@ pub struct Status {
     pub round: Option<Round>,
 }
 
-/// Whether a salvage has taken the round that a standby volume is on record to have.
+/// Whether a standby volume lacks the snapshot of the round that its mark names, as after a salvage.
 fn lacks_marked_round(site: &dyn Site, volume: &str) -> Result<bool> {
     if site.state(volume)? == VolumeState::Outside {
         return Ok(false);
@@ -66,7 +66,7 @@ fn lacks_marked_round(site: &dyn Site, volume: &str) -> Result<bool> {
     let Holding::Standby(Some(name)) = &mark.holding else {
         return Ok(false);
     };
-    // A worker deletes a round's snapshot after it has marked the next.
+    // Reread the mark: a worker deletes a round's snapshot after it has marked the next round.
     Ok(!site.snapshots(volume)?.contains_key(name) && site.mark(volume)? == mark)
 }
 

@@ -16,7 +16,7 @@ use tonic::Response;
 use crate::cluster::Cluster;
 use crate::export::{connect, in_time};
 
-/// Their replies fit into a socket's buffer.
+/// The most requests in flight, so that their replies fit in the socket's buffer.
 const REQUESTS_MAX: usize = 128;
 const ZERO_BLOCKS_MAX: usize = 256 << 10;
 

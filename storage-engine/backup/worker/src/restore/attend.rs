@@ -15,12 +15,12 @@ use super::{is_whole, origin_of};
 use crate::cluster::Cluster;
 use crate::target::{Target, Targets};
 
-/// Between two looks.
+/// The interval between polls for volumes that are being restored.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// The targets that a program may use. They can change while it runs.
+/// The backup targets that a program may use. They can change while it runs.
 pub trait TargetSource: Send + 'static {
-    /// Whether there is none.
+    /// Whether there are no targets.
     fn is_empty(&self) -> bool;
     /// The target of this name.
     fn find(&self, name: &str) -> Result<Target>;
@@ -36,8 +36,9 @@ impl TargetSource for Targets {
     }
 }
 
-/// Begins in a thread, which looks at once when it is sent something, and takes no more volumes when the sender is dropped.
-/// `warn` is told of each restore that fails, and once of each whose target is unknown.
+/// Starts the loop in a thread. A message on the returned sender triggers an immediate poll, and dropping the sender
+/// stops the loop from taking more volumes. `warn` is called for each failed restore, and once for each volume whose
+/// target is unknown.
 pub fn attend(engines: Engines, targets: impl TargetSource, runtime: Handle, warn: fn(&str)) -> SyncSender<()> {
     let (sender, calls) = mpsc::sync_channel(1);
     thread::spawn(move || {

@@ -25,18 +25,18 @@ use super::link::Link;
 use super::{is_whole, origin_of, release};
 use crate::cluster::{Cluster, Progress, if_found};
 
-/// What is written while as much is fetched.
+/// The size of a write batch. One batch is written while the next is downloaded.
 const BATCH_BYTES: usize = 4 << 20;
-/// Between two looks at what another thread or an engine does.
+/// The interval between polls of another thread or an engine.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Between two looks at what another worker does.
+/// The interval between attempts to take over a restore from another worker.
 const STANDBY_PAUSE: Duration = Duration::from_secs(1);
-/// How long the other replicas are waited for, once the first is whole.
+/// How long to wait for the other replicas, once the first is fully restored.
 const REPLICAS_TIME_MAX: Duration = Duration::from_secs(15);
-/// After damage, copying rests for so long, and twice as long each time.
+/// The first delay before copying is retried after a corrupt object. It doubles each time.
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(3600);
-/// Each report is a command of the catalogue. Several may be missed before the restore counts as stalled.
+/// Each progress report is a catalogue command. Several may be missed before the restore counts as stalled.
 const REPORT_PAUSE_S: u64 = 30;
 
 static COPYING: Mutex<()> = Mutex::new(());
@@ -57,7 +57,8 @@ const fn is_zero(generation: &u32) -> bool {
 }
 
 impl Noted {
-    /// The checkpoint that is valid for this volume. A late worker may have labelled the successor of its own.
+    /// The saved checkpoint, if it is for this pin, volume and generation. A delayed worker may have labelled a newer
+    /// volume of the same name.
     fn read(volume: &api::Volume, pin: Id) -> Option<Checkpoint> {
         let Self(held, volume_id, checkpoint, generation) =
             serde_json::from_str(RESTORING.text(&volume.labels)?).ok()?;
@@ -65,22 +66,22 @@ impl Noted {
     }
 }
 
-/// What becomes of clients' reads when copying meets damage.
+/// What happens to clients' reads when the sequential copy meets a corrupt object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnDamage {
-    /// They wait for the next worker.
+    /// The job fails, and clients' reads wait for the next worker.
     End,
-    /// They are served, and copying is tried again.
+    /// Clients' reads are still served, and the copy is retried.
     GoOn,
 }
 
 impl Cluster {
-    /// Returns when the volume is whole, by this worker or another.
+    /// Restores a volume's data from its backup. Returns when it is fully restored, by this worker or another.
     pub fn fill(&self, repository: &Repository, volume: &api::Volume, progress: Progress<'_>) -> Result<()> {
         self.fill_with(repository, volume, progress, OnDamage::End)
     }
 
-    /// The same, but a damaged backup does not end it: what is intact can be read, until the volume is deleted.
+    /// Like [`Self::fill`], but with a corrupt backup it keeps serving the intact blocks until the volume is deleted.
     pub fn fill_or_serve(&self, repository: &Repository, volume: &api::Volume, progress: Progress<'_>) -> Result<()> {
         self.fill_with(repository, volume, progress, OnDamage::GoOn)
     }
@@ -108,7 +109,7 @@ impl Cluster {
             on_damage,
         };
         let filled: Result<()> = job.run(progress);
-        // A link says that a volume is gone only if it is for good.
+        // Release the pin if the restore is done, or if a new link confirms that the volume is permanently deleted.
         if (filled.is_ok() && job.is_needless())
             || (matches!(filled, Err(Error::NotFound(_)))
                 && matches!(
@@ -149,7 +150,7 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// The volume's generation, and how far it was restored in that. `None` once the volume is whole.
+    /// The volume's generation, and the restore's checkpoint in that generation. `None` once it is fully restored.
     fn checkpoint(&self) -> Result<Option<(u32, Checkpoint)>> {
         let now: api::Volume = self.cluster.volume(&self.volume.name)?;
         if now.volume_id != self.volume.volume_id {
@@ -161,8 +162,8 @@ impl Job<'_> {
         Ok((!is_whole(&now)).then(|| (now.generation, Noted::read(&now, self.pin.id).unwrap_or_default())))
     }
 
-    /// Whether every replica is whole. A salvage from one that is not needs the backup again, so its pin then stays until a
-    /// collection finds that replica whole.
+    /// Whether every replica is fully restored. A salvage from a lagging replica would need the backup again, so the
+    /// pin otherwise stays until a garbage collection finds that replica complete.
     fn is_needless(&self) -> bool {
         let is_needed = |now: api::Volume| {
             now.volume_id == self.volume.volume_id && now.origin.is_some_and(|origin| origin.still_needed)
@@ -187,7 +188,7 @@ impl Job<'_> {
         }
     }
 
-    /// Also returns after a salvage, which may have undone the last step.
+    /// Waits until the volume is reported fully restored, or until a salvage, which may have undone the last step.
     fn await_whole(&self, generation: u32) -> Result<()> {
         self.cluster.persist(|| match self.checkpoint()? {
             Some((now, _)) if now != generation => Ok(()),
@@ -233,7 +234,7 @@ impl Job<'_> {
                 })?
                 .wanted_chunks;
             if wanted.is_empty() {
-                // The engine has waited, unless the volume is whole.
+                // The engine long-polls, except for a fully restored volume, where this avoids a busy loop.
                 thread::sleep(PAUSE / 20);
                 continue;
             }
@@ -270,7 +271,7 @@ impl Job<'_> {
             self.go_on()?;
             let turn = (Instant::now() >= due).then(|| COPYING.try_lock());
             if matches!(turn, None | Some(Err(TryLockError::WouldBlock))) {
-                // Waiting behind another volume is no stall, but resting after damage is.
+                // Waiting behind another volume is no stall, but backing off after corruption is.
                 if turn.is_some() {
                     self.report_progress();
                 }
@@ -291,7 +292,7 @@ impl Job<'_> {
         let Some((generation, from)) = self.checkpoint()? else {
             return Ok(());
         };
-        // After the generation was read: if a salvage undoes this, the link completes nothing.
+        // Mark after reading the generation: if a salvage undoes the marks, the link refuses to complete the restore.
         self.cluster.mark_lost(self.volume, None, &self.manifest.lost)?;
         let link = Link::new(self.cluster, self.volume, generation, false);
         let mut writer = Writer {
@@ -330,7 +331,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// An engine takes requests one after the other, and none behind one that has failed.
+    /// Declares the blocks below `complete_blocks` restored. That is safe after pending writes, because an engine
+    /// handles requests in order, and none after a failed one.
     fn complete(&mut self, complete_blocks: u64) -> Result<()> {
         self.link
             .ask(api::RestoreRequest {
@@ -355,7 +357,7 @@ impl Sink for Writer<'_> {
     fn checkpoint(&mut self, checkpoint: Checkpoint) -> Result<()> {
         let Job { pin, volume, .. } = self.job;
         self.send()?;
-        // The last block waits for the digest.
+        // Keep the last block incomplete until the digest has been checked.
         self.complete(
             checkpoint
                 .block()
@@ -363,7 +365,7 @@ impl Sink for Writer<'_> {
         )?;
         let noted: String = serde_json::json!(Noted(pin.id, volume.volume_id, checkpoint, self.generation)).to_string();
         match self.job.cluster.label(&volume.name, [RESTORING.set(&noted)]) {
-            // The volume has too many labels. Only a restore that is interrupted misses this one, and begins again.
+            // The volume has too many labels. Without the checkpoint, an interrupted restore merely starts over.
             Err(Error::Invalid(_)) => Ok(()),
             noted => noted,
         }

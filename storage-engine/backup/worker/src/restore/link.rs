@@ -12,9 +12,9 @@ use tonic::{Code, Response, Streaming};
 
 use crate::cluster::Cluster;
 
-/// Blocks of one request: clients' writes queue behind it.
+/// The most blocks in one request, since clients' writes queue behind it.
 const REQUEST_BLOCKS: u32 = 256;
-/// Longer than an engine tries a step.
+/// The reply timeout, which is longer than an engine spends on one request.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(30);
 
 type Call = (mpsc::UnboundedSender<api::RestoreRequest>, Streaming<api::RestoreReply>);
@@ -25,12 +25,13 @@ pub(super) struct Link<'a> {
     generation: u32,
     is_exclusive: bool,
     call: Option<Call>,
-    /// What has had no reply.
+    /// The requests that have had no reply yet, and are resent after a reconnect.
     sent: Vec<api::RestoreRequest>,
 }
 
 impl<'a> Link<'a> {
-    /// It fails with [`Error::Conflict`] once the volume is in another generation; an exclusive one also while another worker has one.
+    /// A link fails with [`Error::Conflict`] once the volume is in another generation. An exclusive link also fails
+    /// while another worker has one.
     pub(super) const fn new(
         cluster: &'a Cluster,
         volume: &'a api::Volume,
@@ -47,7 +48,7 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Begins to write.
+    /// Sends restored blocks without waiting for the replies.
     pub(super) fn supply(&mut self, mut pieces: Vec<(Run, Bytes)>) {
         pieces.sort_unstable_by_key(|(run, _)| run.block);
         let (mut request, mut all): (api::RestoreRequest, u32) = Default::default();
@@ -71,13 +72,13 @@ impl<'a> Link<'a> {
         self.sent.push(request);
     }
 
-    /// Waits for all that was begun, then for this.
+    /// Sends a request, and waits for its reply and those of all earlier requests.
     pub(super) fn ask(&mut self, request: api::RestoreRequest) -> Result<api::RestoreReply> {
         self.send(request);
         self.wait()
     }
 
-    /// The last reply. What has failed is given up.
+    /// Waits for all pending requests, and returns the last reply. After a failure, they are dropped.
     pub(super) fn wait(&mut self) -> Result<api::RestoreReply> {
         let (cluster, sent): (&Cluster, Vec<api::RestoreRequest>) = (self.cluster, std::mem::take(&mut self.sent));
         cluster.persist(|| self.attempt(&sent))
@@ -115,7 +116,7 @@ impl<'a> Link<'a> {
         };
         self.cluster.call_once(doing, async |client| {
             let (sender, requests) = mpsc::unbounded_channel();
-            // The other end is right here.
+            // Sending cannot fail, since the receiver is still in scope.
             std::iter::once(&first)
                 .chain(sent)
                 .for_each(|request| drop(sender.send(request.clone())));

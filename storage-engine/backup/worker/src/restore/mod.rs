@@ -22,17 +22,17 @@ use tonic::{Code, Status};
 use crate::cluster::Cluster;
 pub use attend::{TargetSource, attend};
 
-/// What a volume was restored from, or is being.
+/// The pin on the backup that a volume is or was restored from.
 pub fn origin_of(volume: &api::Volume) -> Option<Pin> {
     Pin::parse(&volume.origin.as_ref()?.backup)
 }
 
-/// Whether a volume needs its origin no more.
+/// Whether a volume is independent of its origin: fully restored, flattened, or created empty.
 pub fn is_whole(volume: &api::Volume) -> bool {
     volume.origin.as_ref().is_none_or(|origin| origin.whole)
 }
 
-/// Pins a backup for a new volume. Who may only read the repository restores all the same, and gets a warning.
+/// Pins a backup for a new volume. With read-only credentials the restore proceeds unpinned, and a warning is returned.
 pub fn pin(repository: &Repository, backup: &BackupId) -> Result<(Pin, Option<String>)> {
     let pin = Pin {
         backup: backup.clone(),
@@ -50,7 +50,8 @@ pub fn pin(repository: &Repository, backup: &BackupId) -> Result<(Pin, Option<St
     }
 }
 
-/// Who may not delete leaves that to a collection. The pin of a sleep goes with its backup, which another cluster may need.
+/// Removes a restore's pin. Without permission to delete, the pin stays until it expires. A sleep's pin is removed only
+/// with its backup, which another cluster may need.
 pub fn release(repository: &Repository, pin: &Pin) {
     if *pin != Pin::of_sleep(&pin.backup)
         && let Err(error) = repository.release(pin)
@@ -59,7 +60,7 @@ pub fn release(repository: &Repository, pin: &Pin) {
     }
 }
 
-/// Whether a creation that ended so has surely made no volume with its pin. After any other error one may be there, and in use.
+/// Whether this error proves that a creation has made no volume. Otherwise the volume may exist, and need its pin.
 pub fn is_refusal(status: &Status) -> bool {
     Reason::of(status).is_some()
         || is_unsupported(status.code())
@@ -85,7 +86,7 @@ impl Cluster {
         })
     }
 
-    /// Makes a volume of a backup that is held and called `path`, unless it is there. Somebody has to [`Self::fill`] it.
+    /// Creates a volume from the pinned backup called `path`, unless it exists. A worker then has to [`Self::fill`] it.
     pub fn create_from(
         &self,
         repository: &Repository,
@@ -98,7 +99,7 @@ impl Cluster {
             source_backup: pin.to_string(),
             ..like
         };
-        // The last attempt says nothing of the others, nor does one that is cut off.
+        // Count the attempts without a clear refusal: any of them, even a cancelled one, may have made the volume.
         let unrefused: Cell<u32> = Cell::new(0);
         let made: Result<api::Volume> =
             self.call(&format!("cannot create volume '{}'", request.name), async |client| {

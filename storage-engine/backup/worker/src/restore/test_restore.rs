@@ -11,8 +11,8 @@ use crate::cluster::{Cluster, Progress, if_found};
 use crate::settings;
 use crate::source::Snapshots;
 
-/// Creates the scratch volume under a master key, or under the default one if the key service refuses that. Nobody is given the volume,
-/// and a backup has to be verifiable when its master key is lost.
+/// Creates the scratch volume under a master key, or under the default one if the key service refuses that. No user
+/// gets the volume, and a backup has to be verifiable when its master key is lost.
 fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Volume>) -> Result<api::Volume> {
     match create(name) {
         Err(Error::Refused(Reason::KeyRefused, _)) if !name.is_empty() => create(""),
@@ -21,9 +21,9 @@ fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Volume>
 }
 
 impl Cluster {
-    /// Restores a backup into a scratch volume with one replica, compares what that then holds with the digest, and deletes it.
-    /// It is encrypted as the backup's volume was, unless `encrypted` says otherwise. Without `bytes_per_s`, reading it back gives way to
-    /// the clients of its disk.
+    /// Restores a backup into a scratch volume with one replica, compares its content with the backup's digest, and
+    /// deletes it. The volume is encrypted if the original was, unless `encrypted` says otherwise. Without
+    /// `bytes_per_s`, reading it back yields to the clients of its disk.
     pub fn test_restore(
         &self,
         repository: &Repository,
@@ -33,10 +33,10 @@ impl Cluster {
         progress: Progress<'_>,
     ) -> Result<()> {
         let manifest: Manifest = repository.manifest(id)?;
-        // One name for each volume, so that what a crash leaves goes with the next test restore.
+        // One name per source volume, so that the next test restore deletes what a crash has left.
         let name: String = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
         self.discard(&name)?;
-        // It takes only the settings that say where the data may be.
+        // The scratch volume takes only the settings that restrict where the data may be.
         let is_encrypted: bool = encrypted.unwrap_or(manifest.subject.encrypted);
         let mut spec: VolumeSpec = VolumeSpec {
             size_bytes: Some(id.size_bytes),
@@ -54,7 +54,7 @@ impl Cluster {
             spec.zones = live.terms.map(|terms| terms.zones);
             key_name = live.encryption.filter(|_| is_encrypted).unwrap_or_default().key_name;
         }
-        // It is not held, since nobody uses the volume; and its origin names no target, so that no other worker takes it over.
+        // The pin is not stored, as nobody uses the volume. The origin names no target, so no worker takes it over.
         let pin: Pin = Pin {
             backup: id.clone(),
             id: Id::default(),
@@ -84,7 +84,7 @@ impl Cluster {
         deleted
     }
 
-    /// Deletes a volume that was made for a restore and given to nobody, if it is there.
+    /// Deletes a scratch volume, if it exists.
     fn discard(&self, name: &str) -> Result<()> {
         let request = api::DeleteVolumeRequest {
             now: true,
