@@ -27,7 +27,7 @@ use crate::mutation::Mutation;
 use crate::pins::Pin;
 use crate::receipts::{deletion, receipt, unless_refused};
 use crate::repository::{Repository, note};
-use crate::sightings::Look;
+use crate::sightings::IdleCheck;
 use crate::store::{AHEAD, Object, pipelined};
 
 /// The most packs, and the most layer parts, that one collection marks for deletion (6 TiB of packs). Every running
@@ -40,7 +40,7 @@ const HOLD_MAX_S: u64 = 30 * 86_400;
 #[derive(Clone, Copy, Debug)]
 pub struct Collection {
     /// The collection's id, and the idle time after which an unfinished backup is abandoned.
-    pub look: Look,
+    pub idle_check: IdleCheck,
     /// Whether an administrator has confirmed that all backups missing from the store were deleted.
     pub forgets_missing: bool,
 }
@@ -80,9 +80,9 @@ impl Repository {
         } = self.spare_listed(&mut unused)?;
         deleted.retain(|session| !listed.contains(session));
         all.map_or(Ok(()), |all| self.forget_strays(&all, &listed))?;
-        self.spare_held(&mut unused)?;
+        self.spare_pinned(&mut unused)?;
         let evidence: Evidence = self.sift(&mut unused, listed, &mut report)?;
-        self.condemn(collection.look.id, unused)?;
+        self.condemn(collection.idle_check.id, unused)?;
         for generation in self.generations()? {
             self.finish(generation, &evidence, &mut left, &mut report)?;
         }
@@ -99,7 +99,7 @@ impl Repository {
     }
 
     fn end_abandoned(&self, collection: Collection, report: &mut Collected) -> Result<()> {
-        for session in self.idle_sessions(None, collection.look)? {
+        for session in self.idle_sessions(None, collection.idle_check)? {
             if collection.forgets_missing || !self.may_have_committed(&session)? {
                 self.give_up(&session.id)?;
                 report.given_up.push(session.id.to_string());
@@ -110,12 +110,12 @@ impl Repository {
         let (open, ended) = self.sessions(None)?;
         report.unfinished = open.iter().map(|session| session.id.to_string()).collect();
         self.delete_all(ended.iter().map(|id| id.key("sessions")))?;
-        let look = Look {
+        let idle_check = IdleCheck {
             limit_s: HOLD_MAX_S,
-            ..collection.look
+            ..collection.idle_check
         };
         for (pin, since_unix_s) in self.pins()? {
-            if pin != Pin::of_sleep(&pin.backup) && self.is_abandoned(pin.id, 0, Some(since_unix_s), look)? {
+            if pin != Pin::of_sleep(&pin.backup) && self.is_abandoned(pin.id, 0, Some(since_unix_s), idle_check)? {
                 self.delete_all(pin.keys().into_iter())?;
             }
         }
@@ -150,7 +150,7 @@ impl Repository {
             return Ok(());
         }
         if !Mutation::NothingPardoned.is_on() {
-            self.pardon(&mut condemned)?;
+            self.spare_needed(&mut condemned)?;
         }
         // If another collector has finished this generation, new sessions may already use the objects that it spared.
         if !self.generations()?.contains(&id) {
@@ -210,7 +210,7 @@ impl Repository {
         if damaged.is_empty() || !self.sessions(None)?.0.is_empty() {
             return Ok(());
         }
-        self.pardon(&mut damaged)?;
+        self.spare_needed(&mut damaged)?;
         self.delete_all(damaged.keys().map(|key| note(&key)))
     }
 }

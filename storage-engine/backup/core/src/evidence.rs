@@ -58,9 +58,9 @@ fn unreadable(id: &BackupId, error: Error) -> Error {
 
 impl Repository {
     /// Removes from `condemned` the objects that a backup or a restore needs.
-    pub(crate) fn pardon(&self, condemned: &mut Generation) -> Result<()> {
+    pub(crate) fn spare_needed(&self, condemned: &mut Generation) -> Result<()> {
         let listed: BTreeSet<Id> = self.spare_listed(condemned)?.sessions;
-        self.spare_held(condemned)?;
+        self.spare_pinned(condemned)?;
         self.spare_missing(condemned, &listed)
     }
 
@@ -68,7 +68,7 @@ impl Repository {
     /// reference anything.
     pub(crate) fn spare_listed(&self, condemned: &mut Generation) -> Result<Live> {
         for id in self.tombstones()? {
-            if !self.is_given_up(&id)? {
+            if !self.has_tombstone(&id)? {
                 self.record::<Manifest>(&id.manifest())
                     .wait()
                     .map_err(|error| unreadable(&id, error))?;
@@ -112,7 +112,7 @@ impl Repository {
         Ok(found)
     }
 
-    pub(crate) fn spare_held(&self, condemned: &mut Generation) -> Result<()> {
+    pub(crate) fn spare_pinned(&self, condemned: &mut Generation) -> Result<()> {
         for pin in self.pins()?.keys().filter(|_| !Mutation::HoldIgnored.is_on()) {
             if let Some(manifest) = self.manifest_of_pin(pin)? {
                 condemned.spare(&manifest);

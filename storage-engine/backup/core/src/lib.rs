@@ -43,5 +43,5 @@ pub use error::{Damage, Error, Result};
 pub use index::Index;
 pub use pins::Pin;
 pub use repository::{Listed, Repository};
-pub use sightings::Look;
+pub use sightings::IdleCheck;
 pub use store::{Pending, Store};

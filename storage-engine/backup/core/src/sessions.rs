@@ -8,7 +8,7 @@ use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Generation, Id, ObjectId, SessionRecord, TOMBSTONE};
 use crate::mutation::Mutation;
 use crate::repository::{Repository, folder};
-use crate::sightings::Look;
+use crate::sightings::IdleCheck;
 use crate::store::{Object, Span};
 
 /// A backup in progress, as of the last listing.
@@ -28,15 +28,15 @@ impl Repository {
             generations: BTreeSet::new(),
             leaves_receipt: true,
         };
-        self.heed(&mut record.generations, &mut avoided)?;
+        self.avoid_condemned(&mut record.generations, &mut avoided)?;
         self.create_record(&id.key("sessions"), &record, None)?;
         // List again: a collector that started in between may not have seen this session.
-        self.heed(&mut record.generations, &mut avoided)?;
+        self.avoid_condemned(&mut record.generations, &mut avoided)?;
         Ok(avoided)
     }
 
     /// Adds the generations that are not `known` yet, and the objects that they mark for deletion to `avoided`.
-    fn heed(&self, known: &mut BTreeSet<Id>, avoided: &mut Generation) -> Result<()> {
+    fn avoid_condemned(&self, known: &mut BTreeSet<Id>, avoided: &mut Generation) -> Result<()> {
         for id in &self.generations()? - &*known {
             if let Some(mut generation) = self.generation(id)? {
                 known.insert(id);
@@ -121,8 +121,8 @@ impl Repository {
     }
 
     /// Abandons a volume's unfinished backups that have been idle for the check's time limit.
-    pub fn give_up_idle(&self, volume: &str, look: Look) -> Result<()> {
-        for session in self.idle_sessions(Some(volume), look)? {
+    pub fn abandon_idle(&self, volume: &str, idle_check: IdleCheck) -> Result<()> {
+        for session in self.idle_sessions(Some(volume), idle_check)? {
             if !self.may_have_committed(&session)? {
                 self.give_up(&session.id)?;
             }
@@ -131,20 +131,20 @@ impl Repository {
     }
 
     /// A volume's unfinished backups that have neither started nor stored a pack within the check's time limit.
-    pub fn stalled(&self, volume: &str, look: Look) -> Result<Vec<BackupId>> {
-        let idle: Vec<Session> = self.idle_sessions(Some(volume), look)?;
+    pub fn stalled(&self, volume: &str, idle_check: IdleCheck) -> Result<Vec<BackupId>> {
+        let idle: Vec<Session> = self.idle_sessions(Some(volume), idle_check)?;
         Ok(idle.into_iter().map(|session| session.id).collect())
     }
 
     /// The open sessions of a volume, or of all, that have stored no pack within the check's time limit.
-    pub(crate) fn idle_sessions(&self, volume: Option<&str>, look: Look) -> Result<Vec<Session>> {
+    pub(crate) fn idle_sessions(&self, volume: Option<&str>, idle_check: IdleCheck) -> Result<Vec<Session>> {
         let mut idle: Vec<Session> = Vec::new();
         for session in self.sessions(volume)?.0 {
             let packs: BTreeSet<(u64, String)> = self.scan(&format!("packs/{}/", session.id.session), |object| {
                 Some((object.written_unix_s, object.key))
             })?;
             let since_unix_s: u64 = packs.last().map_or(session.begun_unix_s, |(time, _)| *time);
-            if self.is_abandoned(session.id.session, packs.len(), Some(since_unix_s), look)? {
+            if self.is_abandoned(session.id.session, packs.len(), Some(since_unix_s), idle_check)? {
                 idle.push(session);
             }
         }
@@ -161,7 +161,7 @@ impl Repository {
             && (has(first.layer())? || !has(first.pack())? && self.backups(Some(&session.id.volume))?.is_empty()))
     }
 
-    pub(crate) fn is_given_up(&self, id: &BackupId) -> Result<bool> {
+    pub(crate) fn has_tombstone(&self, id: &BackupId) -> Result<bool> {
         Ok(self
             .store
             .read(&id.manifest(), Span::Whole)

@@ -97,8 +97,8 @@ fn rescue(store: &Arc<dyn Store>, (recovery, key): &Kept, known: Option<&Target>
 
 impl Location {
     /// Whether the location is empty, so that adding a target there would create a repository.
-    pub fn is_empty(&self, runtime: &Handle, patience: Duration) -> Result<bool> {
-        match contents(&*self.open(runtime, patience)?) {
+    pub fn is_empty(&self, runtime: &Handle, timeout: Duration) -> Result<bool> {
+        match contents(&*self.open(runtime, timeout)?) {
             Err(Error::Conflict(_)) => Ok(false),
             found => Ok(found? == Contents::Empty),
         }
@@ -115,13 +115,13 @@ impl Target {
         known: Option<&Self>,
         former: Vec<Self>,
         runtime: &Handle,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Added> {
-        let mut added: Added = match Self::open_or_create(location.clone(), keeper, known, runtime, patience) {
+        let mut added: Added = match Self::open_or_create(location.clone(), keeper, known, runtime, timeout) {
             Ok(added) => added,
             Err(error @ Error::Unavailable(_)) => return Err(error),
             Err(error) => {
-                let store: Arc<dyn Store> = location.open(runtime, patience)?;
+                let store: Arc<dyn Store> = location.open(runtime, timeout)?;
                 let Some(repository) = former
                     .into_iter()
                     .find_map(|target| Repository::open(Arc::clone(&store), target.key).ok())
@@ -150,10 +150,10 @@ impl Target {
         keeper: &dyn KeyKeeper,
         known: Option<&Self>,
         runtime: &Handle,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Added> {
         let kept: Option<Kept> = read(keeper)?;
-        let store: Arc<dyn Store> = location.open(runtime, patience)?;
+        let store: Arc<dyn Store> = location.open(runtime, timeout)?;
         let found: Result<Contents> = contents(&*store);
         let is_new: bool = found == Ok(Contents::Empty);
         let (repository, probed): (Repository, Result<()>) = if is_new {
@@ -208,9 +208,9 @@ impl Target {
     }
 
     /// Lets the stored recovery key, or a new one, open the repository as well. A lost header is rewritten.
-    pub fn add_key(&self, keeper: &dyn KeyKeeper, runtime: &Handle, patience: Duration) -> Result<()> {
+    pub fn add_key(&self, keeper: &dyn KeyKeeper, runtime: &Handle, timeout: Duration) -> Result<()> {
         let kept: Option<Kept> = read(keeper)?;
-        let repository = Repository::identify(self.store(runtime, patience)?, self.key.clone())?;
+        let repository = Repository::identify(self.store(runtime, timeout)?, self.key.clone())?;
         repository.add_recovery_key(&kept_or_new(kept, keeper, &self.key)?)
     }
 }

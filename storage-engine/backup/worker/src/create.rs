@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, Progress, if_found};
 use crate::failures::Stage;
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
-use crate::target::{IDLE_MAX, look};
+use crate::target::{IDLE_MAX, idle_check};
 use crate::times::time_text;
 
 /// Above this much data, a worker may need more memory than the chart gives it, since it keeps the names of all packs.
@@ -411,7 +411,7 @@ impl Cluster {
                 .map(|error| format!("it does not count for quotas and usage reports yet: {error}")),
         );
         made.warnings.extend(memory_warning(&made.manifest));
-        let ended = look(IDLE_MAX).and_then(|look| repository.give_up_idle(&snapshot.volume, look));
+        let ended = idle_check(IDLE_MAX).and_then(|idle_check| repository.abandon_idle(&snapshot.volume, idle_check));
         made.warnings.extend(
             ended
                 .and_then(|()| self.prune(repository, snapshot))

@@ -153,10 +153,10 @@ fn cut(run: Run) -> impl Iterator<Item = Run> {
 /// How many of these runs to request at once, given the lowest observed latency and the target throughput.
 fn window(runs: &[Run], quickest: Duration, bytes_per_s: u64) -> usize {
     let blocks: u128 = quickest.as_micros() * u128::from(bytes_per_s / BLOCK_BYTES) / 1_000_000;
-    let room: u128 = blocks.clamp(WINDOW_MIN.into(), WINDOW_MAX.into());
+    let remaining: u128 = blocks.clamp(WINDOW_MIN.into(), WINDOW_MAX.into());
     runs.iter()
-        .scan(room, |room, run| {
-            room.checked_sub(run.blocks.into()).map(|left| *room = left)
+        .scan(remaining, |remaining, run| {
+            remaining.checked_sub(run.blocks.into()).map(|left| *remaining = left)
         })
         .take(REQUESTS_MAX)
         .count()
@@ -177,10 +177,10 @@ impl Connection {
     /// Returns the data of all runs, and the blocks that could not be read, which are zeros in the data.
     async fn read(mut self, runs: Vec<Run>) -> io::Result<(Self, Vec<u8>, Vec<u64>)> {
         let mut data: Vec<u8> = vec![0; runs.iter().map(|run| run.bytes()).sum()];
-        let mut room: &mut [u8] = &mut data;
+        let mut remaining: &mut [u8] = &mut data;
         let reads = runs
             .iter()
-            .filter_map(|run| Some((*run, room.split_off_mut(..run.bytes())?)));
+            .filter_map(|run| Some((*run, remaining.split_off_mut(..run.bytes())?)));
         let failed: Vec<Read<'_>> = self.read_all(reads.collect()).await?;
         let singles = failed.into_iter().flat_map(|(run, place)| {
             let blocks = run.range().map(|block| Run { block, blocks: 1 });

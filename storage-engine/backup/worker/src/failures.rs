@@ -13,7 +13,7 @@ use cairn_backup_core::format::RepositoryKey;
 use cairn_backup_core::{Error, Repository, Result};
 
 use crate::cluster::Cluster;
-use crate::latest::{self, Labels};
+use crate::last_backup::{self, Labels};
 use crate::snapshots::prefix;
 use crate::target::Target;
 
@@ -113,7 +113,7 @@ impl Cluster {
             // Skip a sleep's backup: a failed sleep deletes it, and a successful one changes the volume's id.
             Stage::Committed(backup) if backup.starts_with(ASLEEP) => {}
             Stage::Failed => changes.extend([own.set(&snapshot.name)]),
-            Stage::Committed(backup) => changes.extend(latest::record(&labels, snapshot, backup)),
+            Stage::Committed(backup) => changes.extend(last_backup::record(&labels, snapshot, backup)),
         }
         self.change_labels(&volume.name, changes)?;
         match stage {
@@ -128,7 +128,7 @@ impl Cluster {
         let volume: api::Volume = self.volume_once(&snapshot.volume)?;
         // The last backup may be of an earlier snapshot with the same name.
         let is_committed: bool = LastBackup::of(snapshot.volume_id, &volume.labels)
-            .is_some_and(|last| last.snapshot == snapshot.name && !latest::precedes(&last, snapshot));
+            .is_some_and(|last| last.snapshot == snapshot.name && !last_backup::precedes(&last, snapshot));
         if !is_committed || note.text(&volume.labels) != Some(snapshot.name.as_str()) {
             return Ok(());
         }

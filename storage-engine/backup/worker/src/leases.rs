@@ -16,7 +16,7 @@ use cairn_backup_core::{Repository, Result};
 use cairn_backup_store::now_unix_s;
 
 use crate::cluster::Cluster;
-use crate::latest::Labels;
+use crate::last_backup::Labels;
 use crate::reports::{DEAD_AFTER_S, renewing};
 use crate::snapshots::name_for;
 
@@ -35,12 +35,12 @@ impl Cluster {
         snapshots: &[api::Snapshot],
         work: impl FnOnce() -> T,
     ) -> T {
-        let has_room = |snapshot: &&api::Snapshot| {
+        let can_lease = |snapshot: &&api::Snapshot| {
             self.try_end_leases(repository, snapshot)
                 .is_some_and(|others| others < LEASES_MAX)
         };
         let (leased, begun): (Vec<&api::Snapshot>, Instant) =
-            (snapshots.iter().filter(has_room).collect(), Instant::now());
+            (snapshots.iter().filter(can_lease).collect(), Instant::now());
         let renew = || {
             for snapshot in &leased {
                 let now_s: u64 = now_unix_s().max(snapshot.created_unix_s + begun.elapsed().as_secs());

@@ -11,8 +11,9 @@ mod cluster;
 mod create;
 mod export;
 mod failures;
-mod latest;
+mod last_backup;
 mod leases;
+mod legacy_settings;
 mod lost;
 mod path;
 mod repair;
@@ -26,7 +27,6 @@ mod sleep;
 mod snapshots;
 mod source;
 mod space;
-mod stored;
 mod target;
 mod times;
 

@@ -12,7 +12,7 @@ use cairn_backup_core::format::Subject;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::stored::settings_from_labels;
+use crate::legacy_settings::settings_from_labels;
 
 pub(crate) const DEFAULT_POOL: &str = "default";
 

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Progress};
 use crate::create::Order;
-use crate::latest::precedes;
+use crate::last_backup::precedes;
 use crate::reports::DEAD_AFTER_S;
 use crate::scrub::scrubbed;
 use crate::snapshots::{name_for, prefix};
-use crate::target::{IDLE_MAX, look};
+use crate::target::{IDLE_MAX, idle_check};
 
 const NAMES_MAX: usize = 1000;
 const UNKNOWN_AGE_S_MAX: u64 = 3600;
@@ -240,7 +240,7 @@ impl Cluster {
         let mut kept: u64 = 0;
         for id in self.unneeded(Vec::from_iter(repository.backups(None)?), false)? {
             self.forget(repository, &id.volume, &id.name)?;
-            if repository.has_stayed_unneeded(&id, look(keep.unwrap_or(Duration::MAX))?)? {
+            if repository.has_stayed_unneeded(&id, idle_check(keep.unwrap_or(Duration::MAX))?)? {
                 delete_unless_locked(repository, &id)?;
             } else {
                 kept += 1;

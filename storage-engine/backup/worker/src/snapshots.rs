@@ -13,7 +13,7 @@ use cairn_backup_core::format::{BackupId, Id, RepositoryKey};
 use cairn_backup_core::{Error, Repository, Result};
 
 use crate::cluster::{Cluster, if_found};
-use crate::target::{IDLE_MAX, Target, look};
+use crate::target::{IDLE_MAX, Target, idle_check};
 
 /// A backup that has started or stored a pack within this time counts as running, and keeps its snapshot.
 const STALL_MAX: Duration = Duration::from_secs(3600);
@@ -199,7 +199,7 @@ impl Cluster {
         let mut doomed: Vec<&api::Snapshot> = surplus(newest, &earlier, [&committed, &unfinished, &running]);
         // Check for stalled backups only when needed, since the check writes to the store.
         if doomed.iter().any(|snapshot| !committed.contains(&snapshot.name)) {
-            let stalled: Vec<BackupId> = repository.stalled(&newest.volume, look(STALL_MAX)?)?;
+            let stalled: Vec<BackupId> = repository.stalled(&newest.volume, idle_check(STALL_MAX)?)?;
             let sessions: Vec<BackupId> = repository.unfinished(&newest.volume)?;
             running.extend(sessions.iter().filter(|id| !stalled.contains(id)).map(name));
             // The backups of recent snapshots may be about to open their sessions.

@@ -9,7 +9,7 @@ use std::{fmt, fs};
 
 use cairn_backup_core::collect::{Collected, Collection};
 use cairn_backup_core::format::{Id, RepositoryKey, check_name};
-use cairn_backup_core::{Error, Look, Repository, Result, Store};
+use cairn_backup_core::{Error, IdleCheck, Repository, Result, Store};
 use cairn_backup_store::{Bucket, BucketStore, Credentials, Directory, Filesystem, Unproven, random};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -38,12 +38,12 @@ pub enum Location {
 }
 
 impl Location {
-    pub(crate) fn open(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
+    pub(crate) fn open(&self, runtime: &Handle, timeout: Duration) -> Result<Arc<dyn Store>> {
         Ok(match self {
             Self::Bucket(bucket, credentials) => Arc::new(BucketStore::open(
                 bucket.clone(),
                 credentials.clone(),
-                patience,
+                timeout,
                 runtime.clone(),
             )?),
             Self::Dir(path) => Arc::new(Directory::new(path.clone(), runtime.clone())),
@@ -51,10 +51,10 @@ impl Location {
     }
 
     /// Fails unless the location is an S3 bucket with object lock.
-    pub fn require_locks(&self, runtime: &Handle, patience: Duration) -> Result<()> {
+    pub fn require_locks(&self, runtime: &Handle, timeout: Duration) -> Result<()> {
         match self {
             Self::Bucket(bucket, credentials)
-                if BucketStore::open(bucket.clone(), credentials.clone(), patience, runtime.clone())?.can_lock()? =>
+                if BucketStore::open(bucket.clone(), credentials.clone(), timeout, runtime.clone())?.can_lock()? =>
             {
                 Ok(())
             }
@@ -112,13 +112,13 @@ impl Target {
     }
 
     /// Opens the target's repository. Each request to an unresponsive store is retried for up to `timeout`.
-    pub fn open(&self, runtime: &Handle, patience: Duration) -> Result<Repository> {
-        Repository::open(self.store(runtime, patience)?, self.key.clone())
+    pub fn open(&self, runtime: &Handle, timeout: Duration) -> Result<Repository> {
+        Repository::open(self.store(runtime, timeout)?, self.key.clone())
     }
 
     /// Opens the repository for a backup that will be a volume's only data, which must not depend on one disk.
-    pub fn open_for_sleep(&self, runtime: &Handle, patience: Duration) -> Result<Repository> {
-        let repository: Repository = self.open(runtime, patience)?;
+    pub fn open_for_sleep(&self, runtime: &Handle, timeout: Duration) -> Result<Repository> {
+        let repository: Repository = self.open(runtime, timeout)?;
         repository.check_writable()?;
         match &self.location {
             Location::Dir(path) if !self.allows_local_sleep && Filesystem::of(path) != Filesystem::Remote => {
@@ -133,8 +133,8 @@ impl Target {
 
     /// Opens the store. A bucket that was loaded from a file picks up the credentials that are saved there later, for
     /// the same repository and location.
-    pub(crate) fn store(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
-        let store: Arc<dyn Store> = self.fixed_store(runtime, patience)?;
+    pub(crate) fn store(&self, runtime: &Handle, timeout: Duration) -> Result<Arc<dyn Store>> {
+        let store: Arc<dyn Store> = self.fixed_store(runtime, timeout)?;
         let (Some(file), Location::Bucket(..)) = (&self.file, &self.location) else {
             return Ok(store);
         };
@@ -143,13 +143,13 @@ impl Target {
             serde_json::from_slice::<Self>(content)
                 .ok()
                 .filter(|saved| saved.id() == id && saved.location.to_string() == place)
-                .map(|saved| saved.fixed_store(&runtime, patience))
+                .map(|saved| saved.fixed_store(&runtime, timeout))
                 .transpose()
         })))
     }
 
-    fn fixed_store(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
-        let store: Arc<dyn Store> = self.location.open(runtime, patience)?;
+    fn fixed_store(&self, runtime: &Handle, timeout: Duration) -> Result<Arc<dyn Store>> {
+        let store: Arc<dyn Store> = self.location.open(runtime, timeout)?;
         Ok(if self.is_unproven {
             Arc::new(Unproven::new(store))
         } else {
@@ -158,8 +158,8 @@ impl Target {
     }
 }
 
-pub(crate) fn look(idle_max: Duration) -> Result<Look> {
-    Ok(Look {
+pub(crate) fn idle_check(idle_max: Duration) -> Result<IdleCheck> {
+    Ok(IdleCheck {
         id: Id(random()?),
         limit_s: idle_max.as_secs().max(u64::from(!idle_max.is_zero())),
     })
@@ -170,7 +170,7 @@ pub(crate) fn look(idle_max: Duration) -> Result<Look> {
 pub fn collect(repository: &Repository, idle_max: Duration, forgets_missing: bool) -> Result<Collected> {
     repository.check_writable()?;
     repository.collect(Collection {
-        look: look(idle_max)?,
+        idle_check: idle_check(idle_max)?,
         forgets_missing,
     })
 }

@@ -113,7 +113,7 @@ impl Repository {
                     // Skip the second incremental attempt, whose sample might miss the differing blocks.
                     ways.next_if_eq(&Reuse::Base);
                 }
-                Err(Error::Damaged { .. }) if self.is_given_up(&id)? => return Err(given_up(&id)),
+                Err(Error::Damaged { .. }) if self.has_tombstone(&id)? => return Err(abandoned(&id)),
                 Err(error @ Error::Damaged { .. }) => {
                     self.note_damage(&error, id.session)?;
                     warnings.push(format!("{error}; earlier backups that need it cannot be restored"));
@@ -156,8 +156,8 @@ impl Repository {
         // Reading the manifest back decides whether it was written, not the store's response.
         if_intact(self.create_record(&key, manifest, lock))?;
         if if_intact(twice(|| self.read_manifest(&key)))?.is_none() {
-            if self.is_given_up(id)? {
-                return Err(given_up(id));
+            if self.has_tombstone(id)? {
+                return Err(abandoned(id));
             }
             if !self.has_manifest(id)? {
                 return Err(lost(id));
@@ -181,7 +181,7 @@ impl Repository {
     }
 }
 
-fn given_up(id: &BackupId) -> Error {
+fn abandoned(id: &BackupId) -> Error {
     Error::Conflict(format!(
         "backup {id} was abandoned meanwhile, by a collection or by another worker that made it: start it again"
     ))

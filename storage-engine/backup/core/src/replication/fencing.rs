@@ -89,7 +89,7 @@ impl Replicator<'_> {
             (_, VolumeState::Open) => self.fence(role, &only, true).map(drop),
             (_, VolumeState::Fenced) if Mutation::FencedLeaseEnded.is_on() => self.site.lease(volume, 0),
             // Keep the expired lease: a worker paused here would otherwise end the lease of a later promotion.
-            (_, VolumeState::Fenced) => self.site.give_up_lease(volume),
+            (_, VolumeState::Fenced) => self.site.abandon_lease(volume),
         }
     }
 

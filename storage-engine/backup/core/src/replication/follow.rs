@@ -40,7 +40,7 @@ impl Replicator<'_> {
             {
                 (round, BTreeMap::new())
             }
-            _ => return self.catch_marks_up(role, &own),
+            _ => return self.write_missed_marks(role, &own),
         };
         self.download(role, &own, round, positions)
     }
@@ -61,7 +61,7 @@ impl Replicator<'_> {
 
     /// Writes the marks that a worker missed by dying between saving a round and marking the volumes. A former
     /// primary's volume keeps its mark until its unsent writes are preserved.
-    fn catch_marks_up(self, role: &Role, own: &Record) -> Result<()> {
+    fn write_missed_marks(self, role: &Role, own: &Record) -> Result<()> {
         for volume in own.round().map(|round| role.members_of(round)).unwrap_or_default() {
             if self.site.state(&volume)? == VolumeState::Fenced && self.site.mark(&volume)?.holding != Holding::Own {
                 self.mark(role, own, std::iter::once(&volume))?;

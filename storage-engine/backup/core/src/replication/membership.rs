@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 impl Replicator<'_> {
     /// Removes the volumes that a failed request has added, unless the role has advanced beyond `epoch`: a later role
     /// may include them.
-    pub(super) fn take_enrolment_back(self, epoch: u64, volumes: &BTreeSet<String>) -> Result<()> {
+    pub(super) fn undo_enrolment(self, epoch: u64, volumes: &BTreeSet<String>) -> Result<()> {
         if self.journal.last_role()?.map_or(0, |role| role.epoch) != epoch {
             return Ok(());
         }

@@ -82,7 +82,7 @@ impl Replicator<'_> {
         };
         self.journal
             .advance(first)
-            .inspect_err(|_| drop(self.take_enrolment_back(epoch, &settings.volumes)))
+            .inspect_err(|_| drop(self.undo_enrolment(epoch, &settings.volumes)))
     }
 
     /// Changes the settings, on the primary. Volumes that are left out stay in both clusters.
@@ -106,7 +106,7 @@ impl Replicator<'_> {
         self.guard()
             .and_then(|_| self.shorten_leases(settings, &role.settings, asked_s))
             .and_then(|()| self.journal.advance(next))
-            .inspect_err(|_| drop(self.take_enrolment_back(role.epoch, &joining)))?;
+            .inspect_err(|_| drop(self.undo_enrolment(role.epoch, &joining)))?;
         self.finish_removal(&self.journal.role()?).map(drop)
     }
 

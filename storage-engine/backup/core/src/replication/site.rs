@@ -117,7 +117,7 @@ pub trait Site: Sync {
     /// Has the cluster fence a member after `seconds`, unless the lease is renewed. 0 removes the lease.
     fn lease(&self, volume: &str, seconds: u64) -> Result<()>;
     /// Notes that a fenced member's lease is no longer meant to be renewed. The lease itself stays.
-    fn give_up_lease(&self, volume: &str) -> Result<()>;
+    fn abandon_lease(&self, volume: &str) -> Result<()>;
     /// Writes durably, if this is still the latest fencing token.
     fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()>;
     /// Makes reads of these blocks fail until they are overwritten, if this is still the latest fencing token.

@@ -299,7 +299,7 @@ fn the_backup_of_a_sleep_stays_while_a_copy_of_its_cluster_needs_it() {
         scene.collect();
         scene
             .repository
-            .has_stayed_unneeded(&id, scene.world.collection(7 * DAY_S, false).look)
+            .has_stayed_unneeded(&id, scene.world.collection(7 * DAY_S, false).idle_check)
             .unwrap()
     };
     assert!(may_go_after(0), "nothing sleeps in it before it is held");

@@ -78,7 +78,7 @@ fn a_release_after_a_salvage_gives_a_whole_round() {
 }
 
 #[test]
-fn a_salvage_that_nobody_heeds_is_caught() {
+fn an_ignored_salvage_is_caught() {
     SEEDED.set(Some(Mutation::SalvageIgnored));
     for after in [step, fail_back, set_free] {
         assert_eq!(outcomes(fail_over, after), None);

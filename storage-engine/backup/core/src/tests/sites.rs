@@ -298,7 +298,7 @@ impl Site for Model<'_> {
         })
     }
 
-    fn give_up_lease(&self, _: &str) -> Result<()> {
+    fn abandon_lease(&self, _: &str) -> Result<()> {
         Ok(())
     }
 

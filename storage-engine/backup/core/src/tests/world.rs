@@ -10,7 +10,7 @@ use cairn_history::rng::Rng;
 use crate::collect::Collection;
 use crate::format::{Id, Manifest, RecoveryKey, RepositoryKey, TOMBSTONE};
 use crate::store::{Object, Span};
-use crate::{Error, Look, Pending, Repository, Result, Store};
+use crate::{Error, IdleCheck, Pending, Repository, Result, Store};
 
 fn key() -> RepositoryKey {
     RepositoryKey::new([1; 32])
@@ -169,7 +169,7 @@ impl World {
 
     pub(super) fn collection(&self, limit_s: u64, forgets_missing: bool) -> Collection {
         Collection {
-            look: Look {
+            idle_check: IdleCheck {
                 id: self.new_id(),
                 limit_s,
             },

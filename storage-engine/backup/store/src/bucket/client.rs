@@ -64,11 +64,11 @@ pub(super) struct Client {
     transport: Transport,
     pub(super) bucket: Bucket,
     signer: Signer,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Client {
-    pub(super) fn new(bucket: Bucket, credentials: Credentials, routes: Routes, patience: Duration) -> Result<Self> {
+    pub(super) fn new(bucket: Bucket, credentials: Credentials, routes: Routes, timeout: Duration) -> Result<Self> {
         let sends_token: bool = !bucket.provider.is_s3() && !matches!(credentials.0, Secret::AccountKey { .. });
         if sends_token && !bucket.url.starts_with("https:") && !bucket.url.parse().is_ok_and(|uri| is_loopback(&uri)) {
             return Err(Error::Invalid(format!(
@@ -80,14 +80,14 @@ impl Client {
             signer: Signer::new(&bucket, credentials, &transport)?,
             transport,
             bucket,
-            patience,
+            timeout,
         })
     }
 
     /// Sends a request, retrying transient failures, and returns the final response, which may be an error status.
     pub(super) async fn ask(&self, call: &Call) -> Result<Reply> {
         let (mut pause, mut failing): (Duration, Option<Instant>) = (PAUSE_MIN, None);
-        let mut silence: Duration = (self.patience / 3).clamp(SILENCE_MIN, FIRST_SILENCE_MAX);
+        let mut silence: Duration = (self.timeout / 3).clamp(SILENCE_MIN, FIRST_SILENCE_MAX);
         let mut may_exist: bool = false;
         loop {
             let pulse = Pulse::new();
@@ -102,7 +102,7 @@ impl Client {
                 Err(refusal) => return Err(refusal),
             };
             let reason: String = match tried {
-                Ok(reply) if reply.may_pass() || reply.is_mismatch() && !call.expects_mismatch => reply.words(),
+                Ok(reply) if reply.is_transient() || reply.is_mismatch() && !call.expects_mismatch => reply.words(),
                 Ok(reply) => return Ok(reply),
                 Err(error) => {
                     // A store that refuses a long body before it has read it may be seen to break the connection instead.
@@ -112,7 +112,7 @@ impl Client {
                 }
             };
             let left: Duration = self
-                .patience
+                .timeout
                 .saturating_sub(failing.get_or_insert(pulse.last()).elapsed());
             if left.is_zero() || reason.contains("certificate") {
                 let remedy: &str = match reason.contains("certificate") {

@@ -71,9 +71,9 @@ struct Objects {
 
 impl BucketStore {
     /// Opens a bucket. Each request to an unresponsive store is retried for up to `timeout`.
-    pub fn open(bucket: Bucket, credentials: Credentials, patience: Duration, runtime: Handle) -> Result<Self> {
+    pub fn open(bucket: Bucket, credentials: Credentials, timeout: Duration, runtime: Handle) -> Result<Self> {
         let routes = Routes::find(|name| std::env::var(name).ok());
-        Self::over(Client::new(bucket, credentials, routes, patience)?, runtime)
+        Self::over(Client::new(bucket, credentials, routes, timeout)?, runtime)
     }
 
     fn over(client: Client, runtime: Handle) -> Result<Self> {

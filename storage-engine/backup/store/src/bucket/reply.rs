@@ -116,7 +116,7 @@ impl Reply {
     }
 
     /// Whether the same request may succeed later.
-    pub(super) fn may_pass(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self.status {
             400 | 409 => [
                 "RequestTimeout",

@@ -5,7 +5,7 @@ use cairn_api::control::Volume;
 use cairn_api::notes::{COPY_MARKS, LabelMap, MARK_NO_ROUND, MARK_OWN, short};
 use cairn_backup_core::replication::{Holding, Mark};
 
-use crate::latest::Labels;
+use crate::last_backup::Labels;
 
 /// Whether the volume is a newly created standby that has not received a round yet.
 pub(super) fn is_empty(volume: &Volume) -> bool {

@@ -1,8 +1,8 @@
 //! The worker that replicates volumes to another cluster. [`cairn_backup_core::replication`] has the protocol.
 
 mod changes;
-mod likeness;
 mod marks;
+mod mismatch;
 mod repair;
 mod report;
 mod site;

@@ -28,7 +28,7 @@ use super::standby::{self, Placement};
 use super::writer::Writer;
 use crate::cluster::{Cluster, if_found};
 use crate::create::replicas_of;
-use crate::latest::Labels;
+use crate::last_backup::Labels;
 use crate::settings;
 use crate::source::Snapshots;
 use crate::space::tenant_of;
@@ -414,7 +414,7 @@ impl Site for ClusterSite {
         renewed.map(drop)
     }
 
-    fn give_up_lease(&self, volume: &str) -> Result<()> {
+    fn abandon_lease(&self, volume: &str) -> Result<()> {
         let (labels, _): (Labels, Option<String>) = self.labels(volume)?;
         COPY_LEASE
             .text(&labels)

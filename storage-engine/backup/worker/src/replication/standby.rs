@@ -21,7 +21,7 @@ use cairn_backup_core::{Error, Result};
 
 use super::marks;
 use crate::cluster::Cluster;
-use crate::{settings, stored};
+use crate::{legacy_settings, settings};
 
 /// Where new standby volumes go.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -60,7 +60,7 @@ pub(super) fn sector_size<'a>(labels: impl LabelMap<'a>) -> &'a str {
 /// [`configure`], so that no quota refuses the creation.
 pub(super) fn first_settings(shape: &Shape, own: &Placement) -> (VolumeSpec, VolumeSpec) {
     let primary: VolumeSpec = settings::read(&shape.notes).map_or_else(
-        || stored::settings_from_labels(shape.replicas, &shape.notes),
+        || legacy_settings::settings_from_labels(shape.replicas, &shape.notes),
         |(_, spec)| spec,
     );
     let (_, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();

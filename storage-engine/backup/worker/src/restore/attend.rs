@@ -47,7 +47,7 @@ pub fn attend(engines: Engines, targets: impl TargetSource, runtime: Handle, war
         while calls.recv_timeout(PAUSE) != Err(RecvTimeoutError::Disconnected) {
             jobs.retain(|_, job| !job.is_finished());
             if !targets.is_empty()
-                && let Err(error) = look(&engines, &targets, &runtime, warn, &mut jobs, &mut skipped)
+                && let Err(error) = poll(&engines, &targets, &runtime, warn, &mut jobs, &mut skipped)
             {
                 tracing::debug!(%error, "cannot check for pending restores");
             }
@@ -56,7 +56,7 @@ pub fn attend(engines: Engines, targets: impl TargetSource, runtime: Handle, war
     sender
 }
 
-fn look(
+fn poll(
     engines: &Engines,
     targets: &impl TargetSource,
     runtime: &Handle,

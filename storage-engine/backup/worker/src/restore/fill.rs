@@ -34,8 +34,8 @@ const STANDBY_PAUSE: Duration = Duration::from_secs(1);
 /// How long to wait for the other replicas, once the first is fully restored.
 const REPLICAS_TIME_MAX: Duration = Duration::from_secs(15);
 /// The first delay before copying is retried after a corrupt object. It doubles each time.
-const REST_MIN: Duration = Duration::from_secs(5);
-const REST_MAX: Duration = Duration::from_secs(3600);
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 /// Each progress report is a catalogue command. Several may be missed before the restore counts as stalled.
 const REPORT_PAUSE_S: u64 = 30;
 
@@ -72,7 +72,7 @@ enum OnDamage {
     /// The job fails, and clients' reads wait for the next worker.
     End,
     /// Clients' reads are still served, and the copy is retried.
-    GoOn,
+    Retry,
 }
 
 impl Cluster {
@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Like [`Self::fill`], but with a corrupt backup it keeps serving the intact blocks until the volume is deleted.
     pub fn fill_or_serve(&self, repository: &Repository, volume: &api::Volume, progress: Progress<'_>) -> Result<()> {
-        self.fill_with(repository, volume, progress, OnDamage::GoOn)
+        self.fill_with(repository, volume, progress, OnDamage::Retry)
     }
 
     fn fill_with(
@@ -210,14 +210,14 @@ impl Job<'_> {
         let end = |result: Result<()>| (!self.is_over.swap(true, Ordering::SeqCst)).then_some(result);
         thread::scope(|scope| {
             let serving = scope.spawn(|| end(self.serve(link)));
-            let copied: Option<Result<()>> = end(self.copy_patiently(progress));
+            let copied: Option<Result<()>> = end(self.copy_with_retries(progress));
             copied
                 .or_else(|| serving.join().ok().flatten())
-                .unwrap_or_else(|| self.go_on())
+                .unwrap_or_else(|| self.check_running())
         })
     }
 
-    fn go_on(&self) -> Result<()> {
+    fn check_running(&self) -> Result<()> {
         match self.is_over.load(Ordering::SeqCst) {
             true => Err(Error::Failed("the restore was interrupted".to_owned())),
             false => Ok(()),
@@ -226,7 +226,7 @@ impl Job<'_> {
 
     fn serve(&self, mut link: Link<'_>) -> Result<()> {
         loop {
-            self.go_on()?;
+            self.check_running()?;
             let wanted: Vec<u64> = link
                 .ask(api::RestoreRequest {
                     wait: true,
@@ -265,10 +265,10 @@ impl Job<'_> {
         }
     }
 
-    fn copy_patiently(&self, progress: &dyn Fn(u64)) -> Result<()> {
-        let (mut due, mut rest): (Instant, Duration) = (Instant::now(), REST_MIN);
+    fn copy_with_retries(&self, progress: &dyn Fn(u64)) -> Result<()> {
+        let (mut due, mut rest): (Instant, Duration) = (Instant::now(), BACKOFF_MIN);
         loop {
-            self.go_on()?;
+            self.check_running()?;
             let turn = (Instant::now() >= due).then(|| COPYING.try_lock());
             if matches!(turn, None | Some(Err(TryLockError::WouldBlock))) {
                 // Waiting behind another volume is no stall, but backing off after corruption is.
@@ -279,9 +279,9 @@ impl Job<'_> {
                 continue;
             }
             match self.copy(progress) {
-                Err(error @ Error::Damaged { .. }) if self.on_damage == OnDamage::GoOn => {
+                Err(error @ Error::Damaged { .. }) if self.on_damage == OnDamage::Retry => {
                     tracing::warn!(volume = self.volume.name, %error, ?rest, "a restore is stalled; retrying");
-                    (due, rest) = (Instant::now() + rest, (rest * 2).min(REST_MAX));
+                    (due, rest) = (Instant::now() + rest, (rest * 2).min(BACKOFF_MAX));
                 }
                 copied => return copied,
             }
@@ -322,7 +322,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn send(&mut self) -> Result<()> {
-        self.job.go_on()?;
+        self.job.check_running()?;
         self.link.wait()?;
         (self.progress)(self.done_bytes);
         self.done_bytes += std::mem::take(&mut self.batch_bytes) as u64;

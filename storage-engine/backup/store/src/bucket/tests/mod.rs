@@ -193,19 +193,19 @@ fn place(provider: Provider, url: &str) -> (Bucket, Credentials) {
     )
 }
 
-fn with_patience(patience: Duration, behaviour: Behaviour, test: impl FnOnce(Result<BucketStore>)) {
+fn with_timeout(timeout: Duration, behaviour: Behaviour, test: impl FnOnce(Result<BucketStore>)) {
     let (bucket, credentials) = place(Provider::S3, &format!("http://{}/bucket", listen(behaviour)));
     let runtime = Runtime::new().unwrap();
     test(BucketStore::open(
         bucket,
         credentials,
-        patience,
+        timeout,
         runtime.handle().clone(),
     ));
 }
 
 fn with(behaviour: Behaviour, test: impl FnOnce(BucketStore)) {
-    with_patience(TIMEOUT, behaviour, |store| test(store.unwrap()));
+    with_timeout(TIMEOUT, behaviour, |store| test(store.unwrap()));
 }
 
 /// More than one piece of an upload.
@@ -304,8 +304,8 @@ fn the_first_request_is_repeated_and_redirects_are_followed() {
 }
 
 #[test]
-fn silence_is_not_waited_for_beyond_the_patience() {
-    with_patience(
+fn an_unresponsive_store_fails_after_the_timeout() {
+    with_timeout(
         Duration::from_secs(1),
         |_, _| Answer::Silence,
         |store| {
