@@ -95,7 +95,7 @@ impl Repository {
         store
             .create(HEADER, Header::new(&key, recovery)?.encode()?, None)
             .wait()?;
-        let repository: Self = Self::open(store, key)?;
+        let repository = Self::open(store, key)?;
         repository.keep_header().map(|()| repository)
     }
 
@@ -198,7 +198,7 @@ impl Repository {
 
     fn write_copy(&self, header: &Header) -> Result<()> {
         let bytes: Bytes = header.encode()?;
-        let key: String = format!("keys/{}", Id(self.key.hash(&bytes)));
+        let key = format!("keys/{}", Id(self.key.hash(&bytes)));
         if read(&*self.store, &key)?.is_none() {
             self.store.create(&key, bytes, None).wait()?;
         }

@@ -138,7 +138,7 @@ impl Repository {
 
     /// Records that a backup was fully verified, and clears the corruption notes of its objects that are intact again.
     pub fn note_verified(&self, id: &BackupId, manifest: &Manifest, now_unix_s: u64) -> Result<()> {
-        let key: String = format!("verified/{}/{}-{now_unix_s}", id.volume, id.session);
+        let key = format!("verified/{}/{}-{now_unix_s}", id.volume, id.session);
         self.store.create(&key, Bytes::new(), None).wait()?;
         let notes: Notes = self.list_notes()?;
         for key in notes.of(manifest) {

@@ -43,8 +43,8 @@ impl Repository {
         if matches!(idle_check.limit_s, 0 | u64::MAX) {
             return Ok(idle_check.limit_s == 0);
         }
-        let folder: String = format!("sightings/{subject}/");
-        let prefix: String = format!("{folder}{step}-");
+        let folder = format!("sightings/{subject}/");
+        let prefix = format!("{folder}{step}-");
         match self
             .store
             .create(&format!("{prefix}{}", idle_check.id), Bytes::new(), None)

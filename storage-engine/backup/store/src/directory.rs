@@ -92,7 +92,7 @@ impl Directory {
     }
 
     fn cannot_lock<T>(&self) -> Pending<T> {
-        let reason: String = format!(
+        let reason = format!(
             "{} cannot lock backups, being a directory: use a bucket that was made with object lock",
             self.location()
         );
@@ -159,7 +159,7 @@ impl Store for Directory {
         let failed = |error: io::Error| explain(&self.root, &path, &error);
         for entry in found(fs::read_dir(&path)).map_err(failed)?.into_iter().flatten() {
             let entry: DirEntry = entry.map_err(failed)?;
-            let key: String = format!("{folder}{}", entry.file_name().to_string_lossy());
+            let key = format!("{folder}{}", entry.file_name().to_string_lossy());
             match found(fs::metadata(entry.path())).map_err(failed)? {
                 Some(_) if key == "lost+found" => {}
                 Some(known) if known.is_dir() => self.list(&format!("{key}/"), visit)?,

@@ -28,7 +28,7 @@ fn closed(root: &Metadata) -> u32 {
 /// unrelated file.
 fn open_below(root: &Path, path: &Path) -> io::Result<File> {
     let flags: OFlags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let mut file: File = File::open(root)?;
+    let mut file = File::open(root)?;
     for name in path.strip_prefix(root).map_err(io::Error::other)? {
         file = openat(&file, name, flags, Mode::empty())?.into();
     }

@@ -55,7 +55,7 @@ pub fn creation_mark(repository: Id) -> String {
 /// Tests the store's conditional writes, range reads and listings. Fails with [`Error::Invalid`] if one is wrong.
 pub fn probe(store: &dyn Store) -> Result<()> {
     for test in [one_after_the_other, all_at_once] {
-        let key: String = format!("{FOLDER}{}", Id(random()?));
+        let key = format!("{FOLDER}{}", Id(random()?));
         let tried: Result<()> = test(store, &key);
         // Credentials that only back up need no permission to delete.
         let _ = store.delete(&key).wait();
@@ -167,7 +167,7 @@ mod tests {
     fn backups_without_a_header_are_not_taken_for_a_strangers_files() {
         let (folder, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
         let store = Directory::new(folder.path().to_owned(), runtime.handle().clone());
-        let pack: String = format!("packs/{}/0", Id::default());
+        let pack = format!("packs/{}/0", Id::default());
         for (key, advice) in [("packs/list", "name an empty"), (&pack, "complete recovery key file")] {
             std::fs::create_dir_all(folder.path().join(key).parent().unwrap()).unwrap();
             std::fs::write(folder.path().join(key), "x").unwrap();

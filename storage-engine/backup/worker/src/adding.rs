@@ -64,7 +64,7 @@ fn test(store: &dyn Store) -> Result<()> {
 /// Creates a repository in an empty store. The recovery key is saved before the header is written, so a marker object
 /// in the store tells the key of an interrupted creation from that of another repository.
 fn create(store: &Arc<dyn Store>, keeper: &dyn KeyKeeper, kept: Option<Kept>) -> Result<Repository> {
-    let mut key: RepositoryKey = RepositoryKey::new(random()?);
+    let mut key = RepositoryKey::new(random()?);
     if let Some((_, Some(named))) = &kept {
         if store.read(&creation_mark(named.id()), Span::Whole).wait()?.is_some() {
             key.clone_from(named);
@@ -78,7 +78,7 @@ fn create(store: &Arc<dyn Store>, keeper: &dyn KeyKeeper, kept: Option<Kept>) ->
         store.create(&mark, Bytes::new(), None).wait()?;
     }
     let recovery: RecoveryKey = kept_or_new(kept, keeper, &key)?;
-    let repository: Repository = Repository::create(Arc::clone(store), key, &recovery)?;
+    let repository = Repository::create(Arc::clone(store), key, &recovery)?;
     // Credentials that only back up need no permission to delete.
     let _ = store.delete(&mark).wait();
     Ok(repository)

@@ -108,7 +108,7 @@ impl Cluster {
 
     /// The name of an engine that lacks a feature, if any does.
     pub(crate) fn engine_without(&self, feature: Feature) -> Result<Option<String>> {
-        let request: api::GetClusterRequest = api::GetClusterRequest {
+        let request = api::GetClusterRequest {
             nodes_only: true,
             ..Default::default()
         };

@@ -93,7 +93,7 @@ impl Export {
     }
 
     fn attempt(&self, batch: &[Run]) -> Result<Blocks> {
-        let what: String = format!("cannot use '{}'", self.name);
+        let what = format!("cannot use '{}'", self.name);
         let mut kept = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         let connection: Connection = kept.take().map_or_else(|| self.open(&what), Ok)?;
         // Run the read as a task, on the runtime thread that receives the replies.

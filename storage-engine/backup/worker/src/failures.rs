@@ -79,7 +79,7 @@ impl Cluster {
         };
         let own: Note<str> = failed_backup(at, repository.key().id());
         let labels: Labels = volume.labels.into_iter().collect();
-        let mut changes: Labels = Labels::new();
+        let mut changes = Labels::new();
         for (suffix, failed) in FAILED_BACKUPS.members(&labels) {
             let note: Note<str> = FAILED_BACKUPS.of(suffix);
             let is_own: bool = note.key() == own.key();

@@ -22,7 +22,7 @@ pub(crate) fn precedes(last: &LastBackup, later: &api::Snapshot) -> bool {
 
 /// The label that records a committed backup, unless a later one has overtaken it.
 pub(crate) fn record(labels: &Labels, snapshot: &api::Snapshot, backup: &str) -> Option<Change> {
-    let own: LastBackup = LastBackup {
+    let own = LastBackup {
         volume_id: snapshot.volume_id,
         index: snapshot.index,
         created_unix_s: snapshot.created_unix_s,
@@ -60,7 +60,7 @@ impl Cluster {
             return Ok(());
         }
         let update = |changes: &Labels| -> Result<()> {
-            let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest::labelling(name, changes.clone());
+            let request = api::UpdateVolumeRequest::labelling(name, changes.clone());
             self.update_once(&format!("cannot label volume '{name}'"), &request)
         };
         match update(&changes) {

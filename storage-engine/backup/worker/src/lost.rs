@@ -19,11 +19,11 @@ const REQUESTS_MAX: usize = 16;
 impl Cluster {
     /// The lost blocks that a volume's leader reports. `with_sources` adds those of an unflattened clone's sources.
     pub(crate) fn lost_blocks(&self, name: &str, with_sources: bool) -> Result<Option<api::LostBlocks>> {
-        let request: api::GetLostBlocksRequest = api::GetLostBlocksRequest {
+        let request = api::GetLostBlocksRequest {
             name: name.to_owned(),
             with_sources,
         };
-        let doing: String = format!("cannot list the lost blocks of volume '{name}'");
+        let doing = format!("cannot list the lost blocks of volume '{name}'");
         let reply: api::GetLostBlocksReply =
             self.call_once(&doing, async |client| client.get_lost_blocks(request.clone()).await)?;
         Ok(reply.lost)
@@ -54,11 +54,11 @@ impl Cluster {
     /// Makes reads of these blocks fail until they are overwritten. With a token this applies to a standby's blocks,
     /// and without one to those that a restore has not written yet.
     pub(crate) fn mark_lost(&self, volume: &api::Volume, standby_token: Option<u64>, lost: &Lost) -> Result<()> {
-        let doing: String = format!("cannot mark the lost blocks of volume '{}'", volume.name);
+        let doing = format!("cannot mark the lost blocks of volume '{}'", volume.name);
         let split = |Range { start, end }| (start..end).step_by(REQUEST_BLOCKS.into()).map(move |first| first..end);
         let parts: Vec<Range<u64>> = lost.ranges().into_iter().flat_map(split).collect();
         let mark = |part: &Range<u64>| {
-            let request: api::MarkLostRequest = api::MarkLostRequest {
+            let request = api::MarkLostRequest {
                 name: volume.name.clone(),
                 volume_id: volume.volume_id,
                 block: part.start,

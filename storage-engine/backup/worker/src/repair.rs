@@ -32,11 +32,11 @@ pub struct Repaired {
 impl Cluster {
     /// Sends a volume the backup's data for its lost blocks, and waits until the accepted blocks are durable.
     pub fn repair(&self, repository: &Repository, manifest: &Manifest, name: &str) -> Result<Repaired> {
-        let mut repaired: Repaired = Repaired::default();
+        let mut repaired = Repaired::default();
         let Some(before) = self.persist(|| self.lost_blocks(name, false))? else {
             return Ok(repaired);
         };
-        let index: Index = Index::default();
+        let index = Index::default();
         let mut batch: Vec<api::RestoredPiece> = Vec::new();
         for (chunk, lost) in by_chunk(&before, &manifest.lost) {
             let read: Vec<(Run, Bytes)> = match index.read(repository, manifest, &[chunk]) {
@@ -72,7 +72,7 @@ impl Cluster {
         if pieces.is_empty() {
             return Ok(0);
         }
-        let request: api::RepairVolumeRequest = api::RepairVolumeRequest {
+        let request = api::RepairVolumeRequest {
             name: name.to_owned(),
             pieces,
             replica_id: 0,

@@ -80,7 +80,7 @@ impl Cluster {
 
     /// Changes a status label of a volume. A failure is only logged: it must not stop the work that is reported.
     pub(crate) fn report(&self, volume: &str, change: Change) {
-        let request: UpdateVolumeRequest = UpdateVolumeRequest::labelling(volume, [change]);
+        let request = UpdateVolumeRequest::labelling(volume, [change]);
         if let Err(error) = self.update_once("cannot write a report", &request) {
             tracing::warn!(volume, %error, "`cairn status` may show an earlier state");
         }

@@ -100,7 +100,7 @@ impl Cluster {
     /// Counts a full read of a backup as a scrub, if it is the volume's newest, on which the next backup builds.
     pub(crate) fn report_read(&self, repository: &Repository, volume: &Volume, id: &BackupId) {
         let note: Note<u64> = scrubbed(repository);
-        let own: Filter = Filter {
+        let own = Filter {
             cluster: Some(self.id().to_owned()),
             ..Filter::default()
         };

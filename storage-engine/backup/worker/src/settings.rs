@@ -77,7 +77,7 @@ fn lacks_pool(pools: &[api::Pool], named: &VolumeSpec, inherited: &VolumeSpec) -
 impl Cluster {
     /// A volume's settings, without the limits that are its tenant's defaults: those belong to the quota, and change with it.
     pub(crate) fn own_settings(&self, volume: &api::Volume) -> Result<VolumeSpec> {
-        let mut spec: VolumeSpec = VolumeSpec::from(volume);
+        let mut spec = VolumeSpec::from(volume);
         if spec.iops.flatten().or(spec.bandwidth.flatten()).is_some()
             && let Some(quota) = self.tenant(volume)?.and_then(|tenant| tenant.quota)
         {
@@ -89,7 +89,7 @@ impl Cluster {
     /// The key and value of the note with a volume's settings.
     pub(crate) fn note_settings(&self, volume: &api::Volume) -> Result<Change> {
         let own: VolumeSpec = self.own_settings(volume)?;
-        let note: Note = Note {
+        let note = Note {
             cluster: self.id().to_owned(),
             settings: own.texts().collect(),
             defaults: VolumeSpec::from(volume).changes_from(&own).texts().collect(),

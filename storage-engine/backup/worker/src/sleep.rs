@@ -61,7 +61,7 @@ fn delete_unless_locked(repository: &Repository, id: &BackupId) -> Result<()> {
 impl Cluster {
     /// The volumes that are due to sleep, or the named volume's sleep order, and the backups that volumes sleep in.
     pub fn plan_sleep(&self, volume: Option<&str>) -> Result<api::SleepPlan> {
-        let request: api::PlanSleepRequest = api::PlanSleepRequest {
+        let request = api::PlanSleepRequest {
             volume: volume.unwrap_or_default().to_owned(),
             backups: Vec::new(),
         };
@@ -93,7 +93,7 @@ impl Cluster {
         {
             return Ok(());
         }
-        let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
+        let request = api::SleepVolumeRequest {
             order: Some(order.clone()),
             abandon: true,
             ..Default::default()
@@ -150,7 +150,7 @@ impl Cluster {
             .map(|text| OBJECTS.set(&text))
             .into_iter()
             .collect();
-        let backup: Order = Order {
+        let backup = Order {
             volumes: [(order.volume.clone(), labels)].into(),
             name: order.backup.clone(),
             keeps_existing: true,
@@ -187,7 +187,7 @@ impl Cluster {
         // The sleeping volume inherits these labels.
         self.confirm_origin(&order.volume);
         self.report(&order.volume, scrubbed(repository).set(&crate::now_unix_s()));
-        let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
+        let request = api::SleepVolumeRequest {
             order: Some(order.clone()),
             source_backup: pin.to_string(),
             restore_bytes: manifest.data_bytes(),
@@ -217,7 +217,7 @@ impl Cluster {
         ids.retain(BackupId::is_of_sleep);
         let mut names: BTreeSet<String> = BTreeSet::new();
         for some in ids.chunks(NAMES_MAX) {
-            let request: api::PlanSleepRequest = api::PlanSleepRequest {
+            let request = api::PlanSleepRequest {
                 volume: String::new(),
                 backups: some.iter().map(|id| id.name.clone()).collect(),
             };

@@ -99,7 +99,7 @@ impl Cluster {
 
     /// Takes a crash-consistent snapshot of each volume, all at one instant.
     pub(crate) fn cut(&self, volumes: &[String], name: &str, freeze: api::Freeze) -> Result<Vec<api::Snapshot>> {
-        let doing: String = format!("cannot make a snapshot of {}", volumes.join(", "));
+        let doing = format!("cannot make a snapshot of {}", volumes.join(", "));
         if let [volume] = volumes {
             let request = api::CreateSnapshotRequest {
                 volume: volume.clone(),
@@ -170,7 +170,7 @@ impl Cluster {
 
     /// Visits all volumes, a page at a time.
     pub fn each_volume(&self, mut visit: impl FnMut(&api::Volume)) -> Result<()> {
-        let mut request: api::ListVolumesRequest = api::ListVolumesRequest {
+        let mut request = api::ListVolumesRequest {
             entries_max: PAGE_VOLUMES,
             ..Default::default()
         };

@@ -131,7 +131,7 @@ struct Difference {
 impl Difference {
     fn next(&mut self, cluster: &Cluster, confirm: &dyn Fn() -> Result<()>) -> Result<Option<Change>> {
         while self.part.len() == 0 && self.request.first_byte < self.size_bytes {
-            let doing: String = format!("cannot tell what has changed in volume '{}'", self.request.volume);
+            let doing = format!("cannot tell what has changed in volume '{}'", self.request.volume);
             let mut stream = match self.stream.take() {
                 Some(stream) => stream,
                 None => {

@@ -74,7 +74,7 @@ impl Cluster {
         only: Option<&str>,
         mut all: &[Vec<api::BackupSpace>],
     ) -> Result<()> {
-        let mut request: api::ReportBackupsRequest = api::ReportBackupsRequest {
+        let mut request = api::ReportBackupsRequest {
             repository,
             last: only.unwrap_or_default().to_owned(),
             ..Default::default()
@@ -104,7 +104,7 @@ impl Cluster {
     }
 
     fn is_metering(&self) -> Result<bool> {
-        let without_rows: api::GetUsageRequest = api::GetUsageRequest {
+        let without_rows = api::GetUsageRequest {
             month: 0,
             skip: u32::MAX,
         };
@@ -119,7 +119,7 @@ impl Cluster {
         let Some(name) = tenant_of(volume).map(str::to_owned) else {
             return Ok(None);
         };
-        let request: api::ListTenantsRequest = api::ListTenantsRequest {
+        let request = api::ListTenantsRequest {
             name,
             without_space: true,
         };

@@ -269,7 +269,7 @@ mod tests {
     /// The URL of a bucket that answers everything alike, and the head of each request to it.
     fn bucket() -> (String, Receiver<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url: String = format!("http://{}/b", listener.local_addr().unwrap());
+        let url = format!("http://{}/b", listener.local_addr().unwrap());
         let (sender, heads) = mpsc::channel();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().map_while(std::io::Result::ok) {

@@ -101,7 +101,7 @@ impl<'a> Attempt<'a> {
             earlier = self.learn(&mut packer.known)?;
         }
         let (is_incremental, next_chunk): (bool, u64) = (self.base.is_some(), packer.footer.chunks.end);
-        let nothing: Lost = Lost::default();
+        let nothing = Lost::default();
         let plan = Plan {
             changes: Box::new(source.changes(is_incremental, next_chunk * CHUNK_BLOCKS).fuse()),
             change: None,
@@ -114,7 +114,7 @@ impl<'a> Attempt<'a> {
         copy(plan, source, &mut packer)?;
         let layers: Vec<Layer> = packer.layer.finish(if is_incremental { &earlier } else { &[] })?;
         let turn: u64 = self.base.as_ref().map_or(0, |base| base.next_sample_block);
-        let mut survey: Survey = Survey::of(self.repository, self.id, &layers, &packer.lost, turn)?;
+        let mut survey = Survey::of(self.repository, self.id, &layers, &packer.lost, turn)?;
         if is_incremental && self.request.trusts_base {
             survey.postpone_downloads(turn);
         }

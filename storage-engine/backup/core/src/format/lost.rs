@@ -93,7 +93,7 @@ impl Lost {
 
 impl FromIterator<u64> for Lost {
     fn from_iter<T: IntoIterator<Item = u64>>(blocks: T) -> Self {
-        let mut lost: Self = Self::default();
+        let mut lost = Self::default();
         for block in blocks {
             lost.insert(block / CHUNK_BLOCKS, 1 << (block % CHUNK_BLOCKS));
         }

@@ -140,7 +140,7 @@ impl Manifest {
             return self.lost.shared_with(&other.lost);
         }
         let theirs: BTreeMap<Id, &Lost> = other.losses().collect();
-        let mut common: Lost = Lost::default();
+        let mut common = Lost::default();
         for (since, own) in self.losses() {
             if let Some(lost) = theirs.get(&since) {
                 common.append(&own.shared_with(lost));

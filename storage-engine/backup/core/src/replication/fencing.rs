@@ -114,7 +114,7 @@ impl Replicator<'_> {
 
     /// Fences the volumes and returns their tokens, after confirming that this role is still the current one.
     pub(super) fn fence(self, role: &Role, volumes: &BTreeSet<String>, force: bool) -> Result<Tokens> {
-        let mut tokens: Tokens = Tokens::new();
+        let mut tokens = Tokens::new();
         for volume in volumes {
             self.require_member(volume)?;
             let token: u64 = match self.site.fence(volume, false) {

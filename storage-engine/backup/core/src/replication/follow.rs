@@ -73,7 +73,7 @@ impl Replicator<'_> {
     /// Marks the volumes with the last complete round of the saved record, so that a release without the repository
     /// knows which snapshot to return to.
     fn mark<'v>(self, role: &Role, own: &Record, mut volumes: impl Iterator<Item = &'v String>) -> Result<()> {
-        let mark: Mark = Mark {
+        let mark = Mark {
             version: (role.epoch, own.sequence),
             holding: Holding::Standby(own.complete.as_ref().map(|(_, name)| name.clone())),
         };
@@ -125,7 +125,7 @@ impl Replicator<'_> {
                 before.map(|member| &member.shape),
             )?;
         }
-        let mut download: Download<'_> = Download {
+        let mut download = Download {
             copy: self,
             role,
             round,
@@ -171,7 +171,7 @@ impl Download<'_> {
         {
             return Ok(());
         }
-        let name: String = format!("{DIVERGED_PREFIX}{}-{:.8}", role.epoch, self.record.writer.to_string());
+        let name = format!("{DIVERGED_PREFIX}{}-{:.8}", role.epoch, self.record.writer.to_string());
         site.cut(&[volume.to_owned()].into(), &name)?;
         if self.equals_round(volume, &name)? {
             site.delete_snapshot(volume, &name)?;
@@ -304,12 +304,12 @@ impl Download<'_> {
             .map(|key| twice(|| repository.read_manifest(key)))
             .transpose()?;
         self.reset(volume, &at)?;
-        let mut difference: Difference<'_> = Difference::new(
+        let mut difference = Difference::new(
             repository,
             base.as_ref().map_or(&[], |base| &base.layers),
             &target.layers,
         );
-        let mut rewriter: Rewriter<'_> = Rewriter::new(self.copy.site, volume, self.tokens[volume]);
+        let mut rewriter = Rewriter::new(self.copy.site, volume, self.tokens[volume]);
         // Layers represent lost blocks as zeros. So the base's lost blocks are zeroed first, and the target's are
         // marked after all other writes. Blocks that both lack stay untouched: a former primary may have them intact,
         // or have the checksums to repair them.

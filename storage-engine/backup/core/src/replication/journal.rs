@@ -196,7 +196,7 @@ impl Journal {
 
     /// Writes a cluster's record under its next sequence number. Fails if another worker has replaced it meanwhile.
     pub(super) fn save(&self, site: &str, writer: Id, record: &mut Record) -> Result<()> {
-        let folder: String = format!("sites/{site}");
+        let folder = format!("sites/{site}");
         (record.sequence, record.writer) = (record.sequence + 1, writer);
         self.create(&self.key(&folder, record.sequence), record)?;
         let own: Vec<u64> = self
@@ -222,7 +222,7 @@ impl Journal {
 
     /// The volume name of a member's backups, which keeps them apart from its ordinary ones.
     pub(super) fn series(&self, volume: &str) -> String {
-        let plain: String = format!("{}{volume}", self.series_prefix());
+        let plain = format!("{}{volume}", self.series_prefix());
         match check_name("volume", &plain) {
             Ok(()) => plain,
             Err(_) => format!(

@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
     }
 
     fn digest(self, repository: &Repository, ranges: impl Iterator<Item = Result<Range<u64>>>) -> Result<Digest> {
-        let mut digest: Digest = Digest::default();
+        let mut digest = Digest::default();
         self.read(ranges, |(blocks, data)| {
             repository.digest(&mut digest, blocks.start, &data);
             Ok(())

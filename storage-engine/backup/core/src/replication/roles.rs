@@ -70,7 +70,7 @@ impl Replicator<'_> {
             }
         };
         self.enrol(settings, None)?;
-        let first: Role = Role {
+        let first = Role {
             epoch,
             site: self.site.id().to_owned(),
             phase: Phase::Primary,
@@ -99,7 +99,7 @@ impl Replicator<'_> {
         self.dismiss_leavers(&role)?;
         self.enrol(settings, Some(&role.settings))?;
         let joining: BTreeSet<String> = &settings.volumes - &role.settings.volumes;
-        let next: Role = Role {
+        let next = Role {
             settings: settings.clone(),
             ..role.clone()
         };
@@ -240,7 +240,7 @@ impl Replicator<'_> {
         if !is_ready {
             self.download(&role, &own, &round, [].into())?;
         }
-        let promotion: Promotion = Promotion { role, round, obstacle };
+        let promotion = Promotion { role, round, obstacle };
         (force || promotion.is_lossless())
             .then_some(Some(promotion))
             .ok_or_else(|| self.journal.overtaken())
@@ -302,7 +302,7 @@ impl Replicator<'_> {
             return Err(self.not_primary(&role));
         }
         self.dismiss_leavers(&role)?;
-        let last: Role = Role {
+        let last = Role {
             phase: Phase::Deleted,
             site: self.site.id().to_owned(),
             ..role

@@ -85,7 +85,7 @@ impl Replicator<'_> {
             }
         }
         self.site.cut(&role.settings.volumes, name)?;
-        let mut round: Round = Round {
+        let mut round = Round {
             number: number_of(name).unwrap_or_default(),
             unix_s: 0,
             changed_bytes: 0,
@@ -105,7 +105,7 @@ impl Replicator<'_> {
                 .and_then(|round| round.members.get(volume))
                 .map(|member| member.shape.notes.clone());
             shape.notes = earlier.into_iter().flatten().chain(shape.notes).collect();
-            let request: Request = Request {
+            let request = Request {
                 volume: self.journal.series(volume),
                 name: name.to_owned(),
                 size_bytes: snapshot.size_bytes,

@@ -158,7 +158,7 @@ fn nothing_is_collected_beside_a_manifest_that_was_cut_short() {
 fn a_recovery_key_is_read_as_editors_save_it() {
     let text: String = RecoveryKey::new([0xab; 32]).to_text();
     // In UTF-16, one byte of 上 is that of a line feed.
-    let noted: String = format!("\u{feff}# für 线上 prod\r\n  {} \r\n", text.trim().to_uppercase());
+    let noted = format!("\u{feff}# für 线上 prod\r\n  {} \r\n", text.trim().to_uppercase());
     for file in [
         text.trim().into(),
         noted.clone().into_bytes(),
@@ -210,7 +210,7 @@ fn a_header_with_a_wrong_id_is_repaired_and_that_of_another_repository_is_not() 
     scene.repository.add_recovery_key(&second).unwrap();
     let intact: Objects = scene.take(HEADER);
     let set = |header: &Header| scene.put_back([(HEADER.to_owned(), (header.encode().unwrap(), 0))].into());
-    let mut damaged: Header = Header::new(&key(), &first).unwrap();
+    let mut damaged = Header::new(&key(), &first).unwrap();
     damaged.id.0[0] ^= 0x10;
 
     set(&damaged);
@@ -283,7 +283,7 @@ fn the_manifest_of_the_largest_volume_fits_an_object() {
 
 #[test]
 fn frequent_small_backups_do_not_need_a_pack_each() {
-    let mut scene: Scene = Scene::new();
+    let mut scene = Scene::new();
     let first: usize = scene.back_up().unwrap().manifest.packs.len();
     let made: Vec<Committed> = (0..100).map(|block| scene.change(block * 5)).collect();
     assert!(made[99].manifest.packs.len() < first + 60 && scene.holds_volume(&made[99]));

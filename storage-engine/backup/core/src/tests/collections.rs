@@ -150,7 +150,7 @@ fn a_deletion_stays_on_record_while_its_objects_are_hidden() {
 fn what_an_earlier_release_condemned_by_an_empty_listing_stays() {
     let (scene, made) = three();
     make_old(&scene);
-    let key: String = format!("generations/{}", scene.world.new_id());
+    let key = format!("generations/{}", scene.world.new_id());
     scene
         .repository
         .create_record(&key, &Generation::needed_by(&made[1].manifest), None)
@@ -173,7 +173,7 @@ fn a_backup_avoids_condemned_packs_even_of_its_base() {
         let base: Committed = scene.back_up().unwrap();
         let mut condemned = Generation::needed_by(&base.manifest);
         condemned.layers.clear();
-        let key: String = format!("generations/{}", scene.world.new_id());
+        let key = format!("generations/{}", scene.world.new_id());
         scene.repository.create_record(&key, &condemned, None).unwrap();
         let source = Pair(&scene.volume, scene.base.as_ref());
         let made: Committed = scene

@@ -48,7 +48,7 @@ impl Run {
     }
 
     pub(super) fn leased(seed: u64, fence_after_s: u64) -> Self {
-        let run: Self = Self {
+        let run = Self {
             world: World::new(seed),
             clusters: Mutex::default(),
         };
@@ -399,7 +399,7 @@ fn a_release_keeps_the_unsent_writes_of_a_former_primary_that_has_no_newer_round
 fn a_promotion_outlasts_the_lease_wherever_a_change_of_it_was_killed() {
     for (before, after) in [(0, 30), (3600, 30), (30, 3600), (30, 0)] {
         for life in 1.. {
-            let run: Run = Run::leased(8, before);
+            let run = Run::leased(8, before);
             run.sync();
             let changed = run.killed_at(life, |run| run.at("east", 0, |copy| copy.configure(&settings(after))));
             while run.world.state().land_late_request() {}
@@ -520,7 +520,7 @@ fn a_new_volume_of_the_same_name_does_not_erase_the_standbys() {
 
 #[test]
 fn a_former_primary_is_fenced_although_the_copy_was_deleted() {
-    let run: Run = Run::new(5);
+    let run = Run::new(5);
     assert!(
         matches!(run.at("east", 0, |copy| copy.demote(false)), Err(Error::Locked(_))),
         "it has no standby"

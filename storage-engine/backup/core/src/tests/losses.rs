@@ -167,7 +167,7 @@ fn whoever_reads_an_object_whole_clears_its_note() {
             Err(Error::Damaged { .. })
         ));
         scene.put_back(away);
-        let forged: String = format!("damaged/{}", ObjectId(first.id.session, 0).layer());
+        let forged = format!("damaged/{}", ObjectId(first.id.session, 0).layer());
         scene.put_back([(forged, (Bytes::new(), 0))].into());
         assert!(scene.repository.list(None).unwrap()[0].is_damaged);
         read(&scene, &first);

@@ -57,8 +57,8 @@ fn lose_some(snapshot: &mut Volume, rng: &mut Rng) {
 
 /// Whether each backup lacks exactly the unreadable blocks that the backup before does not have. Workers are killed on the way.
 fn holds(seed: u64) -> bool {
-    let mut scene: Scene = Scene::new();
-    let mut model: Model = Model {
+    let mut scene = Scene::new();
+    let mut model = Model {
         rng: Rng::new(seed),
         truth: scene.volume.values.clone(),
         unreadable: BTreeSet::new(),
@@ -97,7 +97,7 @@ fn seeded_mistakes_are_caught() {
 
 #[test]
 fn a_list_tells_of_a_loss_also_after_a_collection() {
-    let mut scene: Scene = Scene::new();
+    let mut scene = Scene::new();
     scene.volume.values[7] = LOST;
     scene.back_up().unwrap();
     scene.change(7);
@@ -109,7 +109,7 @@ fn a_list_tells_of_a_loss_also_after_a_collection() {
 
 #[test]
 fn only_a_complete_backup_has_the_field_that_earlier_releases_need() {
-    let mut scene: Scene = Scene::new();
+    let mut scene = Scene::new();
     scene.volume.values[7] = LOST;
     for (made, is_complete) in [(scene.back_up().unwrap(), false), (scene.change(7), true)] {
         let record: Value = scene.repository.record(&made.id.manifest()).wait().unwrap().unwrap();
@@ -123,7 +123,7 @@ fn only_a_complete_backup_has_the_field_that_earlier_releases_need() {
 
 #[test]
 fn more_losses_than_a_manifest_lists_are_refused() {
-    let mut scene: Scene = Scene::new();
+    let mut scene = Scene::new();
     scene.volume.write(0..21 * 64, LOST);
     let refusal: Error = scene.back_up().unwrap_err();
     assert!(refusal.to_string().contains("in more than 20 chunks"), "{refusal}");

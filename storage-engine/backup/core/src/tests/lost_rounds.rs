@@ -25,7 +25,7 @@ fn fail_over(run: &Run, from: &'static str, to: &'static str) {
 
 /// East loses the blocks, hands over to west, and is then repaired. A repair is no write, and reaches the snapshots too.
 fn repaired_after_failover() -> Run {
-    let run: Run = Run::new(1);
+    let run = Run::new(1);
     write(&run, "east", BLOCKS, LOST);
     run.sync();
     fail_over(&run, "east", "west");

@@ -29,7 +29,7 @@ fn wal(run: &Run, site: &'static str) -> Disk {
 fn after_each_kill(check: impl Fn(&Run, Request, &str)) {
     for (number, removal) in REMOVALS.into_iter().enumerate() {
         for life in 1.. {
-            let run: Run = Run::leased(8, 30);
+            let run = Run::leased(8, 30);
             run.sync();
             let removed = run.killed_at(life, |run| run.at("east", 0, removal));
             while run.world.state().land_late_request() {}
@@ -81,7 +81,7 @@ fn a_worker_finishes_a_removal_however_often_it_is_killed() {
 
 #[test]
 fn a_name_in_use_is_a_conflict_unless_the_same_copy_is_to_be_kept() {
-    let run: Run = Run::leased(8, 30);
+    let run = Run::leased(8, 30);
     let repeated: Result<()> = run.at("east", 0, |copy| copy.create(&settings(30)));
     let changed: Result<()> = run.at("east", 0, |copy| copy.create_or_keep(&settings(60)));
     assert!(matches!(
@@ -94,13 +94,13 @@ fn a_name_in_use_is_a_conflict_unless_the_same_copy_is_to_be_kept() {
 
 #[test]
 fn a_creation_that_another_worker_has_overtaken_dismisses_no_member() {
-    let run: Run = Run::leased(8, 30);
+    let run = Run::leased(8, 30);
     let (other, has_paused): (Settings, AtomicBool) = (settings(60), AtomicBool::new(false));
     let at = |site: &Model<'_>, job: &dyn Fn(Replicator<'_>) -> Result<()>| {
         let journal: &Journal = &Journal::new(run.world.repository(0), "other").unwrap();
         job(Replicator { journal, site })
     };
-    let paused: Model<'_> = Model {
+    let paused = Model {
         before_call: &|| {
             if !has_paused.swap(true, Relaxed) {
                 let sent = |copy: Replicator<'_>| copy.create(&other).and_then(|()| copy.step(true));
@@ -149,7 +149,7 @@ fn has_diverged(run: &Run, site: &'static str) -> bool {
 
 /// Both clusters have a round, without the lost blocks that a seed may bring.
 fn synced_without_losses() -> Run {
-    let run: Run = Run::new(2);
+    let run = Run::new(2);
     for disk in run.clusters().disks.values_mut() {
         disk.head.write(0..230, 7);
         disk.seen = content(&disk.head);

@@ -24,7 +24,7 @@ fn samples(run: &Run, site: &'static str, hour: u16) -> bool {
 
 #[test]
 fn four_rounds_a_day_and_the_first_after_a_failover_download_a_sample() {
-    let run: Run = Run::new(1);
+    let run = Run::new(1);
     // Holes are compared in every round, and would count.
     for disk in run.clusters().disks.values_mut() {
         disk.head.write(0..disk.head.values.len(), 7);

@@ -95,7 +95,7 @@ impl Source for Pair<'_> {
         let data = values
             .clone()
             .map(|(_, value)| content(if value == LOST { 0 } else { value }));
-        let read: Blocks = Blocks {
+        let read = Blocks {
             data: Vec::from_iter(data).concat().into(),
             lost: values
                 .filter(|(_, value)| *value == LOST)

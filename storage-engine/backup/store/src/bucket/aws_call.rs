@@ -37,7 +37,7 @@ impl AwsCall<'_> {
     }
 
     async fn exchange(&self, credentials: Credentials, body: Bytes) -> Result<Reply, AnyError> {
-        let transport: Transport = Transport::new(
+        let transport = Transport::new(
             Routes::find(|name| std::env::var(name).ok()),
             self.endpoint.starts_with("https:") || credentials.is_identity(),
         )?;

@@ -38,7 +38,7 @@ pub(super) fn headers(provider: Provider, body: &[u8]) -> BTreeMap<&'static str,
 impl Call {
     /// A PUT request with checksum headers, which the store should verify before it accepts the body.
     pub(super) fn put(provider: Provider, key: &str, body: Bytes) -> Self {
-        let mut call: Self = Self::new(Method::PUT, Some(key));
+        let mut call = Self::new(Method::PUT, Some(key));
         call.headers = headers(provider, &body);
         call.headers.insert("content-length", body.len().to_string());
         if provider == Provider::Azure {
@@ -60,7 +60,7 @@ impl Objects {
     /// Whether the store refuses an upload whose checksums are wrong.
     pub(super) async fn compares_checksums(&self) -> Result<bool> {
         let trial = async || {
-            let key: String = format!("{FOLDER}{}", Id(random()?));
+            let key = format!("{FOLDER}{}", Id(random()?));
             let provider: Provider = self.client.bucket.provider;
             let mut call = Call::put(provider, &key, Bytes::from_static(b"as it arrives"));
             call.headers.extend(headers(provider, b"as it was sent"));

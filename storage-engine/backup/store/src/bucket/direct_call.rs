@@ -41,7 +41,7 @@ impl DirectCall<'_> {
     /// Sends the request, and returns the response's status and body.
     pub async fn send(&self, request: Request<Bytes>) -> Result<(StatusCode, Bytes), HttpError> {
         let roots: RootCertStore = self.ca.map_or_else(|| Ok(RootCertStore::empty()), read_roots)?;
-        let transport: Transport =
+        let transport =
             Transport::direct(roots, self.answer_bytes_max).map_err(|error| HttpError::Lasting(error.to_string()))?;
         let reply: Reply = tokio::time::timeout(self.timeout, transport.exchange(request, &Pulse::new()))
             .await
@@ -85,7 +85,7 @@ fn handshake_refusal<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls:
 /// Describes a TLS failure. Plain `openssl req -x509` makes CA certificates, which many clients accept from a server
 /// and rustls does not.
 fn explain(refusal: &rustls::Error) -> String {
-    let text: String = format!("TLS: {refusal}");
+    let text = format!("TLS: {refusal}");
     if text.contains("CaUsedAsEndEntity") {
         text + ": its certificate is a CA certificate; let that CA sign one for the server"
     } else {

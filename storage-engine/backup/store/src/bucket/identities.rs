@@ -132,7 +132,7 @@ pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Re
         Identity::Workload => TokenService::AwsWorkload,
         Identity::Instance => TokenService::Ec2Metadata,
     };
-    let expiry: Expiry = Expiry::default();
+    let expiry = Expiry::default();
     let mut builder: AmazonS3Builder =
         aws_builder(region).with_http_connector(Service::new(transport, service, &expiry));
     if identity == Identity::Workload {
@@ -153,7 +153,7 @@ pub(super) fn azure(identity: Identity, transport: &Transport) -> Result<AzureCr
         Identity::Workload => ("workload_identity", AZURE_WORKLOAD, TokenService::Entra),
         Identity::Instance => ("managed_identity", AZURE_INSTANCE, TokenService::AzureMetadata),
     };
-    let expiry: Expiry = Expiry::default();
+    let expiry = Expiry::default();
     let mut builder = MicrosoftAzureBuilder::new()
         .with_account(ANY)
         .with_container_name(ANY)
@@ -171,10 +171,10 @@ pub(super) fn azure(identity: Identity, transport: &Transport) -> Result<AzureCr
 
 /// Without a key, Google's application default credentials: its metadata service answers for pods and for machines alike.
 pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCredentialProvider> {
-    let expiry: Expiry = Expiry::default();
+    let expiry = Expiry::default();
     let named_host: Option<String> = variable("GCE_METADATA_HOST")?.or(variable("GCE_METADATA_ROOT")?);
     let has_fallback: bool = variable("GCE_METADATA_IP")?.is_some();
-    let service: Service = Service {
+    let service = Service {
         only_metadata_host: named_host.filter(|_| !has_fallback),
         ..Service::new(transport, TokenService::Google, &expiry)
     };

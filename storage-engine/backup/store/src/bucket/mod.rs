@@ -223,7 +223,7 @@ impl Objects {
             }
             return Ok(false);
         }
-        let doing: String = format!("create {key} if it is not there (If-None-Match)");
+        let doing = format!("create {key} if it is not there (If-None-Match)");
         let reply: Reply = reply.accepted(&self.client.bucket, &doing)?;
         self.confirm(key, &call, &reply).await.map(|()| true)
     }
@@ -332,7 +332,7 @@ impl Objects {
 
     async fn lock(&self, key: &str, until: u64) -> Result<()> {
         self.require_s3()?;
-        let body: String = format!(
+        let body = format!(
             "<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>",
             date(until)?
         );

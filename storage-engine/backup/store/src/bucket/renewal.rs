@@ -74,7 +74,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Renewing<T> {
 
     async fn get_credential(&self) -> Result<Arc<T>> {
         let kept: Option<(Arc<T>, Instant)> = self.0.kept.lock().await.clone();
-        let now: Instant = Instant::now();
+        let now = Instant::now();
         let Some((token, _)) = kept.filter(|(_, until)| now < *until) else {
             return self.0.fetch().await;
         };
@@ -117,7 +117,7 @@ mod tests {
             (vec![900, 3600], [Some(900), Some(900), Some(3600)]),
             (vec![5], [Some(5), None, None]),
         ] {
-            let expiry: Expiry = Expiry::default();
+            let expiry = Expiry::default();
             let scripted: Provider<u64> = Arc::new(Scripted(given.into_iter().into(), expiry.clone()));
             let provider: Provider<u64> = renewing(&scripted, expiry);
             for token in expected {

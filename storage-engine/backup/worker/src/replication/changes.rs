@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_change_that_was_taken_back_is_none() {
-        let changes: Changes = Changes::default();
+        let changes = Changes::default();
         changes.note(Change::Fenced, "data");
         changes.note(Change::Fenced, "wal");
         changes.note(Change::Unfenced, "wal");

@@ -193,7 +193,7 @@ impl CopyWorker {
 
     /// The copy's state.
     pub fn status(&self) -> Result<Status> {
-        let mut status: Status = Status::of(self.replicator())?;
+        let mut status = Status::of(self.replicator())?;
         if status.role == CopyRole::Standby
             && let Some(round) = &status.round
         {
@@ -210,7 +210,7 @@ impl CopyWorker {
         mut report: impl FnMut(Result<()>, Result<Status>),
     ) {
         let pause = |time: Duration| {
-            let end: Instant = Instant::now() + time;
+            let end = Instant::now() + time;
             while !stop.load(Ordering::Relaxed)
                 && let Some(left) = end.checked_duration_since(Instant::now())
             {

@@ -78,7 +78,7 @@ impl CopyWorker {
 
     /// Reports a problem to the cluster directly, for a copy that has no volume whose labels could carry its report.
     fn report_problem(&self, problem: Option<(&str, String)>, valid_s: u64) {
-        let request: ReportProblemsRequest = ReportProblemsRequest {
+        let request = ReportProblemsRequest {
             source: copy_id(&self.journal.name, self.journal.repository.key().id()),
             problems: problem.into_iter().map(|(id, text)| (id.to_owned(), text)).collect(),
             valid_s: valid_s.try_into().unwrap_or(u32::MAX),

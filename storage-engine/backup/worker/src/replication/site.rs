@@ -111,7 +111,7 @@ impl ClusterSite {
     }
 
     fn expand(&self, volume: &str, size_bytes: u64) -> Result<()> {
-        let doing: String = format!("cannot expand standby volume '{volume}'");
+        let doing = format!("cannot expand standby volume '{volume}'");
         self.cluster.persist(|| {
             let found: api::Volume = self.cluster.volume_once(volume)?;
             if found.size_bytes < size_bytes {
@@ -279,11 +279,11 @@ impl Site for ClusterSite {
     }
 
     fn dismiss_deleted(&self, volume: &str) -> Result<()> {
-        let request: api::LeaveCopyRequest = api::LeaveCopyRequest {
+        let request = api::LeaveCopyRequest {
             name: volume.to_owned(),
             copy: self.copy.clone().unwrap_or_default(),
         };
-        let doing: String = format!("cannot take the deleted volume '{volume}' out of its copy");
+        let doing = format!("cannot take the deleted volume '{volume}' out of its copy");
         self.cluster
             .call(&doing, async |client| client.leave_copy(request.clone()).await)
             .map(drop)
@@ -307,7 +307,7 @@ impl Site for ClusterSite {
                 )));
             }
             self.cluster.keep_sector_size(&found, &shape.notes)?;
-            let empty: Mark = Mark {
+            let empty = Mark {
                 version: (0, 0),
                 holding: Holding::Standby(None),
             };
@@ -333,7 +333,7 @@ impl Site for ClusterSite {
             self.cluster
                 .call(&format!("cannot fence volume '{volume}'"), async |client| {
                     let token: u64 = u64::from_le_bytes(random().map_err(|error| Status::internal(error.to_string()))?);
-                    let request: api::AttachVolumeRequest = api::AttachVolumeRequest {
+                    let request = api::AttachVolumeRequest {
                         name: volume.to_owned(),
                         client: STANDBY.to_owned(),
                         generation: ClientId::standby(token).generation(),
@@ -372,7 +372,7 @@ impl Site for ClusterSite {
     }
 
     fn unfence(&self, volume: &str, token: u64) -> Result<()> {
-        let request: api::DetachVolumeRequest = api::DetachVolumeRequest {
+        let request = api::DetachVolumeRequest {
             name: volume.to_owned(),
             force: false,
             client: STANDBY.to_owned(),
@@ -387,12 +387,12 @@ impl Site for ClusterSite {
     }
 
     fn lease(&self, volume: &str, seconds: u64) -> Result<()> {
-        let deadline: Instant = Instant::now() + RENEWAL_TIME_MAX;
+        let deadline = Instant::now() + RENEWAL_TIME_MAX;
         let member: Option<api::Volume> = self.member(volume)?;
         if member.is_none_or(|found| seconds == 0 && !COPY_LEASE.is_set(&found.labels)) {
             return Ok(());
         }
-        let lease: CopyLease = CopyLease {
+        let lease = CopyLease {
             seconds,
             written_unix_s: Some(now_unix_s()),
         };
@@ -400,7 +400,7 @@ impl Site for ClusterSite {
             0 => COPY_LEASE.clear(),
             _ => COPY_LEASE.set(&lease),
         };
-        let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest::labelling(volume, [change]);
+        let request = api::UpdateVolumeRequest::labelling(volume, [change]);
         let renewed: Result<api::Volume> = self.cluster.call_once(
             &format!("cannot renew the lease of volume '{volume}'"),
             async |client| {
@@ -429,7 +429,7 @@ impl Site for ClusterSite {
             .filter(|writer| writer.token == token)
             .map_or_else(|| Writer::open(&self.cluster, volume, token), Ok)?;
         self.cluster.runtime.block_on(writer.write(patches)).map_err(|error| {
-            let what: String = format!("cannot write to standby volume '{volume}': {error}");
+            let what = format!("cannot write to standby volume '{volume}': {error}");
             if error.kind() == ErrorKind::StorageFull {
                 Error::Failed(what)
             } else {

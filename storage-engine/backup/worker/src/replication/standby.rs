@@ -64,7 +64,7 @@ pub(super) fn first_settings(shape: &Shape, own: &Placement) -> (VolumeSpec, Vol
         |(_, spec)| spec,
     );
     let (_, placement): (VolumeSpec, VolumeSpec) = primary.by_inheritance();
-    let named: VolumeSpec = VolumeSpec {
+    let named = VolumeSpec {
         replicas: own.replicas.or(Some(shape.replicas)),
         pool: own.pool.clone(),
         encrypted: Some(shape.encrypted),
@@ -84,7 +84,7 @@ fn replaced_pool<'a>(own: &Placement, primary: &'a VolumeSpec, given: &str) -> O
 pub(super) fn create(cluster: &Cluster, name: &str, shape: &Shape, size_bytes: u64, own: &Placement) -> Result<()> {
     let (mut named, placement): (VolumeSpec, VolumeSpec) = first_settings(shape, own);
     named.size_bytes = Some(size_bytes);
-    let request: api::CreateVolumeRequest = api::CreateVolumeRequest {
+    let request = api::CreateVolumeRequest {
         actor: api::Actor::Cairn.into(),
         ..named.creation(name, &placement)
     };
@@ -178,7 +178,7 @@ fn unmet_word(setting: &Setting, present: &VolumeSpec) -> String {
 
 /// The label [`COPY_UNMET`] of a volume that was refused these settings.
 fn unmet_label(volume: &api::Volume, refused: &VolumeSpec) -> String {
-    let present: VolumeSpec = VolumeSpec::from(volume);
+    let present = VolumeSpec::from(volume);
     let named = SETTINGS.iter().filter(|setting| (setting.get)(refused).is_some());
     Vec::from_iter(named.map(|setting| unmet_word(setting, &present))).join(" ")
 }
@@ -212,7 +212,7 @@ pub(super) fn unmet(volume: &api::Volume, shape: &Shape) -> Option<String> {
 
 /// The part of a change that somebody has chosen on the primary: values other than defaults, and what differs from its `earlier` round.
 fn chosen(change: &VolumeSpec, earlier: Option<&VolumeSpec>) -> VolumeSpec {
-    let defaults: VolumeSpec = VolumeSpec::from(&api::Volume::default());
+    let defaults = VolumeSpec::from(&api::Volume::default());
     let mut chosen: VolumeSpec = change.only(|setting| {
         [Some(&defaults), earlier]
             .into_iter()
@@ -229,18 +229,18 @@ fn update(cluster: &Cluster, name: &str, token: u64, change: &VolumeSpec) -> Res
     if change.is_empty() {
         return Ok(());
     }
-    let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest {
+    let request = api::UpdateVolumeRequest {
         standby_token: Some(token),
         ..change.update(name)
     };
-    let doing: String = format!("cannot give standby volume '{name}' its primary's settings");
+    let doing = format!("cannot give standby volume '{name}' its primary's settings");
     cluster.persist(|| cluster.update_once(&doing, &request))
 }
 
 /// Tries each group of placement changes once, and records the refused ones in a label.
 fn follow_placement(cluster: &Cluster, volume: &api::Volume, token: u64, owed: &VolumeSpec) -> Result<()> {
     let name: &str = &volume.name;
-    let mut refused: VolumeSpec = VolumeSpec::default();
+    let mut refused = VolumeSpec::default();
     // The count comes first, since it decides whether a spread is possible.
     for names in std::iter::once(["replicas"].as_slice()).chain(PLACEMENTS) {
         let group: VolumeSpec = owed.only(|setting| names.contains(&setting.name));
@@ -267,9 +267,9 @@ fn follow_placement(cluster: &Cluster, volume: &api::Volume, token: u64, owed: &
 
 /// Requests a replica count, or one group of [`PLACEMENTS`], for a standby volume.
 fn place(cluster: &Cluster, name: &str, token: u64, group: &VolumeSpec) -> Result<()> {
-    let doing: String = format!("cannot place standby volume '{name}' like its primary");
+    let doing = format!("cannot place standby volume '{name}' like its primary");
     if let Some(replicas) = group.replicas {
-        let request: api::SetReplicasRequest = api::SetReplicasRequest {
+        let request = api::SetReplicasRequest {
             name: name.to_owned(),
             replicas,
             actor: api::Actor::Cairn.into(),
@@ -279,7 +279,7 @@ fn place(cluster: &Cluster, name: &str, token: u64, group: &VolumeSpec) -> Resul
             .map(drop);
     }
     if let Some(pool) = group.pool.clone() {
-        let request: api::MoveVolumeRequest = api::MoveVolumeRequest {
+        let request = api::MoveVolumeRequest {
             name: name.to_owned(),
             pool,
             actor: api::Actor::Cairn.into(),
@@ -296,7 +296,7 @@ fn place(cluster: &Cluster, name: &str, token: u64, group: &VolumeSpec) -> Resul
             "{doing}: engine '{engine}' is of an earlier release"
         )));
     }
-    let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest {
+    let request = api::UpdateVolumeRequest {
         standby_token: Some(token),
         ..group.update(name)
     };
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn only_a_pool_that_nobody_chose_counts_as_replaced() {
         let primary: VolumeSpec = VolumeSpec::parse([("pool", "fast")]).unwrap();
-        let mut own: Placement = Placement::default();
+        let mut own = Placement::default();
         assert_eq!(replaced_pool(&own, &primary, "default"), Some("fast"));
         assert_eq!(replaced_pool(&own, &primary, "fast"), None);
         own.pool = Some("default".to_owned());
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn refused_placement_is_owed_until_somebody_chooses_another_value() {
-        let mut volume: api::Volume = api::Volume {
+        let mut volume = api::Volume {
             replicas_wanted: 1,
             ..Default::default()
         };
@@ -341,8 +341,8 @@ mod tests {
 
     #[test]
     fn defaults_replace_a_former_primarys_settings_only_if_they_were_chosen() {
-        let plain: VolumeSpec = VolumeSpec::from(&api::Volume::default());
-        let protected: VolumeSpec = VolumeSpec {
+        let plain = VolumeSpec::from(&api::Volume::default());
+        let protected = VolumeSpec {
             bin_s: Some(Some(30 * 86_400)),
             points: Some(true),
             tenant: Some("shop".to_owned()),

@@ -28,10 +28,10 @@ pub(super) struct Writer {
 impl Writer {
     /// The volume's leader confirms the token before the export opens.
     pub(super) fn open(cluster: &Cluster, volume: &str, token: u64) -> Result<Self> {
-        let doing: String = format!("cannot open standby volume '{volume}'");
+        let doing = format!("cannot open standby volume '{volume}'");
         let mut stream: tunnel::Socket =
             cluster.call(&doing, async |client| connect(client).await.map(Response::new))?;
-        let export: String = format!("{volume},client={STANDBY},generation={token}");
+        let export = format!("{volume},client={STANDBY},generation={token}");
         match cluster.runtime.block_on(in_time(nbd::enter(&mut stream, &export))) {
             Ok(()) => Ok(Self { token, stream }),
             Err(error) => Err(Error::Unavailable(format!("{doing}: {error}"))),

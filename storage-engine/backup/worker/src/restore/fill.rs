@@ -137,7 +137,7 @@ struct Job<'a> {
 
 impl Job<'_> {
     fn run(&self, progress: Progress<'_>) -> Result<()> {
-        let title: String = format!("restoring {}", self.volume.name);
+        let title = format!("restoring {}", self.volume.name);
         let progress = |done: u64| progress(&title, done, self.manifest.data_bytes());
         while let Some((generation, checkpoint)) = self.checkpoint()? {
             progress(checkpoint.bytes);
@@ -168,7 +168,7 @@ impl Job<'_> {
         let is_needed = |now: api::Volume| {
             now.volume_id == self.volume.volume_id && now.origin.is_some_and(|origin| origin.still_needed)
         };
-        let begun: Instant = Instant::now();
+        let begun = Instant::now();
         loop {
             match if_found(self.cluster.volume(&self.volume.name)).map(|now| now.is_some_and(is_needed)) {
                 Ok(false) => return true,
@@ -383,7 +383,7 @@ mod tests {
         let (pin, checkpoint): (Id, Checkpoint) = (Id(Default::default()), Checkpoint::default());
         let counts = |label: &Value| {
             [0, 1, 2].map(|generation: u32| {
-                let volume: api::Volume = api::Volume {
+                let volume = api::Volume {
                     volume_id: 7,
                     generation,
                     labels: [RESTORING.set(&label.to_string())].into(),

@@ -85,7 +85,7 @@ impl<'a> Link<'a> {
     }
 
     fn attempt(&mut self, sent: &[api::RestoreRequest]) -> Result<api::RestoreReply> {
-        let doing: String = format!("cannot restore volume '{}'", self.volume.name);
+        let doing = format!("cannot restore volume '{}'", self.volume.name);
         let expected: usize = sent.len() + usize::from(self.call.is_none());
         let mut call: Call = self.call.take().map_or_else(|| self.open(&doing, sent), Ok)?;
         let mut last = api::RestoreReply::default();

@@ -34,11 +34,11 @@ impl Cluster {
     ) -> Result<()> {
         let manifest: Manifest = repository.manifest(id)?;
         // One name per source volume, so that the next test restore deletes what a crash has left.
-        let name: String = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
+        let name = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
         self.discard(&name)?;
         // The scratch volume takes only the settings that restrict where the data may be.
         let is_encrypted: bool = encrypted.unwrap_or(manifest.subject.encrypted);
-        let mut spec: VolumeSpec = VolumeSpec {
+        let mut spec = VolumeSpec {
             size_bytes: Some(id.size_bytes),
             replicas: Some(1),
             encrypted: Some(is_encrypted),
@@ -48,23 +48,23 @@ impl Cluster {
                 .filter(|_| manifest.subject.cluster == self.id()),
             ..VolumeSpec::default()
         };
-        let mut key_name: String = String::new();
+        let mut key_name = String::new();
         if let Some(live) = if_found(self.volume(&id.volume))? {
             spec.pool = Some(live.pool);
             spec.zones = live.terms.map(|terms| terms.zones);
             key_name = live.encryption.filter(|_| is_encrypted).unwrap_or_default().key_name;
         }
         // The pin is not stored, as nobody uses the volume. The origin names no target, so no worker takes it over.
-        let pin: Pin = Pin {
+        let pin = Pin {
             backup: id.clone(),
             id: Id::default(),
         };
         let volume: api::Volume = under_key_or_default(&key_name, |key_name| {
-            let spec: VolumeSpec = VolumeSpec {
+            let spec = VolumeSpec {
                 key_name: Some(key_name.to_owned()),
                 ..spec.clone()
             };
-            let wanted: api::CreateVolumeRequest = api::CreateVolumeRequest {
+            let wanted = api::CreateVolumeRequest {
                 restore_bytes: manifest.data_bytes(),
                 ..spec.creation(&name, &VolumeSpec::default())
             };

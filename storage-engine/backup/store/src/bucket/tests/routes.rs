@@ -74,7 +74,7 @@ fn no_token_goes_to_a_host_in_a_region_s_name_or_without_encryption() {
         .unwrap()
         .to_string();
     assert!(refusal.contains("without encryption"), "{refusal}");
-    let transport: Transport = Transport::new(Routes::direct(), false).unwrap();
+    let transport = Transport::new(Routes::direct(), false).unwrap();
     let refusal: String = identities::aws(Identity::Workload, "other.invalid/", &transport)
         .unwrap_err()
         .to_string();
