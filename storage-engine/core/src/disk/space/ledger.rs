@@ -323,7 +323,7 @@ impl DiskContext {
     /// Whether the disk is so full that recovery points must be dropped: a single writer's share would be less than its
     /// headroom, or the current shares are so small that writes will soon wait.
     pub(crate) fn is_about_to_fill(&self) -> bool {
-        let (headroom, shares): (u64, u64) = (self.ledger.headopen_segment_blocks(), self.ledger.writers.shares());
+        let (headroom, shares): (u64, u64) = (self.ledger.headroom_blocks(), self.ledger.writers.shares());
         let needed: u64 = (2 * headroom).max(shares * headroom.min(SHARED_HEADROOM_BLOCKS));
         self.room(false).room_blocks < needed + self.ledger.margin_blocks
     }
