@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::wire::account::Record;
-use super::{CodecError, wire};
+use super::{CodecError, decode, wire};
 use crate::accounts::{Account, Accounts};
 
 pub(super) fn account_to_wire(account: Account) -> Option<wire::Account> {
@@ -46,8 +46,5 @@ pub fn encode_account(account: &Account) -> Option<Vec<u8>> {
 
 /// Decodes one.
 pub fn decode_account(bytes: &[u8]) -> Result<Account, CodecError> {
-    account_from_wire(wire::Account::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "a record of the accounts",
-        source,
-    })?)
+    account_from_wire(decode("a record of the accounts", bytes)?)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use prost::Message as _;
 
-use super::{CodecError, collect, decode_catalogue, disk_id, encode_catalogue, node_id};
+use super::{CodecError, collect, decode, decode_catalogue, disk_id, encode_catalogue, node_id};
 use crate::accounts::Account;
 use crate::catalogue::Catalogue;
 use crate::change::{Change, all_records, carry_out};
@@ -53,10 +53,7 @@ pub fn encode_delta(catalogue: &Catalogue, base: LogIndex, ids: &BTreeSet<Record
 
 /// Applies all of a delta or nothing. One that is for another revision is refused: a volume that is missing counts as deleted.
 pub fn apply_delta(catalogue: &mut Catalogue, bytes: &[u8]) -> Result<(), CodecError> {
-    let delta: wire::Delta = wire::Delta::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "a delta",
-        source,
-    })?;
+    let delta: wire::Delta = decode("a delta", bytes)?;
     let changed: Catalogue = decode_catalogue(&delta.changed)?;
     if delta.base != catalogue.applied.get() || changed.applied < catalogue.applied {
         return Err(CodecError::Field("base"));

@@ -3,10 +3,9 @@
 use cairn_api::ids::{GroupId, NodeId, ReplicaId};
 
 use super::wire::maintenance::Kind;
-use super::{CodecError, collect, node_id, place_from_wire, set_to_wire, wire};
+use super::{CodecError, collect, node_id, places_from_wire, set_to_wire, wire};
 use crate::command::MaintenanceCommand;
 use crate::policy::{Domain, DrainRequest, PolicyChange, VolumePolicy};
-use crate::undo::Protection;
 
 fn id_to_wire(node: NodeId) -> Vec<u8> {
     node.to_bytes().to_vec()
@@ -86,7 +85,7 @@ pub(super) fn command_from_wire(message: wire::Maintenance) -> Result<Maintenanc
             MaintenanceCommand::SetRebuilds { bytes_per_s, is_paused }
         }
         Kind::SetMetaMembers(set) => MaintenanceCommand::SetMetaMembers {
-            coming: collect(set.coming, |place| place_from_wire(&place))?,
+            coming: places_from_wire(&set.coming)?,
             going: set.going.into_iter().map(ReplicaId).collect(),
         },
     })
@@ -133,27 +132,19 @@ pub(super) fn policy_to_wire(policy: VolumePolicy) -> Option<wire::Policy> {
 }
 
 pub(super) fn policy_from_wire(policy: Option<wire::Policy>) -> Result<VolumePolicy, CodecError> {
-    let mut policy: wire::Policy = policy.unwrap_or_default();
-    let (settled_pool, replicas, restore_bytes) = (policy.settled_pool.take(), policy.replicas, policy.restore_bytes);
-    let protection: Protection = super::undo::protection_from_wire(policy.protection.take());
-    let (terms, tier): (wire::Terms, wire::Tier) = (
-        policy.terms.take().unwrap_or_default(),
-        policy.tier.take().unwrap_or_default(),
-    );
-    let explicit: wire::ExplicitLimits = policy.explicit.unwrap_or_default();
-    let set: PolicyChange = change_from_wire(Some(policy))?;
+    let policy: wire::Policy = policy.unwrap_or_default();
     Ok(VolumePolicy {
-        terms,
-        tier,
-        explicit,
-        protection,
-        settled_pool,
-        replicas,
-        restore_bytes,
-        pool: set.pool,
-        is_strict: set.is_strict.unwrap_or_default(),
-        home: set.home,
-        labels: set.labels,
+        pool: policy.pool,
+        is_strict: policy.strict.unwrap_or_default(),
+        home: policy.home.as_deref().map(node_id).transpose()?,
+        settled_pool: policy.settled_pool,
+        replicas: policy.replicas,
+        restore_bytes: policy.restore_bytes,
+        terms: policy.terms.unwrap_or_default(),
+        tier: policy.tier.unwrap_or_default(),
+        explicit: policy.explicit.unwrap_or_default(),
+        protection: super::undo::protection_from_wire(policy.protection),
+        labels: policy.labels,
     })
 }
 

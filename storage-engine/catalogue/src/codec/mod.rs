@@ -55,6 +55,10 @@ pub enum CodecError {
     UnknownKind,
 }
 
+fn decode<M: prost::Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, CodecError> {
+    M::decode(bytes).map_err(|source| CodecError::Malformed { what, source })
+}
+
 fn id_bytes(field: &'static str, bytes: &[u8]) -> Result<[u8; 16], CodecError> {
     bytes.try_into().map_err(|_| CodecError::Field(field))
 }
@@ -190,6 +194,24 @@ fn place_to_wire((node, disk): (NodeId, DiskId)) -> wire::Place {
         node: node.to_bytes().to_vec(),
         disk: disk.to_bytes().to_vec(),
     }
+}
+
+fn relocation_to_wire(group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> wire::MoveReplica {
+    wire::MoveReplica {
+        group: group.get(),
+        replica: replica.get(),
+        place: Some(place_to_wire(place)),
+    }
+}
+
+fn disk_to_wire(disk: DiskId) -> wire::NamedDisk {
+    wire::NamedDisk {
+        disk: disk.to_bytes().to_vec(),
+    }
+}
+
+fn places_from_wire(places: &[wire::Place]) -> Result<Vec<(NodeId, DiskId)>, CodecError> {
+    places.iter().map(place_from_wire).collect()
 }
 
 fn place_from_wire(place: &wire::Place) -> Result<(NodeId, DiskId), CodecError> {

@@ -1,10 +1,11 @@
 //! Protobuf encoding of [`PlacementCommand`].
 
-use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
+use cairn_api::ids::{GroupId, ReplicaId};
 
 use super::wire::placement::Kind;
 use super::{
-    CodecError, collect, disk_id, fate, fate_to_wire, node_id, place_from_wire, place_to_wire, set_to_wire, wire,
+    CodecError, disk_id, disk_to_wire, fate, fate_to_wire, node_id, place_from_wire, places_from_wire,
+    relocation_to_wire, set_to_wire, wire,
 };
 use crate::command::PlacementCommand;
 
@@ -32,8 +33,10 @@ pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
             from,
             to,
         }),
-        PlacementCommand::Rebuild { group, replica, place } => Kind::Rebuild(moved(group, replica, place)),
-        PlacementCommand::OptionalMove { group, replica, place } => Kind::OptionalMove(moved(group, replica, place)),
+        PlacementCommand::Rebuild { group, replica, place } => Kind::Rebuild(relocation_to_wire(group, replica, place)),
+        PlacementCommand::OptionalMove { group, replica, place } => {
+            Kind::OptionalMove(relocation_to_wire(group, replica, place))
+        }
         PlacementCommand::Regrow { group, coming } => Kind::Regrow(set_to_wire(group, coming, Vec::new())),
         PlacementCommand::CancelMoves { group, joining } => Kind::CancelMoves(wire::CancelMove {
             group: group.get(),
@@ -48,25 +51,11 @@ pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
             node: node.to_bytes().to_vec(),
             fate: fate_to_wire(fate),
         }),
-        PlacementCommand::EmptyDisk(disk) => Kind::EmptyDisk(named(disk)),
-        PlacementCommand::CancelEmptying(disk) => Kind::CancelEmptying(named(disk)),
-        PlacementCommand::RemoveDisk(disk) => Kind::RemoveDisk(named(disk)),
+        PlacementCommand::EmptyDisk(disk) => Kind::EmptyDisk(disk_to_wire(disk)),
+        PlacementCommand::CancelEmptying(disk) => Kind::CancelEmptying(disk_to_wire(disk)),
+        PlacementCommand::RemoveDisk(disk) => Kind::RemoveDisk(disk_to_wire(disk)),
     };
     wire::Placement { kind: Some(kind) }
-}
-
-fn moved(group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> wire::MoveReplica {
-    wire::MoveReplica {
-        group: group.get(),
-        replica: replica.get(),
-        place: Some(place_to_wire(place)),
-    }
-}
-
-fn named(disk: DiskId) -> wire::NamedDisk {
-    wire::NamedDisk {
-        disk: disk.to_bytes().to_vec(),
-    }
 }
 
 pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCommand, CodecError> {
@@ -83,7 +72,7 @@ pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCom
                 group: GroupId(change.group),
                 from: set.from,
                 to: set.to,
-                coming: collect(change.coming, |place| place_from_wire(&place))?,
+                coming: places_from_wire(&change.coming)?,
                 going: change.going.into_iter().map(ReplicaId).collect(),
             }
         }
@@ -99,7 +88,7 @@ pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCom
         },
         Kind::Regrow(change) => PlacementCommand::Regrow {
             group: GroupId(change.group),
-            coming: collect(change.coming, |place| place_from_wire(&place))?,
+            coming: places_from_wire(&change.coming)?,
         },
         Kind::CancelMoves(cancel) => PlacementCommand::CancelMoves {
             group: GroupId(cancel.group),

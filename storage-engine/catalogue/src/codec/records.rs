@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::maintenance::{domain_from_wire, domain_to_wire, policy_from_wire, policy_to_wire};
 use super::{
-    CodecError, cluster_id, collect, disk_id, fate, fate_to_wire, key_from_wire, key_to_wire, limits_from_wire,
+    CodecError, cluster_id, collect, decode, disk_id, fate, fate_to_wire, key_from_wire, key_to_wire, limits_from_wire,
     limits_to_wire, member_from_wire, member_to_wire, members_from_wire, members_to_wire, node_id, snapshots, step,
     wire,
 };
@@ -317,11 +317,7 @@ pub fn encode_cluster(cluster: &Cluster) -> Vec<u8> {
 
 /// Decodes the cluster's record.
 pub fn decode_cluster(bytes: &[u8]) -> Result<Cluster, CodecError> {
-    let message = wire::Cluster::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "the cluster's record",
-        source,
-    })?;
-    cluster_from_wire(message)
+    cluster_from_wire(decode("the cluster's record", bytes)?)
 }
 
 /// Encodes a node's record.
@@ -331,11 +327,7 @@ pub fn encode_node(node: &NodeRecord) -> Vec<u8> {
 
 /// Decodes a node's record.
 pub fn decode_node(bytes: &[u8]) -> Result<NodeRecord, CodecError> {
-    let message = wire::Node::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "a node's record",
-        source,
-    })?;
-    node_from_wire(message)
+    node_from_wire(decode("a node's record", bytes)?)
 }
 
 /// Encodes a volume's record.
@@ -345,11 +337,7 @@ pub fn encode_volume(volume: &VolumeRecord) -> Vec<u8> {
 
 /// Decodes a volume's record.
 pub fn decode_volume(bytes: &[u8]) -> Result<VolumeRecord, CodecError> {
-    let message = wire::Volume::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "a volume's record",
-        source,
-    })?;
-    volume_from_wire(message)
+    volume_from_wire(decode("a volume's record", bytes)?)
 }
 
 /// Encodes a disk's replacement.
@@ -359,11 +347,7 @@ pub fn encode_replacement(replacement: &Replacement) -> Vec<u8> {
 
 /// Decodes a disk's replacement.
 pub fn decode_replacement(bytes: &[u8]) -> Result<Replacement, CodecError> {
-    let message = wire::Replacement::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "a disk's replacement",
-        source,
-    })?;
-    replacement_from_wire(&message)
+    replacement_from_wire(&decode("a disk's replacement", bytes)?)
 }
 
 /// Encodes a whole catalogue.
@@ -386,10 +370,7 @@ pub fn encode_catalogue(catalogue: &Catalogue) -> Vec<u8> {
 
 /// Decodes a whole catalogue.
 pub fn decode_catalogue(bytes: &[u8]) -> Result<Catalogue, CodecError> {
-    let message = wire::Snapshot::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "a catalogue",
-        source,
-    })?;
+    let message: wire::Snapshot = decode("a catalogue", bytes)?;
     Ok(Catalogue {
         applied: LogIndex(message.applied),
         accounts: super::accounts::accounts_from_wire(message.accounts)?,

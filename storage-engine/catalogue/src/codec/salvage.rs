@@ -4,7 +4,7 @@ use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId, Term};
 use cairn_core::event::{Base, Difference, GroupSpec, Member};
 use prost::Message as _;
 
-use super::{CodecError, member_from_wire, member_to_wire, members_from_wire, members_to_wire, wire};
+use super::{CodecError, decode, member_from_wire, member_to_wire, members_from_wire, members_to_wire, wire};
 use crate::command::{Command, DifferenceReport, SalvageCommand};
 use crate::remains::Remains;
 
@@ -114,10 +114,7 @@ pub fn encode_remains(remains: &Remains) -> Vec<u8> {
 
 /// Decodes it.
 pub fn decode_remains(bytes: &[u8]) -> Result<Remains, CodecError> {
-    let message = wire::Remains::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "a replica's description",
-        source,
-    })?;
+    let message: wire::Remains = decode("a replica's description", bytes)?;
     let snapshots = message.snapshots.iter();
     Ok(Remains {
         spec: GroupSpec {

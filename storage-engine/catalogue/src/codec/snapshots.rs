@@ -3,7 +3,7 @@
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use prost::Message;
 
-use super::{CodecError, wire};
+use super::{CodecError, decode, wire};
 use crate::command::{Made, SnapshotCommand};
 use crate::records::{SnapshotPhase, SnapshotRecord, Together};
 use crate::undo::SnapshotKind;
@@ -205,9 +205,5 @@ pub fn encode_snapshot(snapshot: &SnapshotRecord) -> Vec<u8> {
 
 /// Decodes a snapshot's record.
 pub fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, CodecError> {
-    let message = wire::VolumeSnapshot::decode(bytes).map_err(|source| CodecError::Malformed {
-        what: "a snapshot's record",
-        source,
-    })?;
-    from_wire(message)
+    from_wire(decode("a snapshot's record", bytes)?)
 }

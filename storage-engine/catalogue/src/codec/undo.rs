@@ -6,71 +6,42 @@ use super::wire::undo::Kind;
 use super::{CodecError, wire};
 use crate::undo::{Binned, Item, Protection, UndoCommand};
 
-pub(super) const fn binned_to_wire(
-    Binned {
-        deleted_unix_s,
-        until_unix_s,
-    }: Binned,
-) -> wire::Binned {
+pub(super) const fn binned_to_wire(binned: Binned) -> wire::Binned {
     wire::Binned {
-        deleted_unix_s,
-        until_unix_s,
+        deleted_unix_s: binned.deleted_unix_s,
+        until_unix_s: binned.until_unix_s,
     }
 }
 
-pub(super) const fn binned_from_wire(
-    wire::Binned {
-        deleted_unix_s,
-        until_unix_s,
-    }: wire::Binned,
-) -> Binned {
+pub(super) const fn binned_from_wire(binned: wire::Binned) -> Binned {
     Binned {
-        deleted_unix_s,
-        until_unix_s,
+        deleted_unix_s: binned.deleted_unix_s,
+        until_unix_s: binned.until_unix_s,
     }
 }
 
-pub(super) fn protection_to_wire(
-    Protection {
-        bin_s,
-        points,
-        claim,
-        rewrite,
-        revision_changes,
-        reverts,
-        temporary,
-    }: Protection,
-) -> Option<wire::Protection> {
-    Some(wire::Protection {
-        bin_s,
-        points,
-        claim,
-        rewrite,
-        revision_changes,
-        reverts,
-        temporary,
+pub(super) fn protection_to_wire(protection: Protection) -> Option<wire::Protection> {
+    (protection != Protection::default()).then_some(wire::Protection {
+        bin_s: protection.bin_s,
+        points: protection.points,
+        claim: protection.claim,
+        rewrite: protection.rewrite,
+        revision_changes: protection.revision_changes,
+        reverts: protection.reverts,
+        temporary: protection.temporary,
     })
-    .filter(|set| *set != wire::Protection::default())
 }
 
 pub(super) fn protection_from_wire(message: Option<wire::Protection>) -> Protection {
-    let wire::Protection {
-        bin_s,
-        points,
-        claim,
-        rewrite,
-        revision_changes,
-        reverts,
-        temporary,
-    } = message.unwrap_or_default();
+    let protection: wire::Protection = message.unwrap_or_default();
     Protection {
-        bin_s,
-        points,
-        claim,
-        rewrite,
-        revision_changes,
-        reverts,
-        temporary,
+        bin_s: protection.bin_s,
+        points: protection.points,
+        claim: protection.claim,
+        rewrite: protection.rewrite,
+        revision_changes: protection.revision_changes,
+        reverts: protection.reverts,
+        temporary: protection.temporary,
     }
 }
 

@@ -2,15 +2,15 @@
 
 mod tenancy;
 
-use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, SnapshotId};
 use prost::Message;
 
 use super::records::{node_from_wire, node_to_wire};
 use super::wire::command::Kind;
 use super::{
-    CodecError, cluster_id, collect, disk_id, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
-    maintenance, members_to_wire, place_from_wire, place_to_wire, placement, set_to_wire, snapshots, some_if_any, step,
-    wire,
+    CodecError, cluster_id, collect, decode, disk_id, disk_to_wire, key_from_wire, key_to_wire, limits_from_wire,
+    limits_to_wire, maintenance, members_to_wire, place_from_wire, place_to_wire, placement, places_from_wire,
+    relocation_to_wire, set_to_wire, snapshots, some_if_any, step, wire,
 };
 use crate::command::{Command, LimitChange, PlannedEncryption, Source, Update};
 use crate::member_changes::MoveStep;
@@ -97,10 +97,7 @@ pub(super) fn command_to_wire(command: Command) -> Kind {
 
 /// Decodes a command of the log, with the name of its proposal.
 pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
-    let message = wire::Command::decode(data).map_err(|source| CodecError::Malformed {
-        what: "a command",
-        source,
-    })?;
+    let message: wire::Command = decode("a command", data)?;
     Ok((message.request, message_from_wire(message)?))
 }
 
@@ -182,7 +179,7 @@ fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
 fn set_from_wire(set: wire::SetReplicas) -> Result<Command, CodecError> {
     Ok(Command::SetReplicas {
         group: GroupId(set.group),
-        coming: collect(set.coming, |place| place_from_wire(&place))?,
+        coming: places_from_wire(&set.coming)?,
         going: set.going.into_iter().map(ReplicaId).collect(),
     })
 }
@@ -192,14 +189,6 @@ fn delete_to_wire(group: GroupId, snapshots: bool, keep_snapshots: bool) -> wire
         group: group.get(),
         snapshots,
         keep_snapshots,
-    }
-}
-
-fn relocation_to_wire(group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> wire::MoveReplica {
-    wire::MoveReplica {
-        group: group.get(),
-        replica: replica.get(),
-        place: Some(place_to_wire(place)),
     }
 }
 
@@ -227,12 +216,6 @@ fn advance_from_wire(advance: &wire::AdvanceSwap) -> Result<Command, CodecError>
         step: step(advance.step)?,
         revision: LogIndex(advance.revision),
     })
-}
-
-fn disk_to_wire(disk: DiskId) -> wire::NamedDisk {
-    wire::NamedDisk {
-        disk: disk.to_bytes().to_vec(),
-    }
 }
 
 fn replace_to_wire(old: DiskId, new: DiskId) -> wire::ReplaceDisk {
@@ -331,7 +314,7 @@ pub(super) fn create_from_wire(create: wire::CreateVolume) -> Result<Command, Co
         name: create.name,
         size_bytes: create.size_bytes,
         limits: limits_from_wire(create.limits),
-        places: collect(create.places, |place| place_from_wire(&place))?,
+        places: places_from_wire(&create.places)?,
         encryption: create.encryption.map(planned_from_wire).transpose()?,
         source: create.source.map(|source| source_from_wire(&source)),
     })

@@ -5,7 +5,7 @@ use cairn_api::ids::GroupId;
 use crate::codec::commands::{self, create_from_wire, planned_from_wire, planned_to_wire};
 use crate::codec::maintenance::{policy_from_wire, policy_to_wire};
 use crate::codec::wire::tenancy::Kind;
-use crate::codec::{CodecError, wire};
+use crate::codec::{CodecError, place_to_wire, places_from_wire, wire};
 use crate::command::{Sleep, TenancyCommand};
 
 pub(super) fn command_to_wire(command: TenancyCommand) -> wire::Tenancy {
@@ -35,33 +35,24 @@ pub(super) fn command_to_wire(command: TenancyCommand) -> wire::Tenancy {
         TenancyCommand::ReportBackups(report) => (GroupId(0), Kind::ReportBackups(report)),
         TenancyCommand::SetCold(group, is_cold) => (group, Kind::SetCold(is_cold)),
         TenancyCommand::BeginSleep(group, attempt) => (group, Kind::BeginSleep(attempt)),
-        TenancyCommand::Sleep(
-            group,
-            Sleep {
-                attempt,
-                backup: (backup_name, backup),
-                restore_bytes,
-                keeps_provenance,
-                encryption,
-                places,
-            },
-        ) => (
-            group,
-            Kind::Sleep(wire::Sleep {
-                attempt,
-                backup_name,
-                backup,
-                restore_bytes,
-                keeps_provenance,
-                encryption: encryption.map(planned_to_wire),
-                places: places.into_iter().map(super::place_to_wire).collect(),
-            }),
-        ),
+        TenancyCommand::Sleep(group, sleep) => (group, Kind::Sleep(sleep_to_wire(sleep))),
         TenancyCommand::Wake(group) => (group, Kind::Wake(true)),
     };
     wire::Tenancy {
         group: group.get(),
         kind: Some(kind),
+    }
+}
+
+fn sleep_to_wire(sleep: Sleep) -> wire::Sleep {
+    wire::Sleep {
+        attempt: sleep.attempt,
+        backup_name: sleep.backup.0,
+        backup: sleep.backup.1,
+        restore_bytes: sleep.restore_bytes,
+        keeps_provenance: sleep.keeps_provenance,
+        encryption: sleep.encryption.map(planned_to_wire),
+        places: sleep.places.into_iter().map(place_to_wire).collect(),
     }
 }
 
@@ -88,11 +79,7 @@ pub(super) fn command_from_wire(message: wire::Tenancy) -> Result<TenancyCommand
                 restore_bytes: sleep.restore_bytes,
                 keeps_provenance: sleep.keeps_provenance,
                 encryption: sleep.encryption.map(planned_from_wire).transpose()?,
-                places: sleep
-                    .places
-                    .iter()
-                    .map(super::place_from_wire)
-                    .collect::<Result<_, _>>()?,
+                places: places_from_wire(&sleep.places)?,
             },
         ),
         Kind::Wake(_) => TenancyCommand::Wake(group),
