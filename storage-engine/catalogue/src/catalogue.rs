@@ -145,6 +145,11 @@ impl Catalogue {
         self.replacements.contains_key(&disk)
     }
 
+    /// Whether the disk is declared lost, with no single disk to replace it.
+    pub(crate) fn is_lost(&self, disk: DiskId) -> bool {
+        self.replacements.get(&disk).is_some_and(Replacement::is_spread)
+    }
+
     /// Whether the disk was given up, and no group has a member on it any more.
     pub fn is_removed(&self, disk: DiskId) -> bool {
         self.replacements.get(&disk).is_some_and(Replacement::is_done)
@@ -282,14 +287,9 @@ impl Catalogue {
 
     /// Those on one disk.
     pub fn removed_from(&self, disk: DiskId) -> impl Iterator<Item = (GroupId, &Member)> {
-        self.member_changes_with(VolumeKey::RemovedFrom(disk))
-            .flat_map(move |(group, changes)| {
-                changes
-                    .removed
-                    .iter()
-                    .filter(move |member| member.disk == disk)
-                    .map(move |member| (group, member))
-            })
+        let all = self.member_changes_with(VolumeKey::RemovedFrom(disk));
+        all.flat_map(|(group, changes)| changes.removed.iter().map(move |member| (group, member)))
+            .filter(move |(_, member)| member.disk == disk)
     }
 
     /// What a group is called in a message.
@@ -431,12 +431,8 @@ impl Catalogue {
 
     /// Whether the node is gone for good, as far as is known: its disks are declared lost without a successor, but for some that were removed.
     pub fn is_gone(&self, node: &NodeRecord) -> bool {
-        let is_spread = |disk: DiskId| self.replacements.get(&disk).is_some_and(Replacement::is_spread);
-        node.disks.iter().any(|disk| is_spread(disk.id))
-            && node
-                .disks
-                .iter()
-                .all(|disk| is_spread(disk.id) || self.is_taken_out(disk.id))
+        let disks = || node.disks.iter().map(|disk| disk.id);
+        disks().any(|disk| self.is_lost(disk)) && disks().all(|disk| self.is_lost(disk) || self.is_taken_out(disk))
     }
 
     /// The snapshots of a volume, oldest first.

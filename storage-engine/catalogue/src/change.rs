@@ -88,6 +88,25 @@ pub(crate) fn invalid(what: &'static str, value: impl std::fmt::Display, rule: i
     }
 }
 
+/// The cluster's record, or a refusal if the cluster has not been founded.
+pub(crate) fn founded(catalogue: &Catalogue) -> Result<&Cluster, Refusal> {
+    let cluster: Option<&Cluster> = catalogue.cluster.as_ref();
+    cluster.ok_or_else(|| Refusal::Precondition("the cluster is not initialized yet".to_owned()))
+}
+
+/// A volume's record, even if it is being deleted.
+pub(crate) fn known_volume(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
+    let volume: Option<&VolumeRecord> = catalogue.volumes.get(&group);
+    volume.ok_or_else(|| Refusal::NotFound(format!("there is no volume {group}")))
+}
+
+/// A copy of the catalogue with these changes applied, at the same revision.
+pub(crate) fn preview(catalogue: &Catalogue, changes: &[Change]) -> Catalogue {
+    let mut after: Catalogue = catalogue.clone();
+    carry_out(&mut after, catalogue.applied, changes);
+    after
+}
+
 /// Carries out what was decided, and moves the revision to `index`.
 pub fn carry_out(catalogue: &mut Catalogue, index: LogIndex, changes: &[Change]) {
     for change in changes {

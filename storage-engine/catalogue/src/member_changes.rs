@@ -36,6 +36,17 @@ pub enum MoveStep {
 }
 
 impl MoveStep {
+    const ALL: [Self; 8] = [
+        Self::Make,
+        Self::Join,
+        Self::CatchUp,
+        Self::Switch,
+        Self::Withdraw,
+        Self::Withdrawn,
+        Self::Settled,
+        Self::Joined,
+    ];
+
     /// As the API shows it.
     pub const fn name(self) -> &'static str {
         match self {
@@ -66,32 +77,12 @@ impl MoveStep {
 
     /// The step of that name, if there is one.
     pub fn from_name(name: &str) -> Option<Self> {
-        let all = [
-            Self::Make,
-            Self::Join,
-            Self::CatchUp,
-            Self::Switch,
-            Self::Withdraw,
-            Self::Withdrawn,
-            Self::Settled,
-            Self::Joined,
-        ];
-        all.into_iter().find(|step| step.name() == name)
+        Self::ALL.into_iter().find(|step| step.name() == name)
     }
 
     /// The step of that number, if there is one.
-    pub const fn from_code(code: u32) -> Option<Self> {
-        Some(match code {
-            1 => Self::Make,
-            2 => Self::Join,
-            3 => Self::CatchUp,
-            4 => Self::Switch,
-            5 => Self::Settled,
-            6 => Self::Withdraw,
-            7 => Self::Withdrawn,
-            8 => Self::Joined,
-            _ => return None,
-        })
+    pub fn from_code(code: u32) -> Option<Self> {
+        Self::ALL.into_iter().find(|step| step.code() == code)
     }
 }
 
@@ -227,11 +218,7 @@ impl MemberChanges {
     /// Plans that `joining` takes the place of what the group has on `disk`, and its kind.
     pub fn plan(&mut self, present: &[Member], disk: DiskId, mut joining: Member) {
         self.keep_initial(present);
-        if let Some(replica_move) = self
-            .moves
-            .iter_mut()
-            .find(|replica_move| replica_move.joining.disk == disk)
-        {
+        if let Some(replica_move) = self.moves.iter_mut().find(|own| own.joining.disk == disk) {
             joining.kind = replica_move.joining.kind;
             replica_move.leaving.push(replica_move.joining);
             replica_move.joining = joining;
@@ -251,26 +238,19 @@ impl MemberChanges {
 
     /// Calls a move off: its newcomer departs.
     pub fn cancel(&mut self, joining: ReplicaId) {
-        let cancelled = self
-            .moves
-            .extract_if(.., |replica_move| replica_move.joining.replica == joining);
+        let cancelled = self.moves.extract_if(.., |own| own.joining.replica == joining);
         self.departing
             .extend(cancelled.map(|replica_move| replica_move.joining));
     }
 
     /// The move by which `joining` comes.
     pub fn move_of(&self, joining: ReplicaId) -> Option<&ReplicaMove> {
-        self.moves
-            .iter()
-            .find(|replica_move| replica_move.joining.replica == joining)
+        self.moves.iter().find(|own| own.joining.replica == joining)
     }
 
     /// Moves a move forward; whether that is news.
     pub fn advance(&mut self, joining: ReplicaId, step: MoveStep) -> bool {
-        let replica_move = self
-            .moves
-            .iter_mut()
-            .find(|replica_move| replica_move.joining.replica == joining);
+        let replica_move = self.moves.iter_mut().find(|own| own.joining.replica == joining);
         let Some(replica_move) = replica_move.filter(|replica_move| replica_move.step < step) else {
             return false;
         };
@@ -280,10 +260,7 @@ impl MemberChanges {
 
     /// Ends a move: the new replica is in its place since the change of members at `revision`.
     pub fn complete(&mut self, joining: ReplicaId, revision: LogIndex) -> Option<ReplicaMove> {
-        let place = self
-            .moves
-            .iter()
-            .position(|replica_move| replica_move.joining.replica == joining)?;
+        let place = self.moves.iter().position(|own| own.joining.replica == joining)?;
         let replica_move = self.moves.remove(place);
         self.removed.extend(&replica_move.leaving);
         self.revision = self.revision.max(revision);

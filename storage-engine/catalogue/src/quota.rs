@@ -191,14 +191,11 @@ fn effect<'a>(catalogue: &'a Catalogue, changes: &'a [Change]) -> BTreeMap<&'a S
 
 /// Gives changed volumes their tenants' default limits, and refuses what exceeds a quota.
 pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [Change]) -> Result<(), Refusal> {
-    let (quotas, tenancy) = (
-        &catalogue.accounts.quotas,
-        if let Command::Tenancy(own) = command {
-            Some(&**own)
-        } else {
-            None
-        },
-    );
+    let quotas = &catalogue.accounts.quotas;
+    let tenancy: Option<&TenancyCommand> = match command {
+        Command::Tenancy(own) => Some(&**own),
+        _ => None,
+    };
     let next: Option<&Quota> = match tenancy {
         _ if quotas.is_empty() => return Ok(()),
         Some(TenancyCommand::SetQuota(_, None)) => return Ok(()),

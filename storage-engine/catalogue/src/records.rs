@@ -380,7 +380,7 @@ impl Cluster {
 }
 
 /// What a clone was made of.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CloneOrigin {
     /// The source.
     pub group: GroupId,

@@ -16,12 +16,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
-use cairn_api::limits::VolumeLimits;
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_core::event::{GroupStatus, Member, Salvage};
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, carry_out};
+use crate::change::{Change, carry_out, preview};
 use crate::commands::deletion::clones_of;
 use crate::commands::salvage::found_snapshot;
 pub use crate::commands::salvage::{lost_snapshots, readers};
@@ -33,7 +32,6 @@ use crate::mutation::mutated;
 use crate::policy::VolumePolicy;
 use crate::records::{CloneOrigin, Cluster, ReplicaRecord, SnapshotRecord, VolumeRecord, WrappedKey};
 use crate::remains::Remains;
-use crate::sharing::Sharing;
 
 /// Why a volume is not to be salvaged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -431,12 +429,8 @@ fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
     let told = disks
         .iter()
         .map(|disk| format!("The replacement of disk {disk} is cancelled."));
-    let mut next: Catalogue = best.clone();
-    carry_out(
-        &mut next,
-        best.applied,
-        &cancellation::of_replacements(best, replaced.map(|known| known.old)),
-    );
+    let cancelled: Vec<Change> = cancellation::of_replacements(best, replaced.map(|known| known.old));
+    let mut next: Catalogue = preview(best, &cancelled);
     next.volumes.update_all(|volume| {
         if volume.deleting {
             return;
@@ -518,27 +512,16 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
         name: format!("salvaged-{}", spec.group),
         size_bytes: spec.size_blocks * BLOCK_BYTES,
         created_bytes: spec.size_blocks * BLOCK_BYTES,
-        limits: VolumeLimits::default(),
         replicas: spec.members.iter().copied().map(ReplicaRecord::made).collect(),
-        deleting: false,
-        member_changes: MemberChanges::default(),
-        encryption: None,
         origin: spec.base.map(|base| CloneOrigin {
             group: base.group,
             snapshot: base.snapshot,
             size_bytes: base.blocks * BLOCK_BYTES,
             name: "unknown".to_owned(),
-            backup: String::new(),
-            whole: Vec::new(),
-            is_released: false,
-            is_lost: false,
-            key_owner: None,
+            ..CloneOrigin::default()
         }),
-        hidden: false,
-        binned: None,
-        sharing: Sharing::default(),
-        request: None,
         policy,
+        ..VolumeRecord::default()
     }
 }
 

@@ -21,8 +21,7 @@ use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::command::{PlannedEncryption, Source};
 use crate::commands::{deletion, encryption, snapshots};
-use crate::records::ReplicaRecord;
-use crate::records::{CloneOrigin, Cluster, SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::records::{CloneOrigin, Cluster, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::wire::Provenance;
 
 /// What a volume was created from. Once it has slept, its origin is the backup of that sleep instead.
@@ -149,13 +148,10 @@ pub(crate) fn begin(
         snapshot,
         size_bytes: shown_bytes,
         name,
-        backup: String::new(),
-        whole: Vec::new(),
-        is_released: false,
-        is_lost: false,
         key_owner: planned
             .map(|_| encryption::first_owner(catalogue, source.group))
             .filter(|first| *first != source.group),
+        ..CloneOrigin::default()
     };
     Ok((origin, made))
 }
@@ -180,10 +176,7 @@ fn of_backup((name, backup): (String, String), size_bytes: u64) -> CloneOrigin {
         size_bytes,
         name,
         backup,
-        whole: Vec::new(),
-        is_released: false,
-        is_lost: false,
-        key_owner: None,
+        ..CloneOrigin::default()
     }
 }
 

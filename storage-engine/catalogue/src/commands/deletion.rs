@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId, SnapshotId};
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
+use crate::change::{Change, Decision, Outcome, Refusal, carry_out, known_volume, preview};
 use crate::commands::encryption;
 use crate::indices::{SnapshotKey, VolumeKey};
 use crate::member_changes::{Replacement, ReplicaMove};
@@ -98,9 +98,7 @@ fn drop_or_hide(catalogue: &Catalogue, group: GroupId) -> Decision {
 
 /// Begins to drop a volume for good.
 fn drop_for_good(catalogue: &Catalogue, group: GroupId) -> Decision {
-    let Some(volume) = catalogue.volumes.get(&group) else {
-        return Err(Refusal::NotFound(format!("there is no volume {group}")));
-    };
+    let volume: &VolumeRecord = known_volume(catalogue, group)?;
     if volume.deleting {
         return Ok((Outcome::Done, Vec::new()));
     }
@@ -142,12 +140,9 @@ pub(crate) fn kept_or_forgotten(catalogue: &Catalogue, volume: VolumeRecord, giv
 pub(crate) fn report_retired(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) -> Option<Decision> {
     if group == GroupId::META {
         let mut cluster = catalogue.cluster.clone()?;
-        let changes = if cluster.member_changes.forget(replica) {
-            vec![Change::Cluster(cluster)]
-        } else {
-            Vec::new()
-        };
-        return Some(Ok((Outcome::Done, changes)));
+        let is_changed: bool = cluster.member_changes.forget(replica);
+        let change: Option<Change> = is_changed.then_some(Change::Cluster(cluster));
+        return Some(Ok((Outcome::Done, Vec::from_iter(change))));
     }
     let mut volume = catalogue.volumes.get(&group)?.clone();
     volume
@@ -241,8 +236,7 @@ pub(crate) fn with_released(catalogue: &Catalogue, changes: Vec<Change>) -> Vec<
 
 /// The same, also if the changes themselves take something out of the bin.
 pub(super) fn release(catalogue: &Catalogue, mut changes: Vec<Change>) -> Vec<Change> {
-    let mut after = catalogue.clone();
-    carry_out(&mut after, catalogue.applied, &changes);
+    let mut after: Catalogue = preview(catalogue, &changes);
     // What goes may have needed something itself.
     loop {
         let released = released(&after);

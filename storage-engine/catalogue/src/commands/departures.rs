@@ -13,7 +13,7 @@
 use cairn_api::ids::{DiskId, NodeId};
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::change::{Change, Decision, Outcome, Refusal, founded};
 use crate::commands::{deletion, replacement};
 use crate::former::{Fate, FormerNode};
 use crate::member_changes::Replacement;
@@ -25,9 +25,7 @@ const FORMER_MAX: usize = 256;
 
 /// Changes the cluster's record, if that makes a difference.
 fn update(catalogue: &Catalogue, change: impl FnOnce(&mut Cluster)) -> Decision {
-    let Some(known) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    };
+    let known: &Cluster = founded(catalogue)?;
     let mut cluster: Cluster = known.clone();
     change(&mut cluster);
     Ok((

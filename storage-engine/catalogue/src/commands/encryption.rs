@@ -4,7 +4,7 @@
 use cairn_api::ids::GroupId;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, Refusal, invalid, known_volume};
 use crate::command::PlannedEncryption;
 use crate::limits::WRAPPED_BYTES_MAX;
 use crate::records::{VolumeRecord, WrappedKey};
@@ -71,9 +71,7 @@ fn check_key(key: &WrappedKey) -> Result<(), Refusal> {
 /// Decides on putting another wrapping in the place of one. Done already is done; whoever read an older one is refused, or
 /// two that rewrap at once could bring back a wrapping that was already replaced.
 pub(crate) fn rewrap(catalogue: &Catalogue, group: GroupId, replaces: &[u8], key: &WrappedKey) -> Decision {
-    let Some(volume) = catalogue.volumes.get(&group) else {
-        return Err(Refusal::NotFound(format!("there is no volume {group}")));
-    };
+    let volume: &VolumeRecord = known_volume(catalogue, group)?;
     let refuse = |reason: &str| Err(Refusal::Precondition(format!("volume '{}' {reason}", volume.name)));
     let Some(present) = &volume.encryption else {
         return refuse("is not encrypted");

@@ -10,15 +10,14 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use cairn_api::ids::{GroupId, SnapshotId};
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, Refusal, founded, invalid};
 use crate::command::Made;
 use crate::commands::snapshots::check_new;
 use crate::limits::{TOGETHER_MAX, check_snapshot_name};
-use crate::records::{SnapshotPhase, SnapshotRecord, Together};
-use crate::undo::SnapshotKind;
+use crate::records::{Cluster, SnapshotPhase, SnapshotRecord, Together};
 
 /// Checks what does not depend on the catalogue.
 fn check_volumes(groups: &[GroupId]) -> Result<(), Refusal> {
@@ -45,10 +44,7 @@ pub(crate) fn create(
     for group in groups {
         check_new(catalogue, *group)?;
     }
-    let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    };
-    let mut cluster = cluster.clone();
+    let mut cluster: Cluster = founded(catalogue)?.clone();
     let first = cluster.next_snapshot;
     let together = Together {
         first,
@@ -58,21 +54,8 @@ pub(crate) fn create(
     let mut changes = Vec::new();
     for group in groups {
         changes.push(Change::Snapshot(SnapshotRecord {
-            group: *group,
-            id: cluster.next_snapshot,
-            name: name.to_owned(),
-            created_unix_s,
-            phase: SnapshotPhase::Creating,
-            index: LogIndex(0),
-            size_bytes: 0,
             together: Some(together),
-            hidden: false,
-            binned: None,
-            kind: SnapshotKind::Plain,
-            frozen: false,
-            is_kept: false,
-            reverted_epoch: 0,
-            request: None,
+            ..SnapshotRecord::requested(*group, cluster.next_snapshot, name.to_owned(), created_unix_s)
         }));
         cluster.next_snapshot = cluster.next_snapshot.next();
     }
@@ -114,7 +97,7 @@ pub(crate) fn complete(catalogue: &Catalogue, token: u64, made: &[Made]) -> Deci
     if made.is_empty() {
         return Err(given_up());
     }
-    let (mut changes, mut is_done) = (Vec::new(), true);
+    let mut changes: Vec<Change> = Vec::new();
     for one in made {
         let known = catalogue.snapshots.get(&(one.group, one.snapshot));
         let together = known.and_then(|known| known.together);
@@ -123,7 +106,7 @@ pub(crate) fn complete(catalogue: &Catalogue, token: u64, made: &[Made]) -> Deci
             return Err(given_up());
         };
         match known.phase {
-            SnapshotPhase::Creating => is_done = false,
+            SnapshotPhase::Creating => {}
             SnapshotPhase::Ready => continue,
             SnapshotPhase::Deleting => return Err(given_up()),
         }
@@ -134,7 +117,7 @@ pub(crate) fn complete(catalogue: &Catalogue, token: u64, made: &[Made]) -> Deci
             ..known.clone()
         }));
     }
-    if is_done || changes.len() == made.len() {
+    if changes.is_empty() || changes.len() == made.len() {
         return Ok((Outcome::Done, changes));
     }
     Err(given_up())

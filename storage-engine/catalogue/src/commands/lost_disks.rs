@@ -16,16 +16,14 @@
 use cairn_api::ids::{DiskId, NodeId};
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::change::{Change, Decision, Outcome, Refusal, founded};
 use crate::commands::{deletion, replacement};
 use crate::member_changes::Replacement;
 use crate::records::NodeRecord;
 
 /// Decides on [`crate::Command::GiveUpDisk`].
 pub(crate) fn give_up(catalogue: &Catalogue, disk: DiskId) -> Decision {
-    if catalogue.cluster.is_none() {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    }
+    founded(catalogue)?;
     let known = catalogue.replacements.get(&disk);
     if let Some(known) = known.filter(|known| !known.is_spread()) {
         return Err(Refusal::Exists(format!(

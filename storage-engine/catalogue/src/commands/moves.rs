@@ -4,12 +4,12 @@ use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, Refusal, founded, invalid};
 use crate::commands::settings::living;
 use crate::commands::volumes::planned_replicas;
 use crate::commands::{clones, drains};
 use crate::member_changes::MemberChanges;
-use crate::records::{ReplicaRecord, VolumeRecord};
+use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
 
 /// Decides on [`crate::Command::MoveReplica`].
 pub(crate) fn relocate(catalogue: &Catalogue, group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> Decision {
@@ -54,9 +54,7 @@ fn begin(
     place: (NodeId, DiskId),
     check: impl Fn(&VolumeRecord) -> Result<(), Refusal>,
 ) -> Decision {
-    let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    };
+    let cluster: &Cluster = founded(catalogue)?;
     drains::check_places(catalogue, &[place])?;
     let mut cluster = cluster.clone();
     let joining = planned_replicas(catalogue, &mut cluster, &[place])?
@@ -65,13 +63,8 @@ fn begin(
         .ok_or_else(|| invalid("place", place.1, "a replica needs a disk"))?;
     if group == GroupId::META {
         let members = cluster.members.clone();
-        if plan(
-            &mut cluster.member_changes,
-            &members,
-            replica,
-            joining,
-            "the meta group",
-        )? {
+        let changes: &mut MemberChanges = &mut cluster.member_changes;
+        if plan(changes, &members, replica, joining, "the meta group")? {
             return Ok((Outcome::Done, vec![Change::Cluster(cluster)]));
         }
         return Ok((Outcome::Done, Vec::new()));
@@ -133,13 +126,7 @@ pub(crate) fn cancel(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -> 
     let group = catalogue.group(id).ok_or_else(missing)?;
     let replica_move = group.changes.move_of(joining).ok_or_else(missing)?;
     // The replacement of a disk by one other has counted its moves, and plans none anew.
-    let is_replaced = |member: &Member| {
-        catalogue
-            .replacements
-            .get(&member.disk)
-            .is_some_and(|known| !known.is_spread())
-    };
-    if !group.can_cancel(replica_move) || replica_move.leaving.iter().any(is_replaced) {
+    if !group.can_cancel(replica_move) || catalogue.replaced_disk(replica_move).is_some() {
         return Err(Refusal::Precondition(format!(
             "adding replica {joining} of {name} can no longer be cancelled: wait until it finishes, then change the volume"
         )));

@@ -6,7 +6,7 @@ use cairn_api::ids::{ClusterId, GroupId, NodeId, SnapshotId};
 use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, Refusal, founded, invalid};
 use crate::limits::{DISKS_PER_NODE_MAX, NODES_MAX};
 use crate::member_changes::MemberChanges;
 use crate::names::{DOMAIN_RULE, NODE_RULE, is_domain_name, is_node_name};
@@ -105,9 +105,7 @@ fn check_node(catalogue: &Catalogue, node: &NodeRecord) -> Result<(), Refusal> {
 }
 
 pub(crate) fn register(catalogue: &Catalogue, node: &NodeRecord) -> Decision {
-    if catalogue.cluster.is_none() {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    }
+    founded(catalogue)?;
     if catalogue.is_retired(node.id) {
         return Err(Refusal::Precondition(format!(
             "node '{}' was retired, and stays out: wipe it, or bring it back with `cairn cluster add {}`",

@@ -79,17 +79,16 @@ pub(crate) fn record(
     replicas: Option<u32>,
     restore_bytes: u64,
 ) -> Decision {
-    let known: &VolumeRecord = living(catalogue, group)?;
-    if !is_pool_name(pool) {
-        return Err(invalid("pool", pool, POOL_RULE));
-    }
-    let count: usize = replicas.map_or_else(|| known.replicas_planned() | 1, |count| count as usize);
-    check_replicas(count)?;
-    let mut volume: VolumeRecord = known.clone();
-    let policy = &mut volume.policy;
-    policy.settled_pool.get_or_insert_with(|| pool.to_owned());
-    policy.replicas = policy.replicas.or(u32::try_from(count).ok());
-    policy.restore_bytes = policy.restore_bytes.max(restore_bytes);
-    let change: Option<Change> = (volume != *known).then_some(Change::Volume(volume));
-    Ok((Outcome::Volume(group), Vec::from_iter(change)))
+    edit(catalogue, group, |volume| {
+        if !is_pool_name(pool) {
+            return Err(invalid("pool", pool, POOL_RULE));
+        }
+        let count: usize = replicas.map_or_else(|| volume.replicas_planned() | 1, |count| count as usize);
+        check_replicas(count)?;
+        let policy = &mut volume.policy;
+        policy.settled_pool.get_or_insert_with(|| pool.to_owned());
+        policy.replicas = policy.replicas.or(u32::try_from(count).ok());
+        policy.restore_bytes = policy.restore_bytes.max(restore_bytes);
+        Ok(())
+    })
 }

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use cairn_api::units::ByteSize;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, founded, invalid};
 use crate::rebuilds::RebuildSettings;
 use crate::records::Cluster;
 
@@ -14,9 +14,7 @@ const BYTES_PER_S_MIN: u64 = 1 << 20;
 
 /// Decides on [`crate::MaintenanceCommand::SetRebuilds`].
 pub(crate) fn set(catalogue: &Catalogue, bytes_per_s: Option<u64>, is_paused: Option<bool>) -> Decision {
-    let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    };
+    let cluster: &Cluster = founded(catalogue)?;
     if let Some(rate @ 1..BYTES_PER_S_MIN) = bytes_per_s {
         return Err(invalid("rate", ByteSize(rate), "it must be at least 1 MiB a second"));
     }

@@ -11,7 +11,7 @@ use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, Refusal, founded, invalid, known_volume};
 use crate::commands::{clones, deletion, replicas};
 use crate::member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
 use crate::records::{Cluster, NodeRecord, ReplicaRecord, VolumeRecord};
@@ -21,9 +21,7 @@ const REPLACEMENTS_MAX: usize = 100_000;
 
 /// Decides on [`crate::Command::ReplaceDisk`].
 pub(crate) fn replace(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Decision {
-    let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    };
+    let cluster: &Cluster = founded(catalogue)?;
     if is_repeated(catalogue, old, new)? {
         return Ok((Outcome::Done, Vec::new()));
     }
@@ -253,10 +251,7 @@ pub(crate) fn advance(
     revision: LogIndex,
 ) -> Decision {
     if group == GroupId::META {
-        let Some(cluster) = &catalogue.cluster else {
-            return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-        };
-        let mut cluster = cluster.clone();
+        let mut cluster: Cluster = founded(catalogue)?.clone();
         if step == catalogue.departure_step() && cluster.member_changes.depart(joining, revision) {
             cluster.members.retain(|member| member.replica != joining);
             return Ok((Outcome::Done, vec![Change::Cluster(cluster)]));
@@ -280,9 +275,7 @@ pub(crate) fn advance(
         }
         return Ok((Outcome::Done, done.changes(catalogue, Change::Cluster(cluster))));
     }
-    let Some(volume) = catalogue.volumes.get(&group) else {
-        return Err(Refusal::NotFound(format!("there is no volume {group}")));
-    };
+    let volume: &VolumeRecord = known_volume(catalogue, group)?;
     if step == catalogue.departure_step()
         && let Some(decision) = replicas::depart(catalogue, volume, joining, revision)
     {
@@ -292,10 +285,7 @@ pub(crate) fn advance(
     let members: Vec<Member> = volume.members();
     let done = move_on(&mut volume.member_changes, group, joining, &members, step, revision)?;
     if let Moved::Settled(replica_move) = &done {
-        let new_replica = ReplicaRecord {
-            created: true,
-            ..ReplicaRecord::planned(replica_move.joining)
-        };
+        let new_replica = ReplicaRecord::made(replica_move.joining);
         put(&mut volume.replicas, |replica| replica.id, replica_move, new_replica);
     }
     Ok((Outcome::Done, done.changes(catalogue, Change::Volume(volume))))

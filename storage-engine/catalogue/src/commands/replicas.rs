@@ -8,13 +8,12 @@ use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, Refusal, founded, invalid};
 use crate::commands::settings::living;
 use crate::commands::volumes::planned_replicas;
 use crate::commands::{clones, deletion, drains};
-use crate::limits::check_members;
-use crate::limits::{META_MEMBERS, check_replicas};
-use crate::records::{VolumePhase, VolumeRecord};
+use crate::limits::{META_MEMBERS, check_members, check_replicas};
+use crate::records::{Cluster, VolumePhase, VolumeRecord};
 use crate::shape::{Shape, WITNESS_COUNT};
 
 /// Three data replicas and a witness, between the counts 2 and 3.
@@ -75,9 +74,7 @@ fn change(
 ) -> Decision {
     let volume = living(catalogue, group)?;
     let name = &volume.name;
-    let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    };
+    let cluster: &Cluster = founded(catalogue)?;
     if volume.phase() != VolumePhase::Ready || volume.member_changes.is_under_way() {
         return Err(Refusal::Precondition(format!(
             "replicas of volume '{name}' are already being added or removed: retry when `cairn volume show {name}` names none"

@@ -9,11 +9,10 @@ use cairn_core::event::Member;
 use cairn_core::membership::{first_revision, generation_of};
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
+use crate::change::{Change, Decision, Outcome, Refusal, preview};
 use crate::commands::deletion;
 use crate::member_changes::{MemberChanges, Replacement};
 use crate::records::{Cluster, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
-use crate::undo::SnapshotKind;
 
 fn standing(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
     let volume = catalogue.volumes.get(&group).filter(|volume| !volume.deleting);
@@ -112,9 +111,7 @@ pub(crate) fn complete(
             ..found_snapshot(group, *id)
         })
     }));
-    let mut after: Catalogue = catalogue.clone();
-    carry_out(&mut after, catalogue.applied, &changes);
-    changes.extend(recount(&after));
+    changes.extend(recount(&preview(catalogue, &changes)));
     Ok((Outcome::Done, changes))
 }
 
@@ -164,21 +161,8 @@ pub fn readers(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Vec<&Vo
 /// A record for a snapshot that is only known from a disk.
 pub(crate) fn found_snapshot(group: GroupId, id: SnapshotId) -> SnapshotRecord {
     SnapshotRecord {
-        group,
-        id,
-        name: format!("salvaged-{id}"),
-        created_unix_s: 0,
         phase: SnapshotPhase::Ready,
-        index: LogIndex(0),
-        size_bytes: 0,
-        together: None,
-        hidden: false,
-        binned: None,
-        kind: SnapshotKind::Plain,
-        frozen: false,
-        is_kept: false,
-        reverted_epoch: 0,
-        request: None,
+        ..SnapshotRecord::requested(group, id, format!("salvaged-{id}"), 0)
     }
 }
 

@@ -5,7 +5,7 @@ use cairn_api::limits::VolumeLimits;
 use cairn_api::units::ByteSize;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::change::{Change, Decision, Outcome, Refusal, known_volume};
 use crate::command::LimitChange;
 use crate::limits::{check_limits, check_size};
 use crate::records::VolumeRecord;
@@ -13,13 +13,12 @@ use crate::wire::ExplicitLimits;
 
 /// The volume, unless it is being deleted.
 pub(crate) fn living(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
-    match catalogue.volumes.get(&group) {
-        None => Err(Refusal::NotFound(format!("there is no volume {group}"))),
-        Some(volume) if volume.deleting => Err(Refusal::Precondition(format!(
+    match known_volume(catalogue, group)? {
+        volume if volume.deleting => Err(Refusal::Precondition(format!(
             "volume '{}' is being deleted: nothing of it can be changed any more",
             volume.name
         ))),
-        Some(volume) => Ok(volume),
+        volume => Ok(volume),
     }
 }
 
@@ -49,14 +48,10 @@ pub(crate) fn resize(catalogue: &Catalogue, group: GroupId, size_bytes: u64) -> 
             ByteSize(size_bytes)
         )));
     }
-    if size_bytes == volume.size_bytes {
-        return Ok((Outcome::Volume(group), Vec::new()));
-    }
-    let volume = VolumeRecord {
-        size_bytes,
-        ..volume.clone()
-    };
-    Ok((Outcome::Volume(group), vec![Change::Volume(volume)]))
+    edit(catalogue, group, |volume| {
+        volume.size_bytes = size_bytes;
+        Ok(())
+    })
 }
 
 /// Decides on [`crate::Command::LimitVolume`].

@@ -8,16 +8,11 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::change::{Change, Decision, Outcome, Refusal, founded, known_volume};
 use crate::commands::deletion;
 use crate::limits::check_snapshot_name;
-use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::records::{Cluster, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::undo::SnapshotKind;
-
-fn volume(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
-    let volume = catalogue.volumes.get(&group);
-    volume.ok_or_else(|| Refusal::NotFound(format!("there is no volume {group}")))
-}
 
 /// Whether a volume may have one more.
 pub(crate) fn check_new(catalogue: &Catalogue, group: GroupId) -> Result<(), Refusal> {
@@ -25,7 +20,7 @@ pub(crate) fn check_new(catalogue: &Catalogue, group: GroupId) -> Result<(), Ref
 }
 
 fn check_place(catalogue: &Catalogue, group: GroupId, places: usize) -> Result<(), Refusal> {
-    let volume = volume(catalogue, group)?;
+    let volume: &VolumeRecord = known_volume(catalogue, group)?;
     if volume.deleting || volume.hidden {
         return Err(Refusal::Precondition(format!(
             "volume '{}' is being deleted",
@@ -74,10 +69,7 @@ pub(crate) fn create_for_difference(
 }
 
 fn request(catalogue: &Catalogue, group: GroupId, name: &str, created_unix_s: u64, kind: SnapshotKind) -> Decision {
-    let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    };
-    let mut cluster = cluster.clone();
+    let mut cluster: Cluster = founded(catalogue)?.clone();
     let id = cluster.next_snapshot;
     cluster.next_snapshot = id.next();
     let snapshot = SnapshotRecord {

@@ -4,24 +4,21 @@ use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
+use crate::change::{Change, Decision, Refusal, preview};
 use crate::command::{Sleep, Source};
 use crate::commands::settings::living;
 use crate::commands::volumes::RequestedVolume;
-use crate::commands::{clones, deletion, terms, volumes};
+use crate::commands::{clones, deletion, settings, terms, volumes};
 use crate::policy::VolumePolicy;
 use crate::records::VolumeRecord;
 use crate::tiering::obstacle;
 use crate::wire::Tier;
 
 fn change(catalogue: &Catalogue, group: GroupId, edit: impl FnOnce(&mut VolumePolicy)) -> Decision {
-    let known: &VolumeRecord = living(catalogue, group)?;
-    let mut volume: VolumeRecord = known.clone();
-    edit(&mut volume.policy);
-    Ok((
-        Outcome::Volume(group),
-        Vec::from_iter((volume != *known).then_some(Change::Volume(volume))),
-    ))
+    settings::edit(catalogue, group, |volume| {
+        edit(&mut volume.policy);
+        Ok(())
+    })
 }
 
 pub(crate) fn set_cold(catalogue: &Catalogue, group: GroupId, is_cold: bool) -> Decision {
@@ -76,8 +73,7 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
             volume.policy.labels.clear();
         }
     }
-    let mut after: Catalogue = catalogue.clone();
-    carry_out(&mut after, catalogue.applied, &changes);
+    let after: Catalogue = preview(catalogue, &changes);
     let asked: RequestedVolume<'_> = RequestedVolume {
         name: &old.name,
         size_bytes: old.size_bytes,

@@ -3,18 +3,15 @@
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::ByteSize;
-use cairn_core::event::MemberKind;
+use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::change::{Change, Decision, Outcome, Refusal, founded, invalid};
 use crate::command::{PlannedEncryption, Source};
 use crate::commands::encryption::WantedEncryption;
 use crate::commands::{clones, deletion, drains, encryption};
 use crate::limits::{VOLUMES_MAX, check_limits, check_members, check_volume};
-use crate::member_changes::MemberChanges;
-use crate::policy::VolumePolicy;
 use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
-use crate::sharing::Sharing;
 
 /// Whether a volume of that name stands already: its number if it is the same, a refusal if it differs.
 pub fn existing_volume(
@@ -87,14 +84,7 @@ pub(crate) fn planned_replicas(
         if replicas.iter().any(|replica| replica.node == *node) {
             return Err(invalid("places", node, "two replicas of a volume never share a node"));
         }
-        replicas.push(ReplicaRecord {
-            id: cluster.next_replica,
-            node: *node,
-            disk: *disk,
-            kind: MemberKind::Data,
-            created: false,
-            dropped: false,
-        });
+        replicas.push(ReplicaRecord::planned(Member::data(cluster.next_replica, *node, *disk)));
         cluster.next_replica = cluster.next_replica.next();
     }
     Ok(replicas)
@@ -118,9 +108,7 @@ pub(crate) fn create(
     planned: Option<&PlannedEncryption>,
     source: Option<&Source>,
 ) -> Decision {
-    let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
-    };
+    let cluster: &Cluster = founded(catalogue)?;
     check_volume(name, size_bytes, places.len())?;
     check_members(places.len())?;
     check_limits(&limits)?;
@@ -157,15 +145,9 @@ pub(crate) fn create(
         created_bytes: size_bytes,
         limits,
         replicas,
-        deleting: false,
-        member_changes: MemberChanges::default(),
         encryption: planned.map(|planned| planned.key.clone()),
         origin,
-        hidden: false,
-        binned: None,
-        sharing: Sharing::default(),
-        request: None,
-        policy: VolumePolicy::default(),
+        ..VolumeRecord::default()
     };
     changes.extend([Change::Cluster(cluster), Change::Volume(volume)]);
     Ok((Outcome::Volume(group), changes))

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::ids::{DiskId, NodeId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_core::event::{Member, MemberKind};
 
 use super::Proposal;
@@ -153,26 +153,17 @@ fn command(
     coming: Vec<(NodeId, DiskId)>,
     going: Vec<ReplicaId>,
 ) -> Result<Command, Blocked> {
-    let taken = |command: Command| match decide(targets.catalogue, &command) {
-        Ok(_) => Ok(command),
-        Err(refusal) => Err(Blocked::Refused(refusal)),
-    };
     let may_regrow: bool = going.is_empty() && group.changes.generation() > 0;
+    let group: GroupId = group.id;
     let usual: PlacementCommand = PlacementCommand::SetCount {
-        group: group.id,
+        group,
         from: Some(count),
         to: count,
         coming: coming.clone(),
         going,
     };
-    match taken(usual.into()) {
-        Err(_) if may_regrow => taken(
-            PlacementCommand::Regrow {
-                group: group.id,
-                coming,
-            }
-            .into(),
-        ),
+    match targets.accepted(usual.into()) {
+        Err(_) if may_regrow => targets.accepted(PlacementCommand::Regrow { group, coming }.into()),
         verdict => verdict,
     }
 }

@@ -12,7 +12,7 @@ use cairn_api::ids::GroupId;
 use cairn_core::SNAPSHOTS_MAX;
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Refusal, carry_out};
+use crate::change::{Change, Refusal, preview};
 use crate::commands::deletion::is_needed;
 use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Binned, Item};
@@ -86,7 +86,5 @@ pub fn without(catalogue: &Catalogue, snapshots: &[&SnapshotRecord]) -> Catalogu
         .iter()
         .map(|own| Change::ForgetSnapshot(own.group, own.id))
         .collect();
-    let mut after: Catalogue = catalogue.clone();
-    carry_out(&mut after, catalogue.applied, &changes);
-    after
+    preview(catalogue, &changes)
 }

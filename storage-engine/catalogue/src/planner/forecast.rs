@@ -15,7 +15,7 @@ use super::errors::Blocked;
 use super::needs::{self, Need};
 use super::targets::Targets;
 use crate::catalogue::Catalogue;
-use crate::change::{Refusal, carry_out};
+use crate::change::{Refusal, preview};
 use crate::command::Command;
 use crate::decide::decide;
 use crate::group::Group;
@@ -34,9 +34,7 @@ pub(super) struct Fate {
 /// The catalogue as it would be after a command.
 pub(super) fn after(catalogue: &Catalogue, command: &Command) -> Result<Catalogue, Refusal> {
     let (_, changes) = decide(catalogue, command)?;
-    let mut after: Catalogue = catalogue.clone();
-    carry_out(&mut after, catalogue.applied, &changes);
-    Ok(after)
+    Ok(preview(catalogue, &changes))
 }
 
 /// The cluster once all is done that is asked of it already, but for the groups that `is_apart` picks.

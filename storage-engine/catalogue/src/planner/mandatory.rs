@@ -27,6 +27,15 @@ use crate::policy::PolicyChange;
 use crate::shape::{Shape, WITNESS_COUNT};
 use crate::undo::UndoCommand;
 
+/// Why a group cannot be brought to its number of members.
+#[derive(Debug, thiserror::Error)]
+enum CountProblem {
+    #[error(transparent)]
+    Meta(meta::MetaProblem),
+    #[error("{0} {1}, but {2}")]
+    Volume(String, String, Blocked),
+}
+
 /// Whether the catalogue alone shows that something moves, or may have to.
 pub(super) fn is_any(catalogue: &Catalogue) -> bool {
     let is_staying = |disk: DiskId| {
@@ -151,8 +160,8 @@ impl Planner {
         if group.changes.is_under_way() || targets.catalogue.is_only_binned(group.id) {
             return None;
         }
-        let planned: Result<Option<Proposal>, String> = if group.volume.is_none() && needs.is_empty() {
-            meta::plan(targets, group).map_err(|problem| problem.to_string())
+        let planned: Result<Option<Proposal>, CountProblem> = if group.volume.is_none() && needs.is_empty() {
+            meta::plan(targets, group).map_err(CountProblem::Meta)
         } else {
             let (count, shape): (u32, Shape) = (counts::unmet(group)?, Shape::of(&group.members));
             let is_wanted = |member: &Member| {
@@ -167,10 +176,10 @@ impl Planner {
             let name: String = targets.catalogue.group_name(group.id);
             counts::plan(targets, group, count)
                 .map(|command| command.map(|command| (command, "a volume is brought to its replica count")))
-                .map_err(|why| format!("{name} {}, but {why}", counts::difference(shape, count)))
+                .map_err(|why| CountProblem::Volume(name, counts::difference(shape, count), why))
         };
-        planned.unwrap_or_else(|text| {
-            self.findings.waiting.insert(group.id, text);
+        planned.unwrap_or_else(|problem| {
+            self.findings.waiting.insert(group.id, problem.to_string());
             None
         })
     }

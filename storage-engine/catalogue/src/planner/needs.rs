@@ -15,7 +15,7 @@ use crate::catalogue::Catalogue;
 use crate::group::Group;
 use crate::layout::{self, Candidate};
 use crate::limits::META_MEMBERS;
-use crate::member_changes::{MemberChanges, Replacement};
+use crate::member_changes::MemberChanges;
 use crate::quorum;
 
 /// Why a replica has to move, the most urgent first.
@@ -65,11 +65,7 @@ impl Need {
 
 /// What the catalogue alone says of a replica's disk and node.
 pub(super) fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) -> Option<Need> {
-    if catalogue
-        .replacements
-        .get(&member.disk)
-        .is_some_and(Replacement::is_spread)
-    {
+    if catalogue.is_lost(member.disk) {
         return Some(Need::Lost);
     }
     // A salvaged catalogue can learn of members on disks that it has never heard of, or that it is done with.

@@ -135,12 +135,7 @@ impl<'a> Targets<'a> {
 
     /// Whether the replica is of no use any more, so that to move it is a rebuild.
     pub(super) fn is_lost(&self, group: &Group<'_>, member: &Member) -> bool {
-        let is_given_up: bool = self
-            .catalogue
-            .replacements
-            .get(&member.disk)
-            .is_some_and(|known| known.is_spread());
-        is_given_up || self.seen.is_void(member) || self.is_stranded(group, member)
+        self.catalogue.is_lost(member.disk) || self.seen.is_void(member) || self.is_stranded(group, member)
     }
 
     /// The pool that a replica is in.
@@ -406,16 +401,18 @@ impl<'a> Targets<'a> {
         Ok(Some((command, place.1)))
     }
 
+    /// The command, if the catalogue would accept it.
+    pub(super) fn accepted(&self, command: Command) -> Result<Command, Blocked> {
+        decide(self.catalogue, &command)?;
+        Ok(command)
+    }
+
     /// The command for a move, if the catalogue takes it.
     fn command(&self, group: &Group<'_>, member: &Member, place: (NodeId, DiskId)) -> Result<Command, Blocked> {
-        let taken = |command: Command| match decide(self.catalogue, &command) {
-            Ok(_) => Ok(command),
-            Err(refusal) => Err(Blocked::Refused(refusal)),
-        };
         let may_rebuild: bool = self.is_lost(group, member);
         let (group, replica): (GroupId, ReplicaId) = (group.id, member.replica);
-        match taken(Command::MoveReplica { group, replica, place }) {
-            Err(_) if may_rebuild => taken(PlacementCommand::Rebuild { group, replica, place }.into()),
+        match self.accepted(Command::MoveReplica { group, replica, place }) {
+            Err(_) if may_rebuild => self.accepted(PlacementCommand::Rebuild { group, replica, place }.into()),
             verdict => verdict,
         }
     }
