@@ -216,9 +216,12 @@ pub(crate) fn set_meta(catalogue: &Catalogue, coming: &[(NodeId, DiskId)], going
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, SnapshotCommand};
+    use crate::command::Command;
     use crate::member_changes::MoveStep;
     use crate::samples::{add_volume, disk, node, run, sample};
+    use crate::tests::fixtures::{
+        add_snapshot, advance_move, assert_refused, create_volume, delete_snapshot, replace_disk, replica_created,
+    };
     use crate::tests::replacement::check_counts;
 
     fn come(group: GroupId, numbers: &[u8]) -> Command {
@@ -241,23 +244,13 @@ mod tests {
     fn volume(catalogue: &mut Catalogue, places: &[u8]) -> GroupId {
         let group = add_volume(catalogue, "v", 8192, places);
         for replica in catalogue.volumes[&group].replicas.clone() {
-            let made = Command::ReportReplica {
-                group,
-                replica: replica.id,
-                dropped: false,
-            };
-            run(catalogue, &made).unwrap();
+            run(catalogue, &replica_created(group, replica.id)).unwrap();
         }
         group
     }
 
     fn settled(group: GroupId, joining: ReplicaId) -> Command {
-        Command::AdvanceMove {
-            group,
-            joining,
-            step: MoveStep::Settled,
-            revision: LogIndex(7),
-        }
+        advance_move(group, joining, MoveStep::Settled, LogIndex(7))
     }
 
     #[test]
@@ -306,16 +299,7 @@ mod tests {
         let coming: Vec<ReplicaId> = catalogue.moves().map(|(_, own)| own.joining.replica).collect();
         let report = |catalogue: &mut Catalogue| {
             for &joining in &coming {
-                run(
-                    catalogue,
-                    &Command::AdvanceMove {
-                        group,
-                        joining,
-                        step: MoveStep::Joined,
-                        revision: LogIndex(7),
-                    },
-                )
-                .unwrap();
+                run(catalogue, &advance_move(group, joining, MoveStep::Joined, LogIndex(7))).unwrap();
             }
         };
         report(&mut catalogue);
@@ -336,14 +320,10 @@ mod tests {
             (go(group, &[ReplicaId(99)]), "no replica 99"),
             (come(GroupId(99), &[2, 3]), "there is no volume 99"),
         ] {
-            let refusal = run(&mut catalogue, &command).unwrap_err().to_string();
-            assert!(refusal.contains(said), "{refusal}");
+            assert_refused(run(&mut catalogue, &command), said);
         }
         run(&mut catalogue, &come(group, &[2, 3])).unwrap();
-        let replace = Command::ReplaceDisk {
-            old: disk(1),
-            new: disk(4),
-        };
+        let replace = replace_disk(1, 4);
         run(&mut catalogue, &replace).unwrap();
         check_counts(&catalogue);
         assert_eq!(
@@ -357,24 +337,7 @@ mod tests {
     fn snapshots_stay_and_take_their_volume_along() {
         let mut catalogue = sample(3);
         let group = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
-        let mut snapshots = Vec::new();
-        for name in ["one", "two"] {
-            let create = SnapshotCommand::Create {
-                group,
-                name: name.to_owned(),
-                created_unix_s: 7,
-            };
-            let Ok(Outcome::Snapshot(id)) = run(&mut catalogue, &Command::Snapshot(create)) else {
-                panic!("no snapshot");
-            };
-            let made = SnapshotCommand::Report {
-                group,
-                snapshot: id,
-                made: Some((LogIndex(id.get()), 8192)),
-            };
-            run(&mut catalogue, &Command::Snapshot(made)).unwrap();
-            snapshots.push(id);
-        }
+        let snapshots = ["one", "two"].map(|name| add_snapshot(&mut catalogue, group, name));
         let delete = Command::DeleteVolume {
             group,
             snapshots: false,
@@ -384,20 +347,11 @@ mod tests {
         assert!(catalogue.volume_by_name("v").is_none());
         let kept = catalogue.volume_or_kept("v").unwrap();
         assert!(catalogue.snapshot_by_name(kept.group, "two").is_some());
-        let again = Command::CreateVolume {
-            name: "v".to_owned(),
-            size_bytes: 8192,
-            places: vec![(node(1), disk(1))],
-            limits: Default::default(),
-            encryption: None,
-            source: None,
-        };
-        let refusal = run(&mut catalogue, &again).unwrap_err().to_string();
-        assert!(refusal.contains("snapshots"), "{refusal}");
+        let again = create_volume("v", 8192, &[1], None);
+        assert_refused(run(&mut catalogue, &again), "snapshots");
         for snapshot in snapshots {
             assert!(!catalogue.volumes[&group].deleting);
-            let delete = SnapshotCommand::Delete { group, snapshot };
-            run(&mut catalogue, &Command::Snapshot(delete)).unwrap();
+            run(&mut catalogue, &delete_snapshot(group, snapshot)).unwrap();
         }
         assert!(catalogue.volumes[&group].deleting, "nothing is left to keep it for");
     }

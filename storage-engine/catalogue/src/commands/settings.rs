@@ -79,6 +79,7 @@ mod tests {
     use crate::command::Command;
     use crate::limits::VOLUME_BYTES_MAX;
     use crate::samples::{add_volume, run, sample};
+    use crate::tests::fixtures::delete_volume;
 
     #[test]
     fn a_volume_grows_and_its_replicas_are_made_as_it_was_created() {
@@ -97,12 +98,7 @@ mod tests {
         let mut catalogue = sample(3);
         let group = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
         let gone = add_volume(&mut catalogue, "gone", 8192, &[1, 2, 3]);
-        let delete = Command::DeleteVolume {
-            group: gone,
-            snapshots: false,
-            keep_snapshots: false,
-        };
-        run(&mut catalogue, &delete).unwrap();
+        run(&mut catalogue, &delete_volume(gone)).unwrap();
         let mut refused = |group, size_bytes| {
             let command = Command::ResizeVolume { group, size_bytes };
             run(&mut catalogue, &command).unwrap_err().to_string()

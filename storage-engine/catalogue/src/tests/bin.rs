@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_api::history::SNAPSHOTS_BESIDE_POINTS;
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
 use proptest::prelude::*;
 
@@ -12,29 +12,9 @@ use crate::bin::{Expiry, TEMPORARY_MAX, evict, overflow};
 use crate::commands::deletion::is_needed;
 use crate::planner::displacement::{crowding_points, displaced};
 use crate::samples::{add_volume, commands, run, sample, undo_commands};
+use crate::tests::fixtures::{add_snapshot, create_snapshot, put_in_bin, snapshot_gone};
 use crate::undo::Protection;
-use crate::{Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, UndoCommand, VolumeRecord};
-
-fn add_snapshot(catalogue: &mut Catalogue, group: GroupId, name: &str) -> SnapshotId {
-    let create: SnapshotCommand = SnapshotCommand::Create {
-        group,
-        name: name.to_owned(),
-        created_unix_s: 0,
-    };
-    let Ok(Outcome::Snapshot(snapshot)) = run(catalogue, &Command::Snapshot(create)) else {
-        panic!("no snapshot")
-    };
-    run(
-        catalogue,
-        &Command::Snapshot(SnapshotCommand::Report {
-            group,
-            snapshot,
-            made: Some((LogIndex(snapshot.0), 4096)),
-        }),
-    )
-    .unwrap();
-    snapshot
-}
+use crate::{Binned, Catalogue, Command, Item, SnapshotCommand, SnapshotPhase, UndoCommand, VolumeRecord};
 
 fn check(catalogue: &Catalogue) {
     let mut names: BTreeSet<(Option<GroupId>, &str)> = BTreeSet::new();
@@ -92,23 +72,9 @@ fn many_snapshots_stay_until_they_have_looked_expired_for_a_while() {
     let mut catalogue: Catalogue = sample(3);
     let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
     for deleted_unix_s in 0..300_u64 {
-        let item: Item = Item {
-            group,
-            snapshot: Some(add_snapshot(&mut catalogue, group, "s")),
-        };
-        let binned: Binned = Binned {
-            deleted_unix_s,
-            until_unix_s: deleted_unix_s + 2400,
-        };
-        run(
-            &mut catalogue,
-            &Command::Undo(UndoCommand::Bin {
-                item,
-                binned,
-                with_snapshots: None,
-            }),
-        )
-        .unwrap();
+        let snapshot = add_snapshot(&mut catalogue, group, "s");
+        let command = put_in_bin(group, Some(snapshot), deleted_unix_s, deleted_unix_s + 2400);
+        run(&mut catalogue, &command).unwrap();
     }
     let mut expiry: Expiry = Expiry::default();
     for (unix_s, now_s, count) in [(u64::MAX, 0, 0), (200, 99, 0), (2402, 200, 0), (2500, 300, 3)] {
@@ -125,15 +91,9 @@ fn a_snapshot_in_the_bin_gives_its_place_only_to_a_new_one_that_has_no_other() {
     let mut catalogue: Catalogue = sample(3);
     let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
     let other: GroupId = add_volume(&mut catalogue, "b", 4096, &[1]);
-    let create = |group: GroupId, name: &str| {
-        Command::Snapshot(SnapshotCommand::Create {
-            group,
-            name: name.to_owned(),
-            created_unix_s: 0,
-        })
-    };
+
     let gives_way = |catalogue: &Catalogue, group: GroupId, name: &str| -> Vec<SnapshotId> {
-        displaced(catalogue, &create(group, name))
+        displaced(catalogue, &create_snapshot(group, name))
             .iter()
             .map(|own| own.id)
             .collect()
@@ -146,15 +106,8 @@ fn a_snapshot_in_the_bin_gives_its_place_only_to_a_new_one_that_has_no_other() {
         snapshot: Some(ids[index]),
     };
     for (index, deleted_unix_s) in [(7, 1), (3, 2)] {
-        let command: UndoCommand = UndoCommand::Bin {
-            item: item(index),
-            binned: Binned {
-                deleted_unix_s,
-                until_unix_s: 2400,
-            },
-            with_snapshots: None,
-        };
-        run(&mut catalogue, &Command::Undo(command)).unwrap();
+        let command = put_in_bin(group, Some(ids[index]), deleted_unix_s, 2400);
+        run(&mut catalogue, &command).unwrap();
     }
     assert_eq!(gives_way(&catalogue, group, "last"), []);
     add_snapshot(&mut catalogue, group, "last");
@@ -164,12 +117,7 @@ fn a_snapshot_in_the_bin_gives_its_place_only_to_a_new_one_that_has_no_other() {
     assert_eq!(gives_way(&catalogue, group, "new"), [ids[7]]);
     run(&mut catalogue, &Command::Undo(UndoCommand::Purge(item(7), 1))).unwrap();
     assert_eq!(gives_way(&catalogue, group, "new"), [ids[7]], "it pushes no other out");
-    let gone: SnapshotCommand = SnapshotCommand::Report {
-        group,
-        snapshot: ids[7],
-        made: None,
-    };
-    run(&mut catalogue, &Command::Snapshot(gone)).unwrap();
+    run(&mut catalogue, &snapshot_gone(group, ids[7])).unwrap();
     add_snapshot(&mut catalogue, group, "new");
     assert_eq!(catalogue.bin().len(), 1);
 }
@@ -186,15 +134,8 @@ fn the_oldest_snapshots_in_the_bin_leave_the_places_of_recovery_points() {
         snapshot: Some(ids[index]),
     };
     for (index, deleted_unix_s) in [(7, 1), (3, 2), (5, 3)] {
-        let command: UndoCommand = UndoCommand::Bin {
-            item: item(index),
-            binned: Binned {
-                deleted_unix_s,
-                until_unix_s: 2400,
-            },
-            with_snapshots: None,
-        };
-        run(&mut catalogue, &Command::Undo(command)).unwrap();
+        let command = put_in_bin(group, Some(ids[index]), deleted_unix_s, 2400);
+        run(&mut catalogue, &command).unwrap();
     }
     let leaving =
         |catalogue: &Catalogue| -> Vec<Item> { crowding_points(catalogue).into_iter().map(|(_, own)| own).collect() };

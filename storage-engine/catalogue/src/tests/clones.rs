@@ -4,66 +4,33 @@ use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 
 use crate::catalogue::Catalogue;
 use crate::change::{Outcome, Refusal};
-use crate::codec;
 use crate::command::{Command, SnapshotCommand, Source};
 use crate::member_changes::MoveStep;
 use crate::records::SnapshotPhase;
-use crate::samples::{add_volume, disk, node, run, sample};
+use crate::samples::{add_volume, run, sample};
+use crate::tests::fixtures::{
+    add_snapshot, advance_move, assert_refused, create_volume, delete_snapshot, move_replica, reloaded, replace_disk,
+    snapshot_taken, via_log,
+};
 
 const SIZE: u64 = 8192;
 
-fn clone_command(catalogue: &Catalogue, name: &str, size_bytes: u64, of: (GroupId, Option<SnapshotId>)) -> Command {
-    let places = [1, 2, 3].map(|number| (node(number), disk(number)));
-    let _ = catalogue;
-    Command::CreateVolume {
-        name: name.to_owned(),
-        size_bytes,
-        places: places.to_vec(),
-        limits: Default::default(),
-        encryption: None,
-        source: Some(Source {
-            backup: None,
-            group: of.0,
-            snapshot: of.1,
-            created_unix_s: 7,
-        }),
-    }
+fn clone_command(name: &str, size_bytes: u64, (group, snapshot): (GroupId, Option<SnapshotId>)) -> Command {
+    let source = Source {
+        backup: None,
+        group,
+        snapshot,
+        created_unix_s: 7,
+    };
+    create_volume(name, size_bytes, &[1, 2, 3], Some(source))
 }
 
 fn clone_of(catalogue: &mut Catalogue, name: &str, of: (GroupId, Option<SnapshotId>)) -> GroupId {
-    let command = clone_command(catalogue, name, SIZE, of);
+    let command = clone_command(name, SIZE, of);
     match run(catalogue, &command) {
         Ok(Outcome::Volume(group)) => group,
         other => panic!("{other:?}"),
     }
-}
-
-/// A snapshot that is made, by the entry at `index`.
-fn snapshot(catalogue: &mut Catalogue, group: GroupId, name: &str, index: u64) -> SnapshotId {
-    let create = SnapshotCommand::Create {
-        group,
-        name: name.to_owned(),
-        created_unix_s: 7,
-    };
-    let Ok(Outcome::Snapshot(id)) = run(catalogue, &Command::Snapshot(create)) else {
-        panic!("no snapshot");
-    };
-    made(catalogue, group, id, index);
-    id
-}
-
-fn made(catalogue: &mut Catalogue, group: GroupId, snapshot: SnapshotId, index: u64) {
-    let report = SnapshotCommand::Report {
-        group,
-        snapshot,
-        made: Some((LogIndex(index), SIZE)),
-    };
-    run(catalogue, &Command::Snapshot(report)).unwrap();
-}
-
-fn delete_snapshot(catalogue: &mut Catalogue, group: GroupId, snapshot: SnapshotId) {
-    let delete = SnapshotCommand::Delete { group, snapshot };
-    run(catalogue, &Command::Snapshot(delete)).unwrap();
 }
 
 fn delete(catalogue: &mut Catalogue, group: GroupId) -> Result<Outcome, Refusal> {
@@ -111,7 +78,7 @@ fn a_clone_of_a_volume_comes_with_a_hidden_snapshot_that_goes_when_it_is_whole()
         "asked twice is made once"
     );
     assert_eq!(catalogue.snapshots.len(), 1);
-    made(&mut catalogue, source, origin.snapshot, 9);
+    run(&mut catalogue, &snapshot_taken(source, origin.snapshot, 9)).unwrap();
     assert_eq!(phase(&catalogue, source, origin.snapshot), (SnapshotPhase::Ready, true));
     assert!(catalogue.snapshot_by_name(source, "").is_none(), "nobody sees it");
     for number in [0, 2, 0, 1] {
@@ -142,12 +109,12 @@ fn a_clone_of_a_volume_comes_with_a_hidden_snapshot_that_goes_when_it_is_whole()
 fn a_deleted_snapshot_and_a_deleted_source_stay_hidden_for_their_clones() {
     let mut catalogue = sample(3);
     let source = add_volume(&mut catalogue, "v", SIZE, &[1, 2, 3]);
-    let kept = snapshot(&mut catalogue, source, "s", 9);
-    let other = snapshot(&mut catalogue, source, "t", 10);
+    let kept = add_snapshot(&mut catalogue, source, "s");
+    let other = add_snapshot(&mut catalogue, source, "t");
     let clone = clone_of(&mut catalogue, "c", (source, Some(kept)));
-    delete_snapshot(&mut catalogue, source, kept);
+    run(&mut catalogue, &delete_snapshot(source, kept)).unwrap();
     assert_eq!(phase(&catalogue, source, kept), (SnapshotPhase::Ready, true));
-    let again = snapshot(&mut catalogue, source, "s", 11);
+    let again = add_snapshot(&mut catalogue, source, "s");
     assert_ne!(again, kept, "its name is free");
     delete(&mut catalogue, source).unwrap();
     assert!(catalogue.volumes[&source].hidden && !catalogue.volumes[&source].deleting);
@@ -183,18 +150,14 @@ fn a_clone_that_is_deleted_needs_nothing_any_more() {
 fn a_disk_that_is_gone_is_replaced_once_the_clone_is_whole_and_the_new_replica_ends_the_need() {
     let mut catalogue = sample(4);
     let source = add_volume(&mut catalogue, "v", SIZE, &[1, 2, 3]);
-    let base = snapshot(&mut catalogue, source, "s", 9);
+    let base = add_snapshot(&mut catalogue, source, "s");
     let clone = clone_of(&mut catalogue, "c", (source, Some(base)));
-    let replace = Command::ReplaceDisk {
-        old: disk(3),
-        new: disk(4),
-    };
-    let refusal = run(&mut catalogue, &replace).unwrap_err().to_string();
-    assert!(refusal.contains("volume 'c' reads from volume 'v'"), "{refusal}");
+    let replace = replace_disk(3, 4);
+    assert_refused(run(&mut catalogue, &replace), "volume 'c' reads from volume 'v'");
     one_whole(&mut catalogue, clone, 0);
     one_whole(&mut catalogue, clone, 1);
     run(&mut catalogue, &replace).unwrap();
-    delete_snapshot(&mut catalogue, source, base);
+    run(&mut catalogue, &delete_snapshot(source, base)).unwrap();
     let joining = catalogue.volumes[&clone].member_changes.moves[0].joining.replica;
     let report = Command::ReportWhole {
         group: clone,
@@ -206,12 +169,7 @@ fn a_disk_that_is_gone_is_replaced_once_the_clone_is_whole_and_the_new_replica_e
         (SnapshotPhase::Ready, true),
         "it is no member yet"
     );
-    let settle = Command::AdvanceMove {
-        group: clone,
-        joining,
-        step: MoveStep::Settled,
-        revision: LogIndex(40),
-    };
+    let settle = advance_move(clone, joining, MoveStep::Settled, LogIndex(40));
     run(&mut catalogue, &settle).unwrap();
     run(&mut catalogue, &report).unwrap();
     assert_eq!(phase(&catalogue, source, base), (SnapshotPhase::Deleting, true));
@@ -221,14 +179,11 @@ fn a_disk_that_is_gone_is_replaced_once_the_clone_is_whole_and_the_new_replica_e
 fn what_cannot_be_is_refused_and_says_why() {
     let mut catalogue = sample(4);
     let source = add_volume(&mut catalogue, "v", SIZE, &[1, 2, 3]);
-    let ready = snapshot(&mut catalogue, source, "s", 9);
-    let gone = snapshot(&mut catalogue, source, "gone", 10);
-    delete_snapshot(&mut catalogue, source, gone);
+    let ready = add_snapshot(&mut catalogue, source, "s");
+    let gone = add_snapshot(&mut catalogue, source, "gone");
+    run(&mut catalogue, &delete_snapshot(source, gone)).unwrap();
     clone_of(&mut catalogue, "c", (source, Some(ready)));
-    let mut refused = |name: &str, size, of| {
-        let command = clone_command(&catalogue, name, size, of);
-        run(&mut catalogue, &command).unwrap_err().to_string()
-    };
+
     for (name, size, of, words) in [
         ("d", SIZE, (GroupId(99), None), "there is no volume 99 to clone"),
         (
@@ -263,25 +218,15 @@ fn what_cannot_be_is_refused_and_says_why() {
             "exists and differs: it is not a clone",
         ),
     ] {
-        let refusal = refused(name, size, of);
-        assert!(refusal.contains(words), "{refusal}");
+        assert_refused(run(&mut catalogue, &clone_command(name, size, of)), words);
     }
-    let replace = Command::ReplaceDisk {
-        old: disk(1),
-        new: disk(4),
-    };
-    let refusal = run(&mut catalogue, &replace).unwrap_err().to_string();
-    assert!(refusal.contains("volume 'c' reads from volume 'v'"), "{refusal}");
+    let replace = replace_disk(1, 4);
+    assert_refused(run(&mut catalogue, &replace), "volume 'c' reads from volume 'v'");
     let report = Command::ReportWhole {
         group: source,
         replica: catalogue.volumes[&source].replicas[0].id,
     };
-    assert!(
-        run(&mut catalogue, &report)
-            .unwrap_err()
-            .to_string()
-            .contains("is not a clone")
-    );
+    assert_refused(run(&mut catalogue, &report), "is not a clone");
 }
 
 #[test]
@@ -293,9 +238,8 @@ fn chains_have_a_bound_that_whole_clones_do_not_count_for() {
         last = clone_of(&mut catalogue, &format!("c{number}"), (last, None));
         clones.push(last);
     }
-    let command = clone_command(&catalogue, "more", SIZE, (last, None));
-    let refusal = run(&mut catalogue, &command).unwrap_err().to_string();
-    assert!(refusal.contains("none of which is flattened yet"), "{refusal}");
+    let command = clone_command("more", SIZE, (last, None));
+    assert_refused(run(&mut catalogue, &command), "none of which is flattened yet");
     whole(&mut catalogue, clones[3]);
     assert!(run(&mut catalogue, &command).is_ok());
 }
@@ -304,23 +248,18 @@ fn chains_have_a_bound_that_whole_clones_do_not_count_for() {
 fn a_lost_snapshot_goes_although_clones_need_it_and_they_pin_nothing_any_more() {
     let mut catalogue: Catalogue = sample(4);
     let source: GroupId = add_volume(&mut catalogue, "v", SIZE, &[1, 2, 3]);
-    let id: SnapshotId = snapshot(&mut catalogue, source, "s", 5);
+    let id: SnapshotId = add_snapshot(&mut catalogue, source, "s");
     let [clone, flattened] = ["c", "f"].map(|name| clone_of(&mut catalogue, name, (source, Some(id))));
     let second: GroupId = clone_of(&mut catalogue, "d", (clone, None));
     one_whole(&mut catalogue, flattened, 0);
-    let relocate: Command = Command::MoveReplica {
-        group: source,
-        replica: catalogue.volumes[&source].replicas[0].id,
-        place: (node(4), disk(4)),
-    };
+    let relocate: Command = move_replica(source, catalogue.volumes[&source].replicas[0].id, 4);
     run(&mut catalogue, &relocate).unwrap_err();
     let lose: Command = Command::Snapshot(SnapshotCommand::Lose {
         group: source,
         snapshot: id,
     });
-    let (_, logged) = codec::decode_command(&codec::encode_command(1, &lose)).unwrap();
-    run(&mut catalogue, &logged).unwrap();
-    let mut catalogue: Catalogue = codec::decode_catalogue(&codec::encode_catalogue(&catalogue)).unwrap();
+    run(&mut catalogue, &via_log(&lose)).unwrap();
+    let mut catalogue: Catalogue = reloaded(&catalogue);
     assert_eq!(phase(&catalogue, source, id).0, SnapshotPhase::Deleting);
     let lacks_base = |group: GroupId| catalogue.volumes[&group].origin.as_ref().unwrap().lacks_base();
     assert_eq!([clone, second, flattened].map(lacks_base), [true, true, false]);

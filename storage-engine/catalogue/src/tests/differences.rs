@@ -3,26 +3,22 @@
 use cairn_api::ids::GroupId;
 use cairn_core::SNAPSHOTS_MAX;
 
+use crate::Catalogue;
 use crate::samples::{add_volume, run, sample, set_aside};
-use crate::{Catalogue, Command, SnapshotCommand, codec};
+use crate::tests::fixtures::{create_snapshot, delete_snapshot, via_log};
 
 fn with_snapshots(names: impl IntoIterator<Item = String>) -> (Catalogue, GroupId) {
     let mut catalogue = sample(3);
     let group = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
     for name in names {
-        let create = SnapshotCommand::Create {
-            group,
-            name,
-            created_unix_s: 1,
-        };
-        run(&mut catalogue, &Command::Snapshot(create)).unwrap();
+        run(&mut catalogue, &create_snapshot(group, &name)).unwrap();
     }
     (catalogue, group)
 }
 
 fn report(catalogue: &mut Catalogue, group: GroupId, place: usize) {
-    let bytes = codec::encode_command(1, &set_aside(catalogue, group, &[place]));
-    run(catalogue, &codec::decode_command(&bytes).unwrap().1).unwrap();
+    let command = via_log(&set_aside(catalogue, group, &[place]));
+    run(catalogue, &command).unwrap();
 }
 
 fn kept(catalogue: &Catalogue, group: GroupId) -> Option<(&str, u64)> {
@@ -41,11 +37,7 @@ fn the_first_report_takes_a_snapshot_under_a_free_name() {
     }
 
     let snapshot = catalogue.snapshot_by_name(group, "difference-2").unwrap().id;
-    run(
-        &mut catalogue,
-        &Command::Snapshot(SnapshotCommand::Delete { group, snapshot }),
-    )
-    .unwrap();
+    run(&mut catalogue, &delete_snapshot(group, snapshot)).unwrap();
     assert_eq!(kept(&catalogue, group), None);
 }
 

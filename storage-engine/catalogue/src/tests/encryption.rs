@@ -12,6 +12,7 @@ use crate::decide::decide;
 use crate::limits::WRAPPED_BYTES_MAX;
 use crate::records::{VolumeRecord, WrappedKey};
 use crate::samples::{disk, node, planned, run, sample};
+use crate::tests::fixtures::{delete_volume, refusal, replica_dropped};
 
 fn create(volume: Option<u64>, version: u8) -> Command {
     Command::CreateVolume {
@@ -43,10 +44,6 @@ fn rewrap(old: u8, new: u8) -> Command {
 
 fn volume(catalogue: &Catalogue) -> &VolumeRecord {
     &catalogue.volumes[&GroupId(2)]
-}
-
-fn refusal(catalogue: &Catalogue, command: &Command) -> String {
-    decide(catalogue, command).unwrap_err().to_string()
 }
 
 #[test]
@@ -132,12 +129,7 @@ fn deleting_erases_the_key_before_any_replica_is_dropped() {
         encoded.windows(wrapped.len()).any(|window| window == wrapped)
     };
     assert!(has_key(&catalogue));
-    let delete = Command::DeleteVolume {
-        group: GroupId(2),
-        snapshots: false,
-        keep_snapshots: false,
-    };
-    run(&mut catalogue, &delete).unwrap();
+    run(&mut catalogue, &delete_volume(GroupId(2))).unwrap();
     let key = volume(&catalogue).encryption.clone().unwrap();
     assert!(key.is_erased());
     assert!(!has_key(&catalogue));
@@ -148,12 +140,7 @@ fn deleting_erases_the_key_before_any_replica_is_dropped() {
         key: planned(2, 2).key,
     };
     assert!(refusal(&catalogue, &erased).contains("is being deleted"));
-    let report = Command::ReportReplica {
-        group: GroupId(2),
-        replica: ReplicaId(4),
-        dropped: true,
-    };
-    run(&mut catalogue, &report).unwrap();
+    run(&mut catalogue, &replica_dropped(GroupId(2), ReplicaId(4))).unwrap();
     assert!(catalogue.volumes.is_empty());
 }
 

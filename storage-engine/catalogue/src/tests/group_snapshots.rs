@@ -7,6 +7,7 @@ use crate::change::{Outcome, Refusal};
 use crate::command::{Command, Made, SnapshotCommand};
 use crate::records::SnapshotPhase;
 use crate::samples::{add_volume, run, sample};
+use crate::tests::fixtures::{assert_refused, create_snapshot, delete_snapshot, snapshot_taken};
 
 fn volumes(count: usize) -> (Catalogue, Vec<GroupId>) {
     let mut catalogue = sample(3);
@@ -60,14 +61,6 @@ fn phases(catalogue: &Catalogue) -> Vec<SnapshotPhase> {
     catalogue.snapshots.values().map(|snapshot| snapshot.phase).collect()
 }
 
-fn delete(catalogue: &mut Catalogue, group: GroupId, snapshot: SnapshotId) {
-    run(
-        catalogue,
-        &Command::Snapshot(SnapshotCommand::Delete { group, snapshot }),
-    )
-    .unwrap();
-}
-
 #[test]
 fn all_are_ready_at_once_and_asking_again_is_the_same() {
     let (mut catalogue, groups) = volumes(3);
@@ -75,12 +68,7 @@ fn all_are_ready_at_once_and_asking_again_is_the_same() {
     assert_eq!(create(&mut catalogue, &groups, "all", 6), Ok(first));
     assert_eq!(phases(&catalogue), [SnapshotPhase::Creating; 3]);
     // The leader of a volume has no say in it.
-    let report = SnapshotCommand::Report {
-        group: groups[0],
-        snapshot: first,
-        made: Some((LogIndex(4), 8192)),
-    };
-    run(&mut catalogue, &Command::Snapshot(report)).unwrap();
+    run(&mut catalogue, &snapshot_taken(groups[0], first, 4)).unwrap();
     assert_eq!(phases(&catalogue), [SnapshotPhase::Creating; 3]);
     for _ in 0..2 {
         complete(&mut catalogue, &groups, 5).unwrap();
@@ -101,8 +89,7 @@ fn what_was_given_up_is_never_complete() {
     assert_eq!(phases(&catalogue), [SnapshotPhase::Deleting; 2]);
     assert!(complete(&mut catalogue, &groups, 5).is_err());
     assert_eq!(phases(&catalogue), [SnapshotPhase::Deleting; 2]);
-    let again = create(&mut catalogue, &groups, "all", 7).unwrap_err().to_string();
-    assert!(again.contains("still being deleted"), "{again}");
+    assert_refused(create(&mut catalogue, &groups, "all", 7), "still being deleted");
 }
 
 #[test]
@@ -110,7 +97,7 @@ fn one_that_is_deleted_meanwhile_or_left_out_spoils_them_all() {
     let (mut catalogue, groups) = volumes(2);
     let first = create(&mut catalogue, &groups, "all", 5).unwrap();
     assert!(complete(&mut catalogue, &groups[..1], 5).is_err(), "one is left out");
-    delete(&mut catalogue, groups[0], first);
+    run(&mut catalogue, &delete_snapshot(groups[0], first)).unwrap();
     assert!(complete(&mut catalogue, &groups, 5).is_err());
     assert_eq!(
         phases(&catalogue),
@@ -125,12 +112,7 @@ fn a_name_is_of_the_same_volumes_or_taken() {
     let (mut catalogue, groups) = volumes(3);
     create(&mut catalogue, &groups[..2], "two", 5).unwrap();
     complete(&mut catalogue, &groups, 5).unwrap();
-    let plain = SnapshotCommand::Create {
-        group: groups[2],
-        name: "one".to_owned(),
-        created_unix_s: 0,
-    };
-    run(&mut catalogue, &Command::Snapshot(plain)).unwrap();
+    run(&mut catalogue, &create_snapshot(groups[2], "one")).unwrap();
     let twice = [groups[0], groups[0]];
     for (of, name, words) in [
         (&groups[..], "two", "volume 'v0' has a snapshot 'two' already"),
@@ -145,14 +127,8 @@ fn a_name_is_of_the_same_volumes_or_taken() {
         (&[GroupId(77)], "x", "no volume 77"),
         (&groups, "a@b", "snapshot name is 'a@b'"),
     ] {
-        let refused = create(&mut catalogue, of, name, 6).unwrap_err().to_string();
-        assert!(refused.contains(words), "{refused}");
+        assert_refused(create(&mut catalogue, of, name, 6), words);
     }
-    let alone = SnapshotCommand::Create {
-        group: groups[0],
-        name: "two".to_owned(),
-        created_unix_s: 0,
-    };
-    let refused = run(&mut catalogue, &Command::Snapshot(alone)).unwrap_err().to_string();
-    assert!(refused.contains("belongs to a group snapshot"), "{refused}");
+    let alone = create_snapshot(groups[0], "two");
+    assert_refused(run(&mut catalogue, &alone), "belongs to a group snapshot");
 }

@@ -4,6 +4,7 @@ mod bin;
 mod clones;
 mod differences;
 mod encryption;
+pub(crate) mod fixtures;
 mod group_snapshots;
 mod indices;
 pub(crate) mod replacement;
@@ -16,7 +17,6 @@ mod tenancy;
 mod update;
 
 use cairn_api::ids::{ClusterId, GroupId, ReplicaId};
-use cairn_api::limits::VolumeLimits;
 use proptest::prelude::*;
 
 use crate::catalogue::Catalogue;
@@ -25,16 +25,9 @@ use crate::codec;
 use crate::command::Command;
 use crate::decide::decide;
 use crate::records::NodeRecord;
-use crate::samples::{add_volume, commands, disk, found, node, record, run, sample};
+use crate::samples::{add_volume, commands, found, node, record, run, sample};
+use crate::tests::fixtures::{assert_refused, create_volume, delete_volume, reloaded, replica_dropped};
 use crate::tests::replacement::check_counts;
-
-fn delete_volume(group: GroupId) -> Command {
-    Command::DeleteVolume {
-        group,
-        snapshots: false,
-        keep_snapshots: false,
-    }
-}
 
 #[test]
 fn numbers_start_after_the_meta_members_and_are_never_reused() {
@@ -49,11 +42,7 @@ fn numbers_start_after_the_meta_members_and_are_never_reused() {
     assert_eq!(replicas, [4, 5, 6]);
     run(&mut catalogue, &delete_volume(first)).unwrap();
     for replica in replicas {
-        let report = Command::ReportReplica {
-            group: first,
-            replica: ReplicaId(replica),
-            dropped: true,
-        };
+        let report = replica_dropped(first, ReplicaId(replica));
         run(&mut catalogue, &report).unwrap();
         run(&mut catalogue, &report).unwrap();
     }
@@ -70,14 +59,7 @@ fn creating_again_is_the_same_volume_and_a_difference_is_named() {
     let mut catalogue = sample(3);
     let group = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
     assert_eq!(add_volume(&mut catalogue, "v", 8192, &[3, 2, 1]), group);
-    let other = Command::CreateVolume {
-        source: None,
-        name: "v".to_owned(),
-        size_bytes: 4096,
-        places: vec![(node(1), disk(1))],
-        limits: VolumeLimits::default(),
-        encryption: None,
-    };
+    let other = create_volume("v", 4096, &[1], None);
     let message = decide(&catalogue, &other).unwrap_err().to_string();
     assert!(
         message.contains("size is 8 KiB, not 4 KiB") && message.contains("3 replicas, not 1"),
@@ -88,14 +70,7 @@ fn creating_again_is_the_same_volume_and_a_difference_is_named() {
 #[test]
 fn hopeless_requests_are_refused_by_name() {
     let catalogue = sample(3);
-    let create = |name: &str, size_bytes, places: &[u8]| Command::CreateVolume {
-        source: None,
-        name: name.to_owned(),
-        size_bytes,
-        places: places.iter().map(|number| (node(*number), disk(*number))).collect(),
-        limits: VolumeLimits::default(),
-        encryption: None,
-    };
+    let create = |name: &str, size_bytes, places: &[u8]| create_volume(name, size_bytes, places, None);
     for (command, part) in [
         (create("Upper", 4096, &[1]), "name is 'Upper'"),
         (create("", 4096, &[1]), "name is ''"),
@@ -120,8 +95,7 @@ fn hopeless_requests_are_refused_by_name() {
             "belongs to node 'n1'",
         ),
     ] {
-        let message = decide(&catalogue, &command).unwrap_err().to_string();
-        assert!(message.contains(part), "'{part}' not in: {message}");
+        assert_refused(decide(&catalogue, &command), part);
     }
     assert!(matches!(
         decide(&Catalogue::default(), &create("v", 4096, &[1])),
@@ -173,7 +147,7 @@ proptest! {
             let _ = run(&mut catalogue, command);
             check_counts(&catalogue);
         }
-        prop_assert_eq!(codec::decode_catalogue(&codec::encode_catalogue(&catalogue)).unwrap(), catalogue);
+        prop_assert_eq!(reloaded(&catalogue), catalogue);
     }
 
     #[test]

@@ -11,25 +11,12 @@ use crate::decide::decide;
 use crate::member_changes::{MoveStep, ReplicaMove};
 use crate::records::{DiskRecord, NodeRecord};
 use crate::samples::{add_volume, disk, node, record, run, sample};
-
-fn replace(old: u8, new: u8) -> Command {
-    Command::ReplaceDisk {
-        old: disk(old),
-        new: disk(new),
-    }
-}
+use crate::tests::fixtures::{
+    advance_move, create_volume, delete_volume, refusal, replace_disk, replica_dropped, with_two_disks,
+};
 
 fn advance(group: GroupId, joining: ReplicaId, step: MoveStep) -> Command {
-    Command::AdvanceMove {
-        group,
-        joining,
-        step,
-        revision: LogIndex(40),
-    }
-}
-
-fn refusal(catalogue: &Catalogue, command: &Command) -> String {
-    decide(catalogue, command).unwrap_err().to_string()
+    advance_move(group, joining, step, LogIndex(40))
 }
 
 /// What every catalogue must satisfy, whatever was done to it.
@@ -88,7 +75,7 @@ fn every_group_on_the_disk_gets_a_new_replica_and_the_last_one_removes_the_disk(
     let one = add_volume(&mut catalogue, "one", 4096, &[1, 2, 3]);
     let two = add_volume(&mut catalogue, "two", 4096, &[4]);
     let before = catalogue.volumes[&one].spec();
-    assert_eq!(run(&mut catalogue, &replace(3, 4)), Ok(Outcome::Done));
+    assert_eq!(run(&mut catalogue, &replace_disk(3, 4)), Ok(Outcome::Done));
     check_counts(&catalogue);
     let planned: Vec<(GroupId, u64, u64)> = catalogue
         .moves()
@@ -129,12 +116,7 @@ fn every_group_on_the_disk_gets_a_new_replica_and_the_last_one_removes_the_disk(
     let removed: Vec<u64> = catalogue.removed().map(|(_, member)| member.replica.get()).collect();
     assert_eq!(removed, [3, 6]);
     for (group, replica) in [(GroupId::META, 3), (one, 6)] {
-        let report = Command::ReportReplica {
-            group,
-            replica: ReplicaId(replica),
-            dropped: true,
-        };
-        run(&mut catalogue, &report).unwrap();
+        run(&mut catalogue, &replica_dropped(group, ReplicaId(replica))).unwrap();
     }
     assert_eq!(catalogue.removed().count(), 0);
 }
@@ -143,55 +125,39 @@ fn every_group_on_the_disk_gets_a_new_replica_and_the_last_one_removes_the_disk(
 fn asking_again_is_the_same_replacement_and_another_one_is_refused() {
     let mut catalogue = sample(5);
     add_volume(&mut catalogue, "one", 4096, &[1, 2, 3]);
-    run(&mut catalogue, &replace(3, 4)).unwrap();
-    assert_eq!(decide(&catalogue, &replace(3, 4)), Ok((Outcome::Done, Vec::new())));
-    let other = refusal(&catalogue, &replace(3, 5));
+    run(&mut catalogue, &replace_disk(3, 4)).unwrap();
+    assert_eq!(decide(&catalogue, &replace_disk(3, 4)), Ok((Outcome::Done, Vec::new())));
+    let other = refusal(&catalogue, &replace_disk(3, 5));
     assert!(
         other.contains("being replaced by") && other.contains(&disk(4).to_string()),
         "{other}"
     );
     settle_all(&mut catalogue);
-    assert_eq!(decide(&catalogue, &replace(3, 4)), Ok((Outcome::Done, Vec::new())));
-    assert!(refusal(&catalogue, &replace(3, 5)).contains("was replaced by"));
+    assert_eq!(decide(&catalogue, &replace_disk(3, 4)), Ok((Outcome::Done, Vec::new())));
+    assert!(refusal(&catalogue, &replace_disk(3, 5)).contains("was replaced by"));
 }
 
 #[test]
 fn what_makes_no_sense_is_refused_by_name() {
     let mut catalogue = sample(5);
     add_volume(&mut catalogue, "one", 4096, &[1, 2, 3]);
-    let two_disks = NodeRecord {
-        disks: vec![
-            record(2).disks[0].clone(),
-            DiskRecord {
-                id: disk(12),
-                ..record(2).disks[0].clone()
-            },
-        ],
-        ..record(2)
-    };
-    run(&mut catalogue, &Command::RegisterNode(two_disks)).unwrap();
+
+    run(&mut catalogue, &Command::RegisterNode(with_two_disks(2))).unwrap();
     for (command, part) in [
-        (replace(3, 3), "cannot replace itself"),
-        (replace(77, 4), "the cluster has no disk"),
-        (replace(3, 77), "is not in the cluster"),
-        (replace(3, 2), "node 'n2' holds replica 2 of the meta group"),
-        (replace(3, 12), "node 'n2' holds replica 2 of the meta group"),
+        (replace_disk(3, 3), "cannot replace itself"),
+        (replace_disk(77, 4), "the cluster has no disk"),
+        (replace_disk(3, 77), "is not in the cluster"),
+        (replace_disk(3, 2), "node 'n2' holds replica 2 of the meta group"),
+        (replace_disk(3, 12), "node 'n2' holds replica 2 of the meta group"),
     ] {
         let message = refusal(&catalogue, &command);
         assert!(message.contains(part), "'{part}' not in: {message}");
     }
-    run(&mut catalogue, &replace(3, 4)).unwrap();
-    assert!(refusal(&catalogue, &replace(5, 3)).contains("is itself replaced by"));
-    let place = Command::CreateVolume {
-        source: None,
-        name: "two".to_owned(),
-        size_bytes: 4096,
-        places: vec![(node(3), disk(3))],
-        limits: cairn_api::limits::VolumeLimits::default(),
-        encryption: None,
-    };
+    run(&mut catalogue, &replace_disk(3, 4)).unwrap();
+    assert!(refusal(&catalogue, &replace_disk(5, 3)).contains("is itself replaced by"));
+    let place = create_volume("two", 4096, &[3], None);
     assert!(refusal(&catalogue, &place).contains("takes no new replicas"));
-    assert!(refusal(&Catalogue::default(), &replace(3, 4)).contains("not initialized"));
+    assert!(refusal(&Catalogue::default(), &replace_disk(3, 4)).contains("not initialized"));
 }
 
 /// Nodes 4 and 5 are outside the meta group, so that only the volume decides.
@@ -199,32 +165,24 @@ fn what_makes_no_sense_is_refused_by_name() {
 fn replicas_share_a_node_only_if_no_other_node_has_a_disk() {
     let mut catalogue = sample(5);
     add_volume(&mut catalogue, "one", 4096, &[1, 4, 5]);
-    let second = |number: u8| NodeRecord {
-        disks: vec![
-            record(number).disks[0].clone(),
-            DiskRecord {
-                id: disk(number + 10),
-                ..record(number).disks[0].clone()
-            },
-        ],
-        ..record(number)
-    };
-    run(&mut catalogue, &Command::RegisterNode(second(4))).unwrap();
-    run(&mut catalogue, &Command::RegisterNode(second(5))).unwrap();
+
+    run(&mut catalogue, &Command::RegisterNode(with_two_disks(4))).unwrap();
+    run(&mut catalogue, &Command::RegisterNode(with_two_disks(5))).unwrap();
     assert!(
-        refusal(&catalogue, &replace(5, 4)).contains("holds replica 5 of volume 'one' already: choose another disk")
+        refusal(&catalogue, &replace_disk(5, 4))
+            .contains("holds replica 5 of volume 'one' already: choose another disk")
     );
-    let shared = refusal(&catalogue, &replace(5, 14));
+    let shared = refusal(&catalogue, &replace_disk(5, 14));
     assert!(
         shared.contains("node 'n4'") && shared.contains("(n2, n3, n5)"),
         "{shared}"
     );
     // On the node that it leaves there is no question.
-    assert!(decide(&catalogue, &replace(5, 15)).is_ok());
+    assert!(decide(&catalogue, &replace_disk(5, 15)).is_ok());
     // With the other nodes' disks given up there is no choice left.
     let mut small = sample(3);
     for number in [4, 5] {
-        let mut other = second(number);
+        let mut other = with_two_disks(number);
         other.disks.truncate(if number == 5 { 1 } else { 2 });
         run(&mut small, &Command::RegisterNode(other)).unwrap();
     }
@@ -233,17 +191,17 @@ fn replicas_share_a_node_only_if_no_other_node_has_a_disk() {
     for id in given_up.collect::<Vec<_>>() {
         small.nodes.update(id, |node| node.disks.clear()).unwrap();
     }
-    assert!(decide(&small, &replace(5, 14)).is_ok());
+    assert!(decide(&small, &replace_disk(5, 14)).is_ok());
 }
 
 #[test]
 fn a_new_disk_that_fails_half_way_is_replaced_in_its_turn() {
     let mut catalogue = sample(5);
     let group = add_volume(&mut catalogue, "one", 4096, &[1, 2, 3]);
-    run(&mut catalogue, &replace(3, 4)).unwrap();
+    run(&mut catalogue, &replace_disk(3, 4)).unwrap();
     let first = catalogue.volumes[&group].member_changes.moves[0].joining.replica;
     run(&mut catalogue, &advance(group, first, MoveStep::CatchUp)).unwrap();
-    run(&mut catalogue, &replace(4, 5)).unwrap();
+    run(&mut catalogue, &replace_disk(4, 5)).unwrap();
     check_counts(&catalogue);
     let replica_move = catalogue.volumes[&group].member_changes.moves[0].clone();
     let leaving: Vec<DiskId> = replica_move.leaving.iter().map(|member| member.disk).collect();
@@ -267,7 +225,7 @@ fn a_new_disk_that_fails_half_way_is_replaced_in_its_turn() {
 fn steps_only_go_forward() {
     let mut catalogue = sample(4);
     let group = add_volume(&mut catalogue, "one", 4096, &[1, 2, 3]);
-    run(&mut catalogue, &replace(3, 4)).unwrap();
+    run(&mut catalogue, &replace_disk(3, 4)).unwrap();
     let joining = catalogue.volumes[&group].member_changes.moves[0].joining.replica;
     run(&mut catalogue, &advance(group, joining, MoveStep::Switch)).unwrap();
     let late = decide(&catalogue, &advance(group, joining, MoveStep::Join));
@@ -281,15 +239,11 @@ fn a_volume_is_deleted_in_the_middle_of_a_replacement() {
     for is_deleted_first in [false, true] {
         let mut catalogue = sample(4);
         let group = add_volume(&mut catalogue, "one", 4096, &[1, 2, 3]);
-        let delete = Command::DeleteVolume {
-            group,
-            snapshots: false,
-            keep_snapshots: false,
-        };
+        let delete = delete_volume(group);
         if is_deleted_first {
             run(&mut catalogue, &delete).unwrap();
         }
-        run(&mut catalogue, &replace(3, 4)).unwrap();
+        run(&mut catalogue, &replace_disk(3, 4)).unwrap();
         check_counts(&catalogue);
         run(&mut catalogue, &delete).unwrap();
         check_counts(&catalogue);
@@ -298,12 +252,7 @@ fn a_volume_is_deleted_in_the_middle_of_a_replacement() {
         assert_eq!(present.len(), if is_deleted_first { 2 } else { 3 });
         for replica in present {
             assert!(catalogue.volumes.contains_key(&group));
-            let report = Command::ReportReplica {
-                group,
-                replica: ReplicaId(replica),
-                dropped: true,
-            };
-            run(&mut catalogue, &report).unwrap();
+            run(&mut catalogue, &replica_dropped(group, ReplicaId(replica))).unwrap();
             check_counts(&catalogue);
         }
         assert!(!catalogue.volumes.contains_key(&group));
@@ -327,7 +276,7 @@ fn a_node_comes_back_with_an_empty_disk_and_the_old_one_is_forgotten() {
     run(&mut catalogue, &Command::RegisterNode(back.clone())).unwrap();
     // Before it is replaced, the old disk may only be away.
     assert_eq!(catalogue.nodes[&node(3)].disks.len(), 2);
-    run(&mut catalogue, &replace(3, 13)).unwrap();
+    run(&mut catalogue, &replace_disk(3, 13)).unwrap();
     settle_all(&mut catalogue);
     run(&mut catalogue, &Command::RegisterNode(back.clone())).unwrap();
     assert_eq!(catalogue.nodes[&node(3)], back);

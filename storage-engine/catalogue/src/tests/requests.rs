@@ -1,26 +1,19 @@
 //! Only the request that has created something may repeat its creation.
 
 use cairn_api::ids::{GroupId, RequestId};
-use cairn_api::limits::VolumeLimits;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Outcome, Refusal};
 use crate::codec;
 use crate::command::{Command, SnapshotCommand, Source, TenancyCommand};
-use crate::samples::{add_volume, disk, node, run, sample};
+use crate::samples::{add_volume, run, sample};
+use crate::tests::fixtures::{create_snapshot, create_volume, reloaded};
 
 /// A catalogue, and one creation of each kind.
 fn creations() -> (Catalogue, [Command; 5]) {
     let mut catalogue: Catalogue = sample(1);
     let groups: [GroupId; 2] = ["a", "b"].map(|name| add_volume(&mut catalogue, name, 8192, &[1]));
-    let volume = |source: Option<Source>| Command::CreateVolume {
-        name: "new".to_owned(),
-        size_bytes: 8192,
-        places: vec![(node(1), disk(1))],
-        limits: VolumeLimits::default(),
-        encryption: None,
-        source,
-    };
+    let volume = |source: Option<Source>| create_volume("new", 8192, &[1], source);
     let commands: [Command; 5] = [
         volume(None),
         TenancyCommand::Create(volume(None), Box::default()).into(),
@@ -28,11 +21,7 @@ fn creations() -> (Catalogue, [Command; 5]) {
             group: groups[0],
             ..Source::default()
         })),
-        Command::Snapshot(SnapshotCommand::Create {
-            group: groups[0],
-            name: "new".to_owned(),
-            created_unix_s: 0,
-        }),
+        create_snapshot(groups[0], "new"),
         Command::Snapshot(SnapshotCommand::CreateTogether {
             groups: groups.into(),
             name: "new".to_owned(),
@@ -59,7 +48,7 @@ fn a_retry_succeeds_on_any_member_and_another_request_is_a_conflict() {
             );
         }
         let created: Outcome = run(&mut catalogue, &first).unwrap();
-        let mut other: Catalogue = codec::decode_catalogue(&codec::encode_catalogue(&catalogue)).unwrap();
+        let mut other: Catalogue = reloaded(&catalogue);
         assert_eq!(run(&mut other, &first), Ok(created.clone()));
         assert!(
             matches!(run(&mut other, &requested(&command)), Err(Refusal::Exists(_))),

@@ -9,9 +9,10 @@ use cairn_core::membership::first_revision;
 
 use crate::duties::{self, Duty};
 use crate::samples::{add_volume, disk, node, planned, run, sample};
+use crate::tests::fixtures::{advance_move, assert_refused, create_snapshot, move_replica, reloaded, via_log};
 use crate::{
-    Catalogue, CloneOrigin, Command, MoveStep, Remains, SalvageCommand, SnapshotCommand, SnapshotPhase, VolumeRecord,
-    codec, generation, salvage,
+    Catalogue, CloneOrigin, Command, MoveStep, Remains, SalvageCommand, SnapshotPhase, VolumeRecord, codec, generation,
+    salvage,
 };
 
 fn remains(catalogue: &Catalogue, group: GroupId, place: usize, last: u64) -> Remains {
@@ -33,8 +34,7 @@ fn remains(catalogue: &Catalogue, group: GroupId, place: usize, last: u64) -> Re
 
 /// Runs a command as it comes out of the log.
 fn commit(catalogue: &mut Catalogue, command: SalvageCommand) -> bool {
-    let bytes: Vec<u8> = codec::encode_command(1, &Command::Salvage(command));
-    run(catalogue, &codec::decode_command(&bytes).unwrap().1).is_ok()
+    run(catalogue, &via_log(&Command::Salvage(command))).is_ok()
 }
 
 fn drops(catalogue: &Catalogue, number: u8) -> bool {
@@ -53,16 +53,13 @@ fn the_first_difference_counts_and_only_a_chosen_salvage_ends_it() {
             generation: 0,
             set_aside: set_aside.to_vec(),
         };
-        let bytes = codec::encode_command(
-            1,
-            &Command::SetAside(crate::DifferenceReport {
-                group,
-                by,
-                difference,
-                found_unix_s: 7,
-            }),
-        );
-        run(catalogue, &codec::decode_command(&bytes).unwrap().1).unwrap();
+        let command = Command::SetAside(crate::DifferenceReport {
+            group,
+            by,
+            difference,
+            found_unix_s: 7,
+        });
+        run(catalogue, &via_log(&command)).unwrap();
         catalogue.volumes[&group].difference().map(|own| own.set_aside)
     };
     assert_eq!(report(&mut catalogue, a, &[b]), Some(vec![b]));
@@ -72,7 +69,7 @@ fn the_first_difference_counts_and_only_a_chosen_salvage_ends_it() {
     let choose = |catalogue: &Catalogue, from| {
         salvage::choose(catalogue, &catalogue.volumes[&group], &found, from).map(|one| one.member)
     };
-    assert!(choose(&catalogue, None).unwrap_err().to_string().contains("--from"));
+    assert_refused(choose(&catalogue, None), "--from");
     let survivor = choose(&catalogue, Some(node(2))).unwrap();
     assert!(commit(&mut catalogue, SalvageCommand::Begin { group, survivor }));
     assert_eq!(catalogue.volumes[&group].difference(), None);
@@ -98,21 +95,11 @@ fn the_most_recent_replica_is_chosen_unless_there_is_a_quorum() {
         .to_vec();
     let volume = &catalogue.volumes[&group];
     let choose = |found, from| salvage::choose(&catalogue, volume, found, from).map(|one| one.member.node);
-    assert!(
-        choose(&found, None)
-            .unwrap_err()
-            .to_string()
-            .contains("has a quorum, on n1, n2, n3")
-    );
+    assert_refused(choose(&found, None), "has a quorum, on n1, n2, n3");
     assert_eq!(choose(&found[..2], None), Ok(node(2)));
     assert_eq!(choose(&found[..2], Some(node(1))), Ok(node(1)));
-    assert!(
-        choose(&found[..2], Some(node(4)))
-            .unwrap_err()
-            .to_string()
-            .contains("on n1, n2")
-    );
-    assert!(choose(&[], None).unwrap_err().to_string().contains("disk export"));
+    assert_refused(choose(&found[..2], Some(node(4))), "on n1, n2");
+    assert_refused(choose(&[], None), "disk export");
     let told: String = salvage::consequences(&catalogue, volume, &found[..2], &found[0]).join(" ");
     assert!(told.contains("n2 responds, and has later writes"), "{told}");
 }
@@ -135,10 +122,10 @@ fn neither_a_witness_nor_a_new_replica_without_data_is_chosen() {
 
     found[0].last.1 = LogIndex(20);
     (found[0].member.kind, volume.replicas[2].kind) = (MemberKind::Witness, MemberKind::Witness);
-    let refusal: String = salvage::choose(&catalogue, &volume, &found, None)
-        .unwrap_err()
-        .to_string();
-    assert!(refusal.contains("apart from its witness"), "{refusal}");
+    assert_refused(
+        salvage::choose(&catalogue, &volume, &found, None),
+        "apart from its witness",
+    );
 }
 
 #[test]
@@ -158,28 +145,21 @@ fn a_replica_that_reads_from_a_backup_is_chosen_only_while_that_is_kept() {
             size_bytes: 8192,
             name: "vault/v@monday".to_owned(),
             backup: "hold".to_owned(),
-            whole: Vec::new(),
             is_released,
-            is_lost: false,
-            key_owner: None,
+            ..CloneOrigin::default()
         });
         let chosen: &Remains = salvage::choose(&catalogue, &volume, &found, None)?;
         Ok::<String, salvage::Unsalvageable>(salvage::consequences(&catalogue, &volume, &found, chosen).concat())
     };
     assert!(told(false).unwrap().contains("needs the backup 'vault/v@monday' again"));
-    assert!(told(true).unwrap_err().to_string().contains("restore a backup"));
+    assert_refused(told(true), "restore a backup");
 }
 
 #[test]
 fn nothing_is_dropped_until_a_survivor_has_gone_on_and_only_the_last_attempt_counts() {
     let mut catalogue: Catalogue = sample(3);
     let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
-    let create = SnapshotCommand::Create {
-        group,
-        name: "s".to_owned(),
-        created_unix_s: 7,
-    };
-    run(&mut catalogue, &Command::Snapshot(create)).unwrap();
+    run(&mut catalogue, &create_snapshot(group, "s")).unwrap();
     catalogue
         .snapshots
         .update_all(|snapshot| snapshot.phase = SnapshotPhase::Ready);
@@ -208,16 +188,9 @@ fn nothing_is_dropped_until_a_survivor_has_gone_on_and_only_the_last_attempt_cou
         [SnapshotPhase::Deleting; 2],
         "the one that it lacks, and the one that it has kept"
     );
-    assert!(
-        !commit(
-            &mut catalogue,
-            SalvageCommand::Begin {
-                group,
-                survivor: members[2]
-            }
-        ),
-        "it is fenced for good"
-    );
+    let survivor = members[2];
+    let begin = SalvageCommand::Begin { group, survivor };
+    assert!(!commit(&mut catalogue, begin), "it is fenced for good");
 }
 
 #[test]
@@ -236,7 +209,7 @@ fn a_volume_that_is_only_on_the_disks_has_a_lost_key_unless_it_is_known_to_be_pl
         let declared: BTreeSet<GroupId> = declared.iter().copied().collect();
         let founder: Member = found.member;
         let next: Catalogue = salvage::refound(old, &[found], founder, &declared).unwrap().0;
-        let stored: Catalogue = codec::decode_catalogue(&codec::encode_catalogue(&next)).unwrap();
+        let stored: Catalogue = reloaded(&next);
         stored.volumes[&late]
             .encryption
             .as_ref()
@@ -280,10 +253,7 @@ fn an_old_catalogue_learns_from_the_disks_and_forgets_nothing_that_it_never_knew
         remains(&lost, late, 0, 9),
     ];
     let (next, told) = salvage::refound(&old, &found, of_moved.member, &BTreeSet::new()).unwrap();
-    assert_eq!(
-        codec::decode_catalogue(&codec::encode_catalogue(&next)).as_ref(),
-        Ok(&next)
-    );
+    assert_eq!(reloaded(&next), next);
     let volume = &next.volumes[&moved];
     assert_eq!((volume.members(), volume.size_bytes), (of_moved.voters, 16384));
     assert_eq!(
@@ -327,15 +297,7 @@ fn a_late_report_to_the_lost_meta_group_drops_no_voter() {
     let mut old: Catalogue = sample(3);
     let group: GroupId = add_volume(&mut old, "v", 8192, &[1]);
     let replica: ReplicaId = old.volumes[&group].replicas[0].id;
-    run(
-        &mut old,
-        &Command::MoveReplica {
-            group,
-            replica,
-            place: (node(2), disk(2)),
-        },
-    )
-    .unwrap();
+    run(&mut old, &move_replica(group, replica, 2)).unwrap();
     let joining: ReplicaId = old.moves().next().unwrap().1.joining.replica;
     let mut next: Catalogue = salvage::refound(&old, &[], member(0, 3), &BTreeSet::new()).unwrap().0;
     assert_eq!((next.moves().count(), next.departing().count()), (0, 1));
@@ -344,12 +306,7 @@ fn a_late_report_to_the_lost_meta_group_drops_no_voter() {
         None,
         "it may have been made once"
     );
-    let report = |step: MoveStep| Command::AdvanceMove {
-        group,
-        joining,
-        step,
-        revision: LogIndex(9),
-    };
+    let report = |step: MoveStep| advance_move(group, joining, step, LogIndex(9));
     run(&mut next, &report(MoveStep::Settled)).unwrap_err();
     assert!(!drops(&next, 2), "the report says that it votes");
     run(&mut next, &report(MoveStep::Withdrawn)).unwrap();
@@ -383,13 +340,8 @@ fn a_replica_that_returns_corrects_the_record_unless_its_history_is_fenced() {
     assert!(volume.replicas_wanted() == 3 && (1..=5).all(|number| !drops(&moved, number)));
     // Both meta groups have salvaged the volume, and the lost one has written more since.
     let revision = |index: u64| LogIndex(first_revision(1).get() + index);
-    assert!(commit(
-        &mut next,
-        SalvageCommand::Begin {
-            group,
-            survivor: members[0]
-        }
-    ));
+    let survivor = members[0];
+    assert!(commit(&mut next, SalvageCommand::Begin { group, survivor }));
     assert!(commit(
         &mut next,
         SalvageCommand::Complete {
@@ -401,5 +353,5 @@ fn a_replica_that_returns_corrects_the_record_unless_its_history_is_fenced() {
     assert!(commit(&mut next, returned(revision(40))));
     assert_eq!(next.volumes[&group].members(), [members[0]]);
     assert!(drops(&next, 4) && !drops(&next, 1));
-    assert_eq!(codec::decode_catalogue(&codec::encode_catalogue(&next)), Ok(next));
+    assert_eq!(reloaded(&next), next);
 }

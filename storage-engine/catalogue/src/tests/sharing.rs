@@ -5,6 +5,7 @@ use cairn_api::iscsi::{Credential, Export, Portal};
 use proptest::prelude::*;
 
 use crate::samples::{add_volume, run, sample};
+use crate::tests::fixtures::via_log;
 use crate::{Catalogue, Command, FenceStage, MountFence, Sharer, Sharing, SharingChange, codec};
 
 fn export(initiator: &str, secret: &str, mutual: &str) -> SharingChange {
@@ -101,7 +102,7 @@ proptest! {
         let group: GroupId = add_volume(&mut catalogue, "vm", 4096, &[1, 2, 3]);
         for change in changes {
             let (before, command): (Sharing, Command) = (catalogue.volumes[&group].sharing.clone(), Command::Share(group, change.clone()));
-            prop_assert_eq!(&codec::decode_command(&codec::encode_command(1, &command)).unwrap().1, &command);
+            prop_assert_eq!(&via_log(&command), &command);
             let is_done: bool = run(&mut catalogue, &command).is_ok();
             let after: Sharing = codec::decode_volume(&codec::encode_volume(&catalogue.volumes[&group])).unwrap().sharing;
             prop_assert_eq!(run(&mut catalogue, &command).is_ok(), is_done);

@@ -5,36 +5,18 @@ use cairn_core::SNAPSHOTS_MAX;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Outcome, Refusal};
-use crate::command::{Command, SnapshotCommand};
+use crate::command::Command;
 use crate::records::SnapshotPhase;
 use crate::samples::{add_volume, run, sample};
+use crate::tests::fixtures::{
+    assert_refused, create_snapshot, delete_snapshot, replica_dropped, snapshot_gone, snapshot_taken,
+};
 
 fn create(catalogue: &mut Catalogue, group: GroupId, name: &str) -> Result<SnapshotId, Refusal> {
-    let command = Command::Snapshot(SnapshotCommand::Create {
-        group,
-        name: name.to_owned(),
-        created_unix_s: 7,
-    });
-    match run(catalogue, &command)? {
+    match run(catalogue, &create_snapshot(group, name))? {
         Outcome::Snapshot(id) => Ok(id),
         other => panic!("{other:?}"),
     }
-}
-
-fn made(group: GroupId, snapshot: SnapshotId) -> Command {
-    Command::Snapshot(SnapshotCommand::Report {
-        group,
-        snapshot,
-        made: Some((LogIndex(99), 8192)),
-    })
-}
-
-fn gone(group: GroupId, snapshot: SnapshotId) -> Command {
-    Command::Snapshot(SnapshotCommand::Report {
-        group,
-        snapshot,
-        made: None,
-    })
 }
 
 #[test]
@@ -45,7 +27,7 @@ fn a_snapshot_is_asked_for_made_deleted_and_gone_and_every_word_may_come_twice()
     assert_eq!(create(&mut catalogue, group, "monday"), Ok(id));
     assert_eq!(catalogue.snapshots[&(group, id)].phase, SnapshotPhase::Creating);
     for _ in 0..2 {
-        run(&mut catalogue, &made(group, id)).unwrap();
+        run(&mut catalogue, &snapshot_taken(group, id, 99)).unwrap();
         let record = &catalogue.snapshots[&(group, id)];
         assert_eq!(
             (record.phase, record.index, record.size_bytes),
@@ -53,19 +35,18 @@ fn a_snapshot_is_asked_for_made_deleted_and_gone_and_every_word_may_come_twice()
         );
     }
     assert!(matches!(
-        run(&mut catalogue, &gone(group, id)),
+        run(&mut catalogue, &snapshot_gone(group, id)),
         Err(Refusal::Precondition(_))
     ));
-    let delete = Command::Snapshot(SnapshotCommand::Delete { group, snapshot: id });
+    let delete = delete_snapshot(group, id);
     for _ in 0..2 {
         run(&mut catalogue, &delete).unwrap();
-        run(&mut catalogue, &made(group, id)).unwrap();
+        run(&mut catalogue, &snapshot_taken(group, id, 99)).unwrap();
         assert_eq!(catalogue.snapshots[&(group, id)].phase, SnapshotPhase::Deleting);
     }
-    let message = create(&mut catalogue, group, "monday").unwrap_err().to_string();
-    assert!(message.contains("still being deleted"), "{message}");
+    assert_refused(create(&mut catalogue, group, "monday"), "still being deleted");
     for _ in 0..2 {
-        run(&mut catalogue, &gone(group, id)).unwrap();
+        run(&mut catalogue, &snapshot_gone(group, id)).unwrap();
         assert!(catalogue.snapshots.is_empty());
     }
     assert!(
@@ -86,8 +67,7 @@ fn names_are_of_one_volume_and_bad_ones_are_refused() {
         (one, "", "snapshot name is ''"),
         (GroupId(77), "x", "no volume 77"),
     ] {
-        let message = create(&mut catalogue, group, name).unwrap_err().to_string();
-        assert!(message.contains(part), "{message}");
+        assert_refused(create(&mut catalogue, group, name), part);
     }
 }
 
@@ -98,8 +78,7 @@ fn a_volume_has_so_many_at_most() {
     for number in 0..SNAPSHOTS_MAX {
         create(&mut catalogue, group, &format!("s{number}")).unwrap();
     }
-    let message = create(&mut catalogue, group, "more").unwrap_err().to_string();
-    assert!(message.contains("the maximum"), "{message}");
+    assert_refused(create(&mut catalogue, group, "more"), "the maximum");
 }
 
 #[test]
@@ -112,22 +91,18 @@ fn a_volume_with_snapshots_is_deleted_with_them_or_not_at_all() {
         snapshots,
         keep_snapshots: false,
     };
-    let message = run(&mut catalogue, &delete(false)).unwrap_err().to_string();
-    assert!(message.contains("has a snapshot, 's': delete it first"), "{message}");
+    assert_refused(
+        run(&mut catalogue, &delete(false)),
+        "has a snapshot, 's': delete it first",
+    );
     create(&mut catalogue, group, "later").unwrap();
-    let message = run(&mut catalogue, &delete(false)).unwrap_err().to_string();
-    assert!(
-        message.contains("has 2 snapshots ('s' is the oldest): delete them"),
-        "{message}"
+    assert_refused(
+        run(&mut catalogue, &delete(false)),
+        "has 2 snapshots ('s' is the oldest): delete them",
     );
     run(&mut catalogue, &delete(true)).unwrap();
     assert!(create(&mut catalogue, group, "t").is_err());
     let replica = catalogue.volumes[&group].replicas[0].id;
-    let report = Command::ReportReplica {
-        group,
-        replica,
-        dropped: true,
-    };
-    run(&mut catalogue, &report).unwrap();
+    run(&mut catalogue, &replica_dropped(group, replica)).unwrap();
     assert!(catalogue.volumes.is_empty() && catalogue.snapshots.is_empty());
 }

@@ -1,15 +1,13 @@
 //! Quotas under any order of commands, usage that counts once, and the steps of a sleep.
 
-use cairn_api::ids::GroupId;
 use proptest::prelude::*;
 
-use crate::samples::{commands, disk, node, run, sample};
+use crate::samples::{commands, run, sample};
+use crate::tests::fixtures::{FIRST, create_volume, reloaded, replica_created, via_log};
 use crate::{
     Catalogue, Command, Counter, FenceStage, LimitChange, MountFence, Quota, Reading, Refusal, Sample, SharingChange,
-    Sleep, SnapshotPhase, TenancyCommand, Terms, UsageRow, VolumePolicy, codec, tiering,
+    Sleep, SnapshotPhase, TenancyCommand, Terms, UsageRow, VolumePolicy, tiering,
 };
-
-const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
 fn for_shop(command: Command) -> Command {
     let Command::CreateVolume { places, .. } = &command else {
@@ -48,28 +46,9 @@ fn set_quota(limits: &[(&str, u64)], times: u64) -> Command {
 pub(super) fn shop(limits: &[(&str, u64)]) -> Catalogue {
     let mut catalogue: Catalogue = sample(5);
     run(&mut catalogue, &set_quota(limits, 1)).unwrap();
-    run(
-        &mut catalogue,
-        &for_shop(Command::CreateVolume {
-            name: "first".to_owned(),
-            size_bytes: 4096,
-            places: vec![(node(1), disk(1))],
-            limits: Default::default(),
-            encryption: None,
-            source: None,
-        }),
-    )
-    .unwrap();
+    run(&mut catalogue, &for_shop(create_volume("first", 4096, &[1], None))).unwrap();
     let replica = catalogue.volumes[&FIRST].replicas[0].id;
-    run(
-        &mut catalogue,
-        &Command::ReportReplica {
-            group: FIRST,
-            replica,
-            dropped: false,
-        },
-    )
-    .unwrap();
+    run(&mut catalogue, &replica_created(FIRST, replica)).unwrap();
     catalogue
 }
 
@@ -108,14 +87,14 @@ proptest! {
         let mut catalogue: Catalogue = shop(&limits);
         let defaults = [2, 1, 3, 1, 5, 1].map(|times| set_quota(&limits, times));
         for command in logs.into_iter().zip(defaults).flat_map(|(log, default)| log.into_iter().chain([default])).map(for_shop) {
-            prop_assert_eq!(&codec::decode_command(&codec::encode_command(1, &command)).unwrap().1, &command);
+            prop_assert_eq!(&via_log(&command), &command);
             let is_done: bool = run(&mut catalogue, &command).is_ok();
             let is_refused: bool = matches!(run(&mut catalogue, &command), Err(Refusal::Quota(_)));
             prop_assert!(!(is_done && is_refused), "its repetition is refused: {:?}", command);
             let used: [u64; 6] = walk(&catalogue);
             prop_assert!(limits.iter().zip(used).all(|((_, limit), used)| used <= *limit), "{:?} after {:?}", used, command);
         }
-        prop_assert_eq!(codec::decode_catalogue(&codec::encode_catalogue(&catalogue)).unwrap(), catalogue);
+        prop_assert_eq!(reloaded(&catalogue), catalogue);
     }
 }
 
@@ -288,8 +267,7 @@ fn only_a_limit_that_is_marked_as_explicit_outlasts_an_equal_default() {
         ] {
             let mut catalogue: Catalogue = shop(&[]);
             for command in changes.iter().chain([&end]) {
-                let (_, logged) = codec::decode_command(&codec::encode_command(1, command)).unwrap();
-                run(&mut catalogue, &logged).unwrap();
+                run(&mut catalogue, &via_log(command)).unwrap();
             }
             let limits = catalogue.volumes[&FIRST].limits;
             let iops: Option<u64> = if stays {

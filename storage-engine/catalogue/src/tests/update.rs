@@ -1,16 +1,12 @@
 //! An update is all or none, and Cairn's own steps pass users' limits.
 
-use cairn_api::ids::GroupId;
 use cairn_api::spec::VolumeSpec;
 
 use super::tenancy::shop;
 use crate::samples::run;
+use crate::tests::fixtures::{FIRST, via_log};
 use crate::undo::{Protection, UndoCommand};
-use crate::{
-    Catalogue, Command, LABELS_MAX, MaintenanceCommand, PolicyChange, Refusal, TenancyCommand, Terms, Update, codec,
-};
-
-const FIRST: GroupId = GroupId::FIRST_VOLUME;
+use crate::{Catalogue, Command, LABELS_MAX, MaintenanceCommand, PolicyChange, Refusal, TenancyCommand, Terms, Update};
 
 fn update(catalogue: &Catalogue, words: &str) -> Update {
     let spec: VolumeSpec = VolumeSpec::parse(words.split(' ').filter_map(|word| word.split_once('='))).unwrap();
@@ -23,7 +19,7 @@ fn set_policy(change: PolicyChange) -> Command {
 
 fn apply(catalogue: &mut Catalogue, command: impl Into<Command>) -> Result<(), Refusal> {
     let command: Command = command.into();
-    let (_, decoded): (u64, Command) = codec::decode_command(&codec::encode_command(1, &command)).unwrap();
+    let decoded = via_log(&command);
     assert_eq!(decoded, command);
     run(catalogue, &decoded).map(drop)
 }

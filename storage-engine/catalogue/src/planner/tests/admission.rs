@@ -8,26 +8,19 @@ use super::{GIB, Scene};
 use crate::placement::{self, PlacementRequest};
 use crate::planner::{admission, what_if_drained};
 use crate::samples::{add_volume, disk, node, record};
+use crate::tests::fixtures::{FIRST, assert_refused, create_volume, replace_disk};
 use crate::{Command, PlacementCommand, Source};
-
-const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
 #[test]
 fn clones_and_restores_count_each_other() {
     let mut scene = Scene::new(3, &[]);
     add_volume(&mut scene.catalogue, "v", 3 * GIB, &[1, 2, 3]);
     scene.stored_bytes = 3 * GIB;
-    let admit = |scene: &Scene| {
-        admission::clone(
-            &scene.catalogue,
-            &scene.seen(),
-            &Source {
-                group: FIRST,
-                ..Source::default()
-            },
-            None,
-        )
+    let source = Source {
+        group: FIRST,
+        ..Source::default()
     };
+    let admit = |scene: &Scene| admission::clone(&scene.catalogue, &scene.seen(), &source, None);
     let can_restore = |scene: &Scene, bytes: u64| {
         let wish: PlacementRequest<'_> = PlacementRequest {
             without_room: &admission::without_room_for(&scene.catalogue, &scene.seen(), bytes),
@@ -38,17 +31,11 @@ fn clones_and_restores_count_each_other() {
     scene.clone_of(FIRST, "one");
     admit(&scene).unwrap();
     assert!(can_restore(&scene, 4 * GIB) && !can_restore(&scene, 5 * GIB));
-    scene.run(Command::CreateVolume {
-        name: "restored".to_owned(),
-        size_bytes: 4 * GIB,
-        places: vec![(node(2), disk(2))],
-        limits: Default::default(),
-        encryption: None,
-        source: Some(Source {
-            backup: Some(("b".to_owned(), "b".to_owned())),
-            ..Source::default()
-        }),
-    });
+    let backup = Source {
+        backup: Some(("b".to_owned(), "b".to_owned())),
+        ..Source::default()
+    };
+    scene.run(create_volume("restored", 4 * GIB, &[2], Some(backup)));
     let group: GroupId = scene.catalogue.volume_by_name("restored").unwrap().group;
     scene.run(PlacementCommand::Record {
         group,
@@ -70,15 +57,13 @@ fn a_pool_move_counts_those_that_have_not_begun() {
     scene.stored_bytes = 4 * GIB;
     admission::pool_move(&scene.catalogue, &scene.seen(), FIRST.next(), "cold").unwrap();
     scene.send(FIRST, "cold");
-    let refusal: String = admission::pool_move(&scene.catalogue, &scene.seen(), FIRST.next(), "cold")
-        .unwrap_err()
-        .to_string();
-    assert!(refusal.contains("has 4 GiB free"), "{refusal}");
-    assert!(
-        admission::replacement(&scene.catalogue, &scene.seen(), disk(1), disk(4))
-            .unwrap_err()
-            .to_string()
-            .contains("belongs in pool 'default'")
+    assert_refused(
+        admission::pool_move(&scene.catalogue, &scene.seen(), FIRST.next(), "cold"),
+        "has 4 GiB free",
+    );
+    assert_refused(
+        admission::replacement(&scene.catalogue, &scene.seen(), disk(1), disk(4)),
+        "belongs in pool 'default'",
     );
 }
 
@@ -119,10 +104,7 @@ fn a_disk_is_replaced_by_one_of_a_node_that_has_joined_the_meta_group() {
     scene.settle();
     let (departure, _) = admission::meta_departure(&scene.catalogue, &scene.seen(), disk(1), disk(4)).unwrap();
     scene.run(departure);
-    scene.run(Command::ReplaceDisk {
-        old: disk(1),
-        new: disk(4),
-    });
+    scene.run(replace_disk(1, 4));
     scene.settle();
     assert_eq!(
         (scene.nodes_of(FIRST), scene.nodes_of(GroupId::META).len()),

@@ -6,13 +6,12 @@ use cairn_api::ids::{DiskId, GroupId, NodeId};
 use proptest::prelude::*;
 
 use super::{GIB, Scene};
+use crate::Command;
 use crate::layout::{Layout, PARTNERS_MAX};
 use crate::names::DEFAULT_POOL;
 use crate::placement::{self, PlacementRequest};
 use crate::samples::{add_volume, disk, node, record};
-use crate::{Command, DiskRecord, MaintenanceCommand, PolicyChange};
-
-const FIRST: GroupId = GroupId::FIRST_VOLUME;
+use crate::tests::fixtures::{FIRST, with_two_disks};
 
 fn balance(scene: &mut Scene) -> u64 {
     let before: u64 = scene.planner.findings().balance_moves;
@@ -54,13 +53,7 @@ fn a_sixth_node_gets_its_share_of_500_volumes_and_no_replica_moves_in_vain() {
 fn a_strict_volume_waits_for_a_third_zone_and_another_one_goes_there_later() {
     let mut scene = Scene::new(4, &[&[1, 2, 4], &[1, 2, 4]]);
     scene.zones("abbc");
-    scene.run(MaintenanceCommand::SetPolicy {
-        group: FIRST,
-        change: PolicyChange {
-            is_strict: Some(true),
-            ..PolicyChange::default()
-        },
-    });
+    scene.set_strict(FIRST);
     let strict = PlacementRequest {
         is_strict: true,
         ..PlacementRequest::new(3, DEFAULT_POOL)
@@ -99,27 +92,14 @@ fn a_strict_volume_waits_for_a_third_zone_and_another_one_goes_there_later() {
 fn a_volume_moves_to_another_pool_on_the_same_nodes() {
     let mut scene = Scene::new(3, &[&[1, 2, 3]]);
     for number in 1..=3 {
-        let mut own = record(number);
-        own.disks.push(DiskRecord {
-            id: disk(number + 10),
-            pool: "cold".to_owned(),
-            ..own.disks[0].clone()
-        });
+        let mut own = with_two_disks(number);
+        "cold".clone_into(&mut own.disks[1].pool);
         scene.run(Command::RegisterNode(own));
     }
-    scene.run(MaintenanceCommand::SetPolicy {
-        group: FIRST,
-        change: PolicyChange {
-            pool: Some("cold".to_owned()),
-            ..PolicyChange::default()
-        },
-    });
+    scene.send(FIRST, "cold");
     scene.settle();
     let volume = &scene.catalogue.volumes[&FIRST];
-    assert_eq!(
-        Vec::from_iter(volume.replicas.iter().map(|replica| replica.disk)),
-        [11, 12, 13].map(disk)
-    );
+    assert_eq!(scene.disks_of(FIRST), [11, 12, 13].map(disk));
     assert_eq!((scene.catalogue.pool_of(volume), &volume.policy.pool), ("cold", &None));
 }
 

@@ -1,44 +1,24 @@
 //! Volumes in the bin outlast the nodes and disks that leave, and lose single replicas to disks that need space.
 
-use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::ids::GroupId;
 
 use super::{GIB, Scene};
 use crate::bin::{Eviction, give_way, holding_up, spare_replica};
-use crate::codec::{decode_command, encode_command};
 use crate::placement::{self, PlacementRequest};
 use crate::planner::admission;
 use crate::redundancy::{Presence, has_one_copy};
 use crate::samples::{add_volume, disk, node, run};
-use crate::{Binned, Command, Fate, Item, PlacementCommand, TenancyCommand, Terms, UndoCommand, VolumeRecord};
-
-const FIRST: GroupId = GroupId(2);
+use crate::tests::fixtures::{FIRST, assert_refused, move_replica, put_in_bin, via_log};
+use crate::{Command, Fate, Item, PlacementCommand, TenancyCommand, Terms, UndoCommand, VolumeRecord};
 
 /// All volumes are in the bin, and were deleted in this order.
 fn binned(nodes: u8, volumes: &[&[u8]]) -> Scene {
     let mut scene = Scene::new(nodes, volumes);
     scene.made();
     for number in 0..volumes.len() as u64 {
-        scene.run(Command::Undo(UndoCommand::Bin {
-            item: Item {
-                group: GroupId(FIRST.0 + number),
-                snapshot: None,
-            },
-            binned: Binned {
-                deleted_unix_s: number,
-                until_unix_s: u64::MAX,
-            },
-            with_snapshots: None,
-        }));
+        scene.run(put_in_bin(GroupId(FIRST.0 + number), None, number, u64::MAX));
     }
     scene
-}
-
-fn disks(scene: &Scene) -> Vec<DiskId> {
-    scene.catalogue.volumes[&FIRST]
-        .replicas
-        .iter()
-        .map(|own| own.disk)
-        .collect()
 }
 
 fn settle(scene: &mut Scene) {
@@ -97,14 +77,14 @@ fn a_disk_that_leaves_sheds_a_spare_replica_and_waits_for_a_last_one() {
         });
     }
     scene.pool(&[5, 6], "other");
-    let refusal: String = admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(4)])
-        .unwrap_err()
-        .to_string();
-    assert!(refusal.contains("`cairn bin empty v1`"), "{refusal}");
+    assert_refused(
+        admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(4)]),
+        "`cairn bin empty v1`",
+    );
     scene.run(PlacementCommand::EmptyDisk(disk(4)));
     settle(&mut scene);
     assert_eq!(
-        (scene.catalogue.bin().len(), disks(&scene)),
+        (scene.catalogue.bin().len(), scene.disks_of(FIRST)),
         (2, vec![disk(5), disk(6)])
     );
     assert_eq!(Vec::from_iter(scene.planner.findings().waiting.keys()), [&GroupId(3)]);
@@ -117,13 +97,13 @@ fn a_volume_sheds_all_replicas_but_one_and_regrows_only_when_it_is_undeleted() {
         let replica = spare_replica(&scene.catalogue, FIRST, disk(number)).unwrap();
         Command::Undo(UndoCommand::Shed(FIRST, replica))
     });
-    assert_eq!(decode_command(&encode_command(0, &sheds[0])).unwrap().1, sheds[0]);
+    assert_eq!(via_log(&sheds[0]), sheds[0]);
     assert_eq!(
         sheds.each_ref().map(|shed| run(&mut scene.catalogue, shed).is_ok()),
         [true, true, false]
     );
     settle(&mut scene);
-    assert_eq!(disks(&scene), [disk(3)]);
+    assert_eq!(scene.disks_of(FIRST), [disk(3)]);
     let item = Item {
         group: FIRST,
         snapshot: None,
@@ -137,7 +117,7 @@ fn a_volume_sheds_all_replicas_but_one_and_regrows_only_when_it_is_undeleted() {
     assert!(is_alone(&scene));
     settle(&mut scene);
     assert!(!is_alone(&scene));
-    assert_eq!(disks(&scene).len(), 3);
+    assert_eq!(scene.disks_of(FIRST).len(), 3);
     assert_eq!(spare_replica(&scene.catalogue, FIRST, disk(3)), None);
 }
 
@@ -245,11 +225,11 @@ fn a_move_stays_optional_under_a_new_leader() {
 fn a_volume_that_moves_sheds_any_replica_and_its_move_is_cancelled() {
     for (full, left) in [(1, &[2_u8, 3][..]), (2, &[1, 3]), (4, &[1, 2, 3])] {
         let mut scene = binned(4, &[&[1, 2, 3]]);
-        scene.run(Command::MoveReplica {
-            group: FIRST,
-            replica: spare_replica(&scene.catalogue, FIRST, disk(1)).unwrap(),
-            place: (node(4), disk(4)),
-        });
+        scene.run(move_replica(
+            FIRST,
+            spare_replica(&scene.catalogue, FIRST, disk(1)).unwrap(),
+            4,
+        ));
         let replica = spare_replica(&scene.catalogue, FIRST, disk(full)).unwrap();
         let held = [(scene.catalogue.bin()[0], 10)];
         assert_eq!(

@@ -5,14 +5,12 @@ use std::time::Duration;
 use cairn_api::ids::DiskId;
 
 use super::Scene;
-use crate::codec::{decode_catalogue, decode_command, encode_catalogue, encode_command};
+use crate::codec::{decode_command, encode_command};
 use crate::observation::Observation;
 use crate::planner::admission;
 use crate::samples::{disk, node, record, run};
-use crate::{
-    Catalogue, Command, DiskRecord, DrainRequest, Fate, Group, MaintenanceCommand, NodeRecord, PlacementCommand,
-    Replacement,
-};
+use crate::tests::fixtures::{assert_refused, reloaded, via_log};
+use crate::{Catalogue, Command, DiskRecord, Fate, Group, NodeRecord, PlacementCommand, Replacement};
 
 #[test]
 fn only_a_retired_node_is_kept_from_registering_again() {
@@ -20,22 +18,14 @@ fn only_a_retired_node_is_kept_from_registering_again() {
         let mut scene = Scene::new(3, &[]);
         scene.run(Command::RegisterNode(record(4)));
         for (holder, retires) in [("cli", true), ("upgrade", false)] {
-            let request = Some(DrainRequest { retires, valid_s: 60 });
-            scene.run(MaintenanceCommand::SetDrain {
-                node: node(4),
-                holder: holder.to_owned(),
-                request,
-            });
+            scene.request_drain(4, holder, retires);
         }
         scene.run(PlacementCommand::SetFate { node: node(4), fate });
         assert_eq!(scene.catalogue.former_nodes().count(), 0);
         scene.run(Command::GiveUpDisk(disk(4)));
         assert_eq!(scene.catalogue.node_name(node(4)), record(4).name);
         assert_eq!(scene.catalogue.former_nodes().next().unwrap().retired_by, ["cli"]);
-        assert_eq!(
-            decode_catalogue(&encode_catalogue(&scene.catalogue)).unwrap(),
-            scene.catalogue
-        );
+        assert_eq!(reloaded(&scene.catalogue), scene.catalogue);
         let verdict = run(&mut scene.catalogue, &Command::RegisterNode(record(4)));
         assert_eq!(verdict.is_err(), fate == Fate::Retired, "{fate:?}");
     }
@@ -63,11 +53,7 @@ fn a_node_whose_disks_were_removed_is_forgotten_only_if_it_retires() {
         scene.run(Command::RegisterNode(record(4)));
         scene.run(PlacementCommand::EmptyDisk(disk(4)));
         scene.run(PlacementCommand::RemoveDisk(disk(4)));
-        scene.run(MaintenanceCommand::SetDrain {
-            node: node(4),
-            holder: "cli".to_owned(),
-            request: Some(DrainRequest { retires, valid_s: 60 }),
-        });
+        scene.request_drain(4, "cli", retires);
         scene.silence(&[4]);
         scene.look(0);
         scene.look(29);
@@ -84,10 +70,7 @@ fn a_leaving_disk_is_emptied_before_it_is_taken_out_and_never_kept_again() {
     scene.made();
     admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(3)]).unwrap();
     scene.run(PlacementCommand::EmptyDisk(disk(3)));
-    assert_eq!(
-        decode_catalogue(&encode_catalogue(&scene.catalogue)).unwrap(),
-        scene.catalogue
-    );
+    assert_eq!(reloaded(&scene.catalogue), scene.catalogue);
     run(&mut scene.catalogue, &PlacementCommand::RemoveDisk(disk(3)).into()).unwrap_err();
     for _ in 0..4 {
         scene.look(5);
@@ -95,10 +78,10 @@ fn a_leaving_disk_is_emptied_before_it_is_taken_out_and_never_kept_again() {
     }
     assert!(scene.catalogue.is_out_for_good(disk(3)) && !scene.catalogue.is_leaving(disk(3)));
     assert_eq!(scene.catalogue.groups_on(disk(3)).count(), 0);
-    let refusal: String = admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(2)])
-        .unwrap_err()
-        .to_string();
-    assert!(refusal.contains("its disk is being removed"), "{refusal}");
+    assert_refused(
+        admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(2)]),
+        "its disk is being removed",
+    );
 }
 
 #[test]
@@ -169,9 +152,9 @@ fn a_cancelled_replacement_leaves_all_regions_as_they_were() {
             scene.run(Command::ReplaceDisk { old, new: disk(4) });
         }
         assert!(scene.catalogue.is_out_for_good(empty));
-        let stored: Catalogue = decode_catalogue(&encode_catalogue(&scene.catalogue)).unwrap();
+        let stored: Catalogue = reloaded(&scene.catalogue);
         let cancel: Command = PlacementCommand::cancel_replacement(&stored, disk(3)).into();
-        scene.run(decode_command(&encode_command(1, &cancel)).unwrap().1);
+        scene.run(via_log(&cancel));
         assert_eq!(scene.catalogue.moves().count(), 0);
         for region in [disk(3), empty] {
             let is_spread: Option<bool> = scene.catalogue.replacements.get(&region).map(Replacement::is_spread);
@@ -180,25 +163,14 @@ fn a_cancelled_replacement_leaves_all_regions_as_they_were() {
     }
 }
 
-fn retire(scene: &mut Scene, number: u8, holder: &str) {
-    scene.run(MaintenanceCommand::SetDrain {
-        node: node(number),
-        holder: holder.to_owned(),
-        request: Some(DrainRequest {
-            retires: true,
-            valid_s: 60,
-        }),
-    });
-}
-
 #[test]
 fn with_one_new_node_one_retiring_node_becomes_empty_and_the_awaited_one_first() {
     for (awaited, emptied) in [(None, 1), (Some(2), 2), (Some(3), 3)] {
         let mut scene = Scene::new(4, &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]);
         scene.made();
-        (1..=3).for_each(|number| retire(&mut scene, number, "retire"));
+        (1..=3).for_each(|number| scene.request_drain(number, "retire", true));
         if let Some(number) = awaited {
-            retire(&mut scene, number, cairn_api::labels::EVICTING_HOLDER);
+            scene.request_drain(number, cairn_api::labels::EVICTING_HOLDER, true);
         }
         scene.settle();
         assert_eq!(scene.catalogue.groups_on(disk(emptied)).count(), 0, "{awaited:?}");
@@ -213,7 +185,7 @@ fn with_one_new_node_one_retiring_node_becomes_empty_and_the_awaited_one_first()
 fn a_replica_is_unplaced_only_while_a_node_would_help() {
     let mut scene = Scene::new(3, &[&[1, 2, 3]]);
     scene.made();
-    retire(&mut scene, 3, "retire");
+    scene.request_drain(3, "retire", true);
     scene.silence(&[1, 2]);
     scene.look(1);
     assert!(!scene.waiting().is_empty() && scene.planner.findings().unplaced.is_empty());

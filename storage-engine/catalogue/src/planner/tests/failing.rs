@@ -42,7 +42,7 @@ fn a_failing_disk_that_cannot_be_evacuated_keeps_its_replicas_and_holds_no_other
     scene.settle();
     assert_eq!(scene.nodes_of(GroupId(2)), [1, 2, 3]);
     assert_eq!(scene.nodes_of(GroupId(3)), [3]);
-    assert!(scene.waiting().contains("its disk is failing"), "{}", scene.waiting());
+    scene.assert_waiting("its disk is failing");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Disks of 8 GiB that fill up, long before rebalancing begins.
 
-use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::ids::GroupId;
 
 use super::{GIB, Scene};
 use crate::samples::{add_volume, disk, node, record};
@@ -26,16 +26,6 @@ impl Scene {
         });
         self.run(Command::RegisterNode(own));
     }
-
-    fn disks_of(&self, group: GroupId) -> Vec<DiskId> {
-        let mut disks: Vec<DiskId> = self.catalogue.volumes[&group]
-            .replicas
-            .iter()
-            .map(|own| own.disk)
-            .collect();
-        disks.sort();
-        disks
-    }
 }
 
 #[test]
@@ -46,10 +36,9 @@ fn all_replicas_of_an_attached_volume_move_to_larger_disks_of_their_own_nodes() 
         let group: GroupId = scene.volume(20, 7000, nodes);
         (1..=4).for_each(|number| scene.add_disk(number, 32 * u64::from(number)));
         scene.settle();
-        assert_eq!(
-            scene.disks_of(group),
-            Vec::from_iter(nodes.iter().map(|number| disk(number + 10)))
-        );
+        let mut disks = scene.disks_of(group);
+        disks.sort();
+        assert_eq!(disks, Vec::from_iter(nodes.iter().map(|number| disk(number + 10))));
     }
 }
 
@@ -105,9 +94,6 @@ fn a_replica_that_cannot_leave_a_filling_disk_is_explained() {
     let mut scene: Scene = Scene::new(3, &[]);
     let id: GroupId = scene.volume(20, 7000, &[1, 2, 3]);
     scene.settle();
-    let plan: String = scene
-        .planner
-        .explain(&scene.catalogue, &scene.seen(), &scene.catalogue.group(id).unwrap())
-        .plan;
+    let plan = scene.explain(id).plan;
     assert!(plan.starts_with("its disk on n1 is 85% full, and no disk"), "{plan}");
 }

@@ -6,10 +6,9 @@ use cairn_api::ids::GroupId;
 
 use super::{GIB, Scene};
 use crate::samples::{add_volume, disk, node, record, run};
+use crate::tests::fixtures::{FIRST, assert_refused, delete_volume, move_replica, replace_disk};
 use crate::vote::Verdict;
 use crate::{Command, Domain, MaintenanceCommand};
-
-const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
 fn lose(scene: &mut Scene, nodes: &[u8]) {
     scene.silence(nodes);
@@ -62,10 +61,10 @@ fn without_another_node_volumes_wait_for_one_that_may_have_the_old_name() {
     assert_eq!(scene.catalogue.node_by_name("n3").unwrap().id, node(4));
     scene.settle();
     assert_eq!((scene.nodes_of(FIRST), scene.waiting().as_str()), (vec![1, 2, 4], ""));
-    let refusal = run(&mut scene.catalogue, &Command::RegisterNode(record(3)))
-        .unwrap_err()
-        .to_string();
-    assert!(refusal.contains("node name 'n3' belongs to"), "{refusal}");
+    assert_refused(
+        run(&mut scene.catalogue, &Command::RegisterNode(record(3))),
+        "node name 'n3' belongs to",
+    );
 }
 
 #[test]
@@ -74,11 +73,7 @@ fn a_disk_that_returns_is_kept_with_what_it_still_has() {
     lose(&mut scene, &[3]);
     assert!(scene.waiting().contains("the volume has no quorum"));
     assert_eq!(scene.catalogue.moves().count(), 2);
-    scene.run(Command::DeleteVolume {
-        group: FIRST.next(),
-        snapshots: false,
-        keep_snapshots: false,
-    });
+    scene.run(delete_volume(FIRST.next()));
     assert_eq!(scene.catalogue.volumes.len(), 1, "nobody waits for a disk that is gone");
     scene.silence(&[]);
     scene.look(1);
@@ -121,7 +116,7 @@ fn a_repair_leaves_the_last_tenth_of_a_disk() {
     let mut scene = Scene::new(4, &[&[1, 2, 4]]);
     scene.stored_bytes = 8 * GIB * 91 / 100;
     lose(&mut scene, &[4]);
-    assert!(scene.waiting().contains("a tenth to spare"), "{}", scene.waiting());
+    scene.assert_waiting("a tenth to spare");
     scene.stored_bytes = 8 * GIB * 89 / 100;
     scene.settle();
     assert_eq!(scene.nodes_of(FIRST), [1, 2, 3]);
@@ -132,15 +127,8 @@ fn a_disk_that_was_given_up_by_itself_can_still_be_replaced_by_one_that_somebody
     let mut scene = Scene::new(5, &[&[1, 2, 3], &[1, 2, 3]]);
     scene.silence(&[3]);
     scene.run(Command::GiveUpDisk(disk(3)));
-    scene.run(Command::MoveReplica {
-        group: FIRST,
-        replica: scene.catalogue.volumes[&FIRST].replicas[2].id,
-        place: (node(4), disk(4)),
-    });
-    scene.run(Command::ReplaceDisk {
-        old: disk(3),
-        new: disk(5),
-    });
+    scene.run(move_replica(FIRST, scene.catalogue.volumes[&FIRST].replicas[2].id, 4));
+    scene.run(replace_disk(3, 5));
     assert_eq!(scene.catalogue.replacements[&disk(3)].left, 3);
     scene.settle();
     assert!(scene.catalogue.is_removed(disk(3)));

@@ -20,11 +20,14 @@ use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
 
-use super::{Planner, Settings};
+use super::{Explanation, Planner, Settings};
 use crate::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
 use crate::samples::{add_volume, disk, node, record, run, sample};
+use crate::tests::fixtures::{advance_move, replica_created, replica_dropped};
 use crate::tests::replacement::check_counts;
-use crate::{Catalogue, Command, Domain, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChange, Source};
+use crate::{
+    Catalogue, Command, Domain, DrainRequest, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChange, Source,
+};
 
 const GIB: u64 = 1 << 30;
 
@@ -89,11 +92,7 @@ impl Scene {
     fn made(&mut self) {
         for volume in self.catalogue.volumes.clone().values().cloned() {
             for replica in volume.replicas {
-                self.run(Command::ReportReplica {
-                    group: volume.group,
-                    replica: replica.id,
-                    dropped: false,
-                });
+                self.run(replica_created(volume.group, replica.id));
             }
         }
     }
@@ -113,6 +112,23 @@ impl Scene {
             ..PolicyChange::default()
         };
         self.run(MaintenanceCommand::SetPolicy { group, change });
+    }
+
+    fn set_strict(&mut self, group: GroupId) {
+        let change = PolicyChange {
+            is_strict: Some(true),
+            ..PolicyChange::default()
+        };
+        self.run(MaintenanceCommand::SetPolicy { group, change });
+    }
+
+    /// Requests a node's drain for a minute.
+    fn request_drain(&mut self, number: u8, holder: &str, retires: bool) {
+        self.run(MaintenanceCommand::SetDrain {
+            node: node(number),
+            holder: holder.to_owned(),
+            request: Some(DrainRequest { retires, valid_s: 60 }),
+        });
     }
 
     fn set_count(&mut self, group: GroupId, to: u32) {
@@ -240,12 +256,7 @@ impl Scene {
             .chain(self.catalogue.departing());
         let changing: Vec<(GroupId, ReplicaId)> = changing.map(|(group, member)| (group, member.replica)).collect();
         for (group, joining) in changing {
-            self.run(Command::AdvanceMove {
-                group,
-                joining,
-                step: MoveStep::Settled,
-                revision,
-            });
+            self.run(advance_move(group, joining, MoveStep::Settled, revision));
         }
     }
 
@@ -256,11 +267,7 @@ impl Scene {
             .map(|(group, member)| (group, member.replica))
             .collect();
         for (group, replica) in removed {
-            self.run(Command::ReportReplica {
-                group,
-                replica,
-                dropped: true,
-            });
+            self.run(replica_dropped(group, replica));
         }
     }
 
@@ -287,6 +294,20 @@ impl Scene {
                 .map(|member| member.node.to_bytes()[0])
                 .collect::<BTreeSet<u8>>(),
         )
+    }
+
+    fn disks_of(&self, group: GroupId) -> Vec<DiskId> {
+        Vec::from_iter(self.catalogue.volumes[&group].replicas.iter().map(|own| own.disk))
+    }
+
+    fn explain(&self, id: GroupId) -> Explanation {
+        let group = self.catalogue.group(id).unwrap();
+        self.planner.explain(&self.catalogue, &self.seen(), &group)
+    }
+
+    #[track_caller]
+    fn assert_waiting(&self, words: &str) {
+        assert!(self.waiting().contains(words), "{}", self.waiting());
     }
 
     fn waiting(&self) -> String {

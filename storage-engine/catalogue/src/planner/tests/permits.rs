@@ -8,9 +8,8 @@ use super::promises::advance;
 use crate::member_changes::MoveStep;
 use crate::planner::{Permit, what_if};
 use crate::samples::{disk, node, record, run, set_aside};
+use crate::tests::fixtures::{FIRST, assert_refused, move_replica};
 use crate::{Command, DrainRequest, MaintenanceCommand, PlacementCommand};
-
-const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
 fn set_drain(scene: &mut Scene, number: u8, retires: Option<bool>) {
     let request = retires.map(|retires| DrainRequest { retires, valid_s: 1800 });
@@ -54,33 +53,21 @@ fn permits_do_not_add_up_even_if_they_are_judged_at_once() {
     set_drain(&mut scene, 4, None);
     drain(&mut scene, 5, false).unwrap();
     scene.silence(&[6]);
-    assert!(drain(&mut scene, 5, false).unwrap_err().contains("n6 does not answer"));
+    assert_refused(drain(&mut scene, 5, false), "n6 does not answer");
 }
 
 #[test]
 fn a_permit_holds_through_a_move_that_is_under_way() {
     let mut scene = Scene::new(7, &[&[4, 5, 6]]);
-    scene.run(Command::MoveReplica {
-        group: FIRST,
-        replica: scene.catalogue.volumes[&FIRST].replicas[2].id,
-        place: (node(7), disk(7)),
-    });
+    scene.run(move_replica(FIRST, scene.catalogue.volumes[&FIRST].replicas[2].id, 7));
     drain(&mut scene, 6, false).unwrap();
-    assert!(
-        drain(&mut scene, 7, false)
-            .unwrap_err()
-            .contains("2 of 4 replicas while its replicas move")
-    );
+    assert_refused(drain(&mut scene, 7, false), "2 of 4 replicas while its replicas move");
 }
 
 #[test]
 fn an_outgoing_voter_does_not_count_once_voters_are_being_changed() {
     let mut scene = Scene::new(7, &[&[4, 5, 6]]);
-    scene.run(Command::MoveReplica {
-        group: FIRST,
-        replica: scene.catalogue.volumes[&FIRST].replicas[2].id,
-        place: (node(7), disk(7)),
-    });
+    scene.run(move_replica(FIRST, scene.catalogue.volumes[&FIRST].replicas[2].id, 7));
     advance(&mut scene, MoveStep::Switch);
     let reason: String = drain(&mut scene, 4, false).unwrap_err();
     assert!(reason.contains("n6 is being removed"), "{reason}");
@@ -89,7 +76,7 @@ fn an_outgoing_voter_does_not_count_once_voters_are_being_changed() {
 #[test]
 fn an_only_replica_moves_first_and_comes_back() {
     let mut scene = Scene::new(4, &[&[4], &[2, 3, 4]]);
-    assert!(drain(&mut scene, 4, false).unwrap_err().contains("volume 'v0'"));
+    assert_refused(drain(&mut scene, 4, false), "volume 'v0'");
     scene.settle();
     drain(&mut scene, 4, false).unwrap();
     assert_eq!(
@@ -214,7 +201,7 @@ fn a_retirement_waits_for_a_former_replica_that_may_have_the_last_copy_of_a_bloc
     scene.has_lost_blocks = false;
     let holder: Vec<u8> = scene.nodes_of(FIRST);
     scene.silence(&holder);
-    assert!(drain(&mut scene, 4, true).unwrap_err().contains("has no quorum"));
+    assert_refused(drain(&mut scene, 4, true), "has no quorum");
     scene.run(PlacementCommand::EmptyDisk(disk(4)));
     scene.run(PlacementCommand::RemoveDisk(disk(4)));
     drain(&mut scene, 4, true).unwrap();

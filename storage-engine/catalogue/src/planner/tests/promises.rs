@@ -5,20 +5,14 @@ use cairn_api::ids::GroupId;
 use super::{GIB, Scene};
 use crate::planner::what_if;
 use crate::samples::{disk, node, record};
-use crate::{Command, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChange, codec};
-
-const FIRST: GroupId = GroupId::FIRST_VOLUME;
+use crate::tests::fixtures::{FIRST, advance_move, move_replica, reloaded, replace_disk};
+use crate::{Command, MoveStep, PlacementCommand};
 
 /// Takes the first volume's first move to this step.
 pub(super) fn advance(scene: &mut Scene, step: MoveStep) {
     let joining = scene.catalogue.group(FIRST).unwrap().coming().next().unwrap().replica;
     let revision = scene.catalogue.applied;
-    scene.run(Command::AdvanceMove {
-        group: FIRST,
-        joining,
-        step,
-        revision,
-    });
+    scene.run(advance_move(FIRST, joining, step, revision));
 }
 
 #[test]
@@ -26,7 +20,7 @@ fn an_old_record_gets_the_pool_of_most_of_its_replicas() {
     let mut scene = Scene::new(4, &[&[1, 2, 3]]);
     scene.pool(&[1], "fast");
     scene.settle();
-    let stored = codec::decode_catalogue(&codec::encode_catalogue(&scene.catalogue)).unwrap();
+    let stored = reloaded(&scene.catalogue);
     let policy = &stored.volumes[&FIRST].policy;
     assert_eq!((policy.wanted_pool(), policy.replicas), (Some("default"), Some(3)));
     assert_eq!(scene.nodes_of(FIRST), [2, 3, 4]);
@@ -34,11 +28,7 @@ fn an_old_record_gets_the_pool_of_most_of_its_replicas() {
     scene.pool(&[2, 3], "fast");
     assert!(scene.planner.is_plan_due(&scene.catalogue, scene.now));
     scene.settle();
-    assert!(
-        scene.waiting().contains("belongs in another pool"),
-        "{}",
-        scene.waiting()
-    );
+    scene.assert_waiting("belongs in another pool");
     scene.send(FIRST, "fast");
     scene.settle();
     assert_eq!((scene.nodes_of(FIRST), scene.waiting().as_str()), (vec![1, 2, 3], ""));
@@ -48,15 +38,11 @@ fn an_old_record_gets_the_pool_of_most_of_its_replicas() {
 fn a_strict_spread_is_reported_and_restored_after_a_zone_was_corrected() {
     let mut scene = Scene::new(4, &[&[1, 2, 3]]);
     scene.zones("abcb");
-    let change = PolicyChange {
-        is_strict: Some(true),
-        ..PolicyChange::default()
-    };
-    scene.run(MaintenanceCommand::SetPolicy { group: FIRST, change });
+    scene.set_strict(FIRST);
     scene.settle();
     scene.zones("abbb");
     scene.settle();
-    assert!(scene.waiting().contains("no further zone"), "{}", scene.waiting());
+    scene.assert_waiting("no further zone");
     scene.zones("abbc");
     scene.settle();
     assert!(scene.nodes_of(FIRST).contains(&4) && scene.nodes_of(GroupId::META).contains(&4));
@@ -92,7 +78,7 @@ fn a_meta_group_that_depends_on_one_of_three_zones_is_reported_until_it_can_be_s
     let mut scene = Scene::new(5, &[]);
     scene.zones("aaabc");
     scene.settle();
-    assert!(scene.waiting().contains("without zone 'a'"), "{}", scene.waiting());
+    scene.assert_waiting("without zone 'a'");
     scene.run(Command::RegisterNode(record(6)));
     scene.zones("aaabcc");
     scene.settle();
@@ -114,11 +100,7 @@ fn a_clone_that_is_not_flattened_is_rebuilt_beside_its_source() {
     );
     scene.lose(&[6]);
     scene.look(0);
-    assert!(
-        scene.waiting().contains("has to be rebuilt first"),
-        "{}",
-        scene.waiting()
-    );
+    scene.assert_waiting("has to be rebuilt first");
     // The source's move ends, and then the disk is back with a replica of the clone that has nothing to read from.
     advance(&mut scene, MoveStep::Settled);
     scene.silence(&[]);
@@ -135,11 +117,7 @@ fn a_move_and_additional_replicas_give_way_to_a_rebuild() {
         scene.settle();
         if is_move {
             let replica = scene.catalogue.volumes[&FIRST].replicas[0].id;
-            scene.run(Command::MoveReplica {
-                group: FIRST,
-                replica,
-                place: (node(1), disk(1)),
-            });
+            scene.run(move_replica(FIRST, replica, 1));
         } else {
             scene.set_count(FIRST, 5);
             scene.look(0);
@@ -177,10 +155,7 @@ fn a_pool_move_that_is_cancelled_half_way_goes_back_although_a_node_is_dead() {
 fn a_replacement_is_cancelled_but_for_moves_that_change_voters_already() {
     let mut scene = Scene::new(4, &[&[1, 2, 3], &[1, 2, 3]]);
     scene.stored_bytes = GIB;
-    scene.run(Command::ReplaceDisk {
-        old: disk(3),
-        new: disk(4),
-    });
+    scene.run(replace_disk(3, 4));
     advance(&mut scene, MoveStep::Switch);
     scene.run(PlacementCommand::cancel_replacement(&scene.catalogue, disk(3)));
     scene.settle();
@@ -199,12 +174,7 @@ fn an_addition_that_may_vote_stays_until_its_group_has_withdrawn_it() {
     scene.look(0);
     let coming: Vec<_> = scene.catalogue.moves().map(|(_, own)| own.joining.replica).collect();
     let revision = scene.catalogue.applied;
-    scene.run(Command::AdvanceMove {
-        group: FIRST,
-        joining: coming[0],
-        step: MoveStep::Switch,
-        revision,
-    });
+    scene.run(advance_move(FIRST, coming[0], MoveStep::Switch, revision));
     let cancel = PlacementCommand::CancelMoves {
         group: FIRST,
         joining: coming[1],
@@ -217,12 +187,7 @@ fn an_addition_that_may_vote_stays_until_its_group_has_withdrawn_it() {
         .map(|(_, own)| (own.joining.replica, own.step))
         .collect();
     assert_eq!(left, [(coming[0], MoveStep::Withdraw)]);
-    scene.run(Command::AdvanceMove {
-        group: FIRST,
-        joining: coming[0],
-        step: MoveStep::Withdrawn,
-        revision,
-    });
+    scene.run(advance_move(FIRST, coming[0], MoveStep::Withdrawn, revision));
     assert_eq!(
         (scene.catalogue.moves().count(), scene.catalogue.removed().count()),
         (0, 1)

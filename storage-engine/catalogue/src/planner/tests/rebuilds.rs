@@ -115,8 +115,7 @@ fn a_move_that_a_difference_has_stopped_is_not_explained_as_under_way() {
     scene.lose(&[3]);
     scene.look(0);
     scene.run(set_aside(&scene.catalogue, GroupId(2), &[1]));
-    let group: Group<'_> = scene.catalogue.group(GroupId(2)).unwrap();
-    let Explanation { plan, writes, .. } = scene.planner.explain(&scene.catalogue, &scene.seen(), &group);
+    let Explanation { plan, writes, .. } = scene.explain(GroupId(2));
     assert!(plan.contains("differ on n2, and the move to n4 stands still"), "{plan}");
     assert!(
         plan.contains("cairn volume salvage") && !plan.contains("is being added"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
+use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_core::event::Member;
 use cairn_core::membership::first_revision;
 
@@ -13,7 +13,8 @@ use crate::observation::{NodeReport, Observation, ReplicaReport};
 use crate::salvage::retains_fenced;
 use crate::samples::{disk, node};
 use crate::shape::WITNESS_POOL;
-use crate::{Binned, Command, Item, MaintenanceCommand, PlacementCommand, SalvageCommand, UndoCommand};
+use crate::tests::fixtures::put_in_bin;
+use crate::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand};
 
 const VOLUME: GroupId = GroupId(2);
 
@@ -33,6 +34,27 @@ fn salvage(scene: &mut Scene) -> Vec<Member> {
         snapshots,
     }));
     members
+}
+
+/// A fenced replica that nothing retains, and whose disk nothing needs.
+fn fenced_on(disk: DiskId) -> Donor {
+    Donor {
+        disk,
+        is_fenced: true,
+        is_recent: false,
+        is_obstacle: false,
+        has_read_errors: false,
+    }
+}
+
+/// `has_lost_blocks` is what the leader reports; `None` if there is no leader.
+fn judge(scene: &Scene, donor: Donor, has_lost_blocks: Option<bool>) -> Verdict {
+    let leader = has_lost_blocks.map(|has_lost_blocks| ReplicaReport {
+        has_lost_blocks,
+        ..ReplicaReport::default()
+    });
+    let view = &scene.catalogue;
+    donors::judge(view, &view.volumes[&VOLUME], donor, leader.as_ref())
 }
 
 fn obstacles(scene: &mut Scene) -> usize {
@@ -91,24 +113,11 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
     // With a leader that lists nothing, with one that has lost blocks, and without one.
     let verdicts = |scene: &Scene, is_fenced: bool, is_obstacle: bool| {
         let donor: Donor = Donor {
-            disk: former.disk,
             is_fenced,
-            is_recent: false,
             is_obstacle,
-            has_read_errors: false,
+            ..fenced_on(former.disk)
         };
-        [Some(false), Some(true), None].map(|lost: Option<bool>| {
-            let leader: Option<ReplicaReport> = lost.map(|has_lost_blocks| ReplicaReport {
-                has_lost_blocks,
-                ..ReplicaReport::default()
-            });
-            donors::judge(
-                &scene.catalogue,
-                &scene.catalogue.volumes[&VOLUME],
-                donor,
-                leader.as_ref(),
-            )
-        })
+        [Some(false), Some(true), None].map(|has_lost_blocks| judge(scene, donor, has_lost_blocks))
     };
     let (keep, verify, drop): (Verdict, Verdict, Verdict) = (Verdict::Keep, Verdict::Verify, Verdict::Drop);
     assert_eq!(verdicts(&scene, true, false), [keep, keep, keep]);
@@ -133,20 +142,11 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
 fn a_donor_that_cannot_read_a_lost_block_makes_way_for_no_rebuild() {
     let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
     let donor: Donor = Donor {
-        disk: salvage(&mut scene)[1].disk,
-        is_fenced: true,
-        is_recent: false,
         is_obstacle: true,
         has_read_errors: true,
+        ..fenced_on(salvage(&mut scene)[1].disk)
     };
-    let verdicts = [true, false].map(|has_lost_blocks| {
-        let leader = ReplicaReport {
-            has_lost_blocks,
-            ..ReplicaReport::default()
-        };
-        let view = &scene.catalogue;
-        donors::judge(view, &view.volumes[&VOLUME], donor, Some(&leader))
-    });
+    let verdicts = [true, false].map(|has_lost_blocks| judge(&scene, donor, Some(has_lost_blocks)));
     assert_eq!(verdicts, [Verdict::Keep, Verdict::Verify]);
 }
 
@@ -185,18 +185,11 @@ fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_
     assert_eq!(donors::fenced(&scene.catalogue).len(), 0);
     let verdicts = [(true, false), (true, true), (false, false)].map(|(is_recent, is_obstacle)| {
         let donor: Donor = Donor {
-            disk: former.disk,
-            is_fenced: true,
             is_recent,
             is_obstacle,
-            has_read_errors: false,
+            ..fenced_on(former.disk)
         };
-        donors::judge(
-            &scene.catalogue,
-            &scene.catalogue.volumes[&VOLUME],
-            donor,
-            Some(&ReplicaReport::default()),
-        )
+        judge(&scene, donor, Some(false))
     });
     assert_eq!(verdicts, [Verdict::Keep, Verdict::Drop, Verdict::Drop]);
 }
@@ -205,31 +198,13 @@ fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_
 fn a_fenced_replica_of_a_volume_in_the_bin_waits_for_no_rebuild() {
     let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
     let former: Member = salvage(&mut scene)[1];
-    scene.run(Command::Undo(UndoCommand::Bin {
-        item: Item {
-            group: VOLUME,
-            snapshot: None,
-        },
-        binned: Binned {
-            deleted_unix_s: 0,
-            until_unix_s: u64::MAX,
-        },
-        with_snapshots: None,
-    }));
+    scene.run(put_in_bin(VOLUME, None, 0, u64::MAX));
     let verdicts = [(true, false), (false, true), (false, false)].map(|(is_recent, has_lost_blocks)| {
-        let donor: Donor = Donor {
-            disk: former.disk,
-            is_fenced: true,
+        let donor = Donor {
             is_recent,
-            is_obstacle: false,
-            has_read_errors: false,
+            ..fenced_on(former.disk)
         };
-        let leader = ReplicaReport {
-            has_lost_blocks,
-            ..ReplicaReport::default()
-        };
-        let view = &scene.catalogue;
-        donors::judge(view, &view.volumes[&VOLUME], donor, Some(&leader))
+        judge(&scene, donor, Some(has_lost_blocks))
     });
     assert_eq!(verdicts, [Verdict::Keep, Verdict::Keep, Verdict::Drop]);
 }
@@ -243,7 +218,7 @@ fn no_fenced_replica_makes_way_for_a_rebuild_that_is_paused() {
         is_paused: Some(true),
     });
     assert_eq!(obstacles(&mut scene), 0);
-    assert!(scene.waiting().contains("--resume"), "{}", scene.waiting());
+    scene.assert_waiting("--resume");
 }
 
 #[test]
@@ -255,13 +230,10 @@ fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() 
     let view = &scene.catalogue;
     let verdicts: [Verdict; 2] = [true, false].map(|is_recent| {
         let donor: Donor = Donor {
-            disk: former.disk,
-            is_fenced: true,
             is_recent,
-            is_obstacle: false,
-            has_read_errors: false,
+            ..fenced_on(former.disk)
         };
-        donors::judge(view, &view.volumes[&VOLUME], donor, Some(&ReplicaReport::default()))
+        judge(&scene, donor, Some(false))
     });
     assert_eq!(verdicts, [Verdict::Keep, Verdict::Verify]);
 

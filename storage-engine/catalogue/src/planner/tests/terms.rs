@@ -5,9 +5,8 @@ use cairn_api::ids::GroupId;
 use super::{GIB, Scene};
 use crate::planner::admission;
 use crate::samples::{disk, node};
+use crate::tests::fixtures::FIRST;
 use crate::{TenancyCommand, Terms};
-
-const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
 #[test]
 fn no_move_or_rebuild_leaves_the_zones() {
@@ -36,7 +35,7 @@ fn no_move_or_rebuild_leaves_the_zones() {
     assert_eq!(scene.nodes_of(FIRST), [2, 3, 4]);
     scene.lose(&[4]);
     scene.settle();
-    assert!(scene.waiting().contains("in its zones (a, b)"), "{}", scene.waiting());
+    scene.assert_waiting("in its zones (a, b)");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::planner::admission;
 use crate::redundancy::{self, Presence};
 use crate::samples::{disk, node};
 use crate::shape::{Shape, WITNESS_POOL};
+use crate::tests::fixtures::{advance_move, move_replica};
 use crate::{Command, Fate, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChange, TenancyCommand, Terms};
 
 const VOLUME: GroupId = GroupId::FIRST_VOLUME;
@@ -36,11 +37,6 @@ impl Scene {
                 (false, false) => Presence::Absent,
             }
         })
-    }
-
-    fn plan_in_words(&self) -> String {
-        let group: Group<'_> = self.catalogue.group(VOLUME).unwrap();
-        self.planner.explain(&self.catalogue, &self.seen(), &group).plan
     }
 
     fn witness_nodes(&self) -> Vec<u8> {
@@ -78,17 +74,13 @@ fn a_witness_stays_while_a_third_replica_has_no_place() {
     scene.reach_count(2);
     scene.reach_count(3);
     assert_eq!(scene.shape(), Shape::wanted(2));
-    assert!(scene.waiting().contains("has 2 of 3 replicas"), "{}", scene.waiting());
+    scene.assert_waiting("has 2 of 3 replicas");
 }
 
 #[test]
 fn a_lost_member_is_replaced_by_one_of_its_kind() {
     for (lost, witness) in [(1, 3), (3, 4)] {
-        let mut scene: Scene = Scene::new(4, &[&[1]]);
-        scene.pool(&[3], WITNESS_POOL);
-        scene.pool(&[4], "other");
-        scene.reach_count(2);
-        scene.pool(&[4], "default");
+        let mut scene = with_spare();
         scene.lose(&[lost]);
         scene.settle();
         assert_eq!(
@@ -145,11 +137,7 @@ fn a_witness_moves_only_after_the_second_replica_is_back() {
         going: vec![second.replica],
     });
     scene.end_moves();
-    scene.run(Command::MoveReplica {
-        group: VOLUME,
-        replica: witness.replica,
-        place: (node(spare), disk(spare)),
-    });
+    scene.run(move_replica(VOLUME, witness.replica, spare));
     scene.look(0);
     assert_eq!(scene.catalogue.moves().count(), 0, "it could never finish");
     scene.end_moves();
@@ -181,11 +169,7 @@ fn a_count_is_raised_while_the_removed_replicas_are_not_deleted_yet() {
         let command: Command = admission::count_with_witness(&scene.catalogue, &seen, &group, count).unwrap();
         scene.run(command);
         scene.look(0);
-        assert!(
-            scene.waiting().contains(&admission::Blocked::NotDroppedYet.to_string()),
-            "{}",
-            scene.waiting()
-        );
+        scene.assert_waiting(&admission::Blocked::NotDroppedYet.to_string());
         scene.drop_removed();
         scene.settle();
         assert_eq!(scene.shape(), Shape::wanted(count as usize));
@@ -261,12 +245,7 @@ fn one_copy_is_left_from_the_loss_of_a_replica_until_its_successor_has_caught_up
     assert!(scene.has_one_copy());
     let joining = scene.catalogue.group(VOLUME).unwrap().coming().next().unwrap().replica;
     for step in [MoveStep::Join, MoveStep::CatchUp, MoveStep::Switch] {
-        scene.run(Command::AdvanceMove {
-            group: VOLUME,
-            joining,
-            step,
-            revision: scene.catalogue.applied,
-        });
+        scene.run(advance_move(VOLUME, joining, step, scene.catalogue.applied));
         assert_eq!(scene.has_one_copy(), step != MoveStep::Switch);
     }
     scene.settle();
@@ -307,7 +286,7 @@ fn a_rebuild_that_has_only_the_node_of_the_witness_says_so() {
     let witness: u8 = scene.witness_nodes()[0];
     scene.lose(&[5 - witness]);
     scene.settle();
-    let plan: String = scene.plan_in_words();
+    let plan: String = scene.explain(VOLUME).plan;
     assert!(
         plan.contains(&format!("is n{witness}, which has the volume's witness")),
         "{plan}"
@@ -321,8 +300,7 @@ fn the_explanation_of_an_unfinished_volume_names_the_replica_that_it_pauses_for(
     let id: GroupId = scene.catalogue.volume_by_name("clone").unwrap().group;
     scene.set_count(id, 2);
     let pauses = |scene: &Scene, id: GroupId| {
-        let group: Group<'_> = scene.catalogue.group(id).unwrap();
-        let plan: String = scene.planner.explain(&scene.catalogue, &scene.seen(), &group).plan;
+        let plan = scene.explain(id).plan;
         plan.contains("until the replica on n2 is back or rebuilt, its restore or flattening pauses")
     };
     assert!(!pauses(&scene, id));
