@@ -1,20 +1,20 @@
-//! What tenants may use, and what they have used. The large records are shared between copies of a catalogue.
+//! Tenants' quotas and recorded usage. The large records are shared between copies of a catalogue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::wire::{Backups, Meters, Month, Quota};
 
-/// All of it.
+/// The tenants' quotas and recorded usage.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Accounts {
-    /// By tenant.
+    /// Each tenant's quota.
     pub quotas: BTreeMap<String, Arc<Quota>>,
-    /// The last sample, if there was one.
+    /// The volumes' meters as of the last usage sample, if there was one.
     pub meters: Option<Arc<Meters>>,
-    /// By month, such as 202612.
+    /// The usage of each month, keyed like 202612.
     pub months: BTreeMap<u32, Arc<Month>>,
-    /// By repository.
+    /// The space that backups take in each repository.
     pub backups: BTreeMap<String, Arc<Backups>>,
 }
 
@@ -23,16 +23,16 @@ pub struct Accounts {
 pub enum Account {
     /// A tenant's quota.
     Quota(String, Option<Arc<Quota>>),
-    /// The last sample.
+    /// The volumes' meters as of the last usage sample.
     Meters(Arc<Meters>),
     /// A month's usage.
     Month(u32, Option<Arc<Month>>),
-    /// The space in a repository.
+    /// The space that backups take in a repository.
     Backups(String, Option<Arc<Backups>>),
 }
 
 impl Account {
-    /// Tells it from all other records.
+    /// The key that identifies this record among all accounting records.
     pub fn key(&self) -> String {
         match self {
             Self::Quota(tenant, _) => format!("quota/{tenant}"),
@@ -85,7 +85,7 @@ impl Accounts {
             )
     }
 
-    /// The time of the last complete sample; 0 before the first.
+    /// The time of the last complete usage sample; 0 before the first.
     pub fn sampled_unix_s(&self) -> u64 {
         self.meters.as_ref().map_or(0, |meters| meters.unix_s)
     }

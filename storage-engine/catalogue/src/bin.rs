@@ -1,11 +1,13 @@
-//! What leaves the bin without being asked for, and why that is all.
+//! Expiry and early eviction of the volumes and snapshots in the recycle bin.
 //!
 //! A deletion promises that it can be undone until it expires. Three things outweigh that promise:
-//! - **Something waits for the space.** A leader reports a write that it cannot admit to the engine of each disk that is too full, and a
-//!   replica reports that it cannot catch up. Fullness alone is no reason, since nobody may ever write again. The write waits longer than
-//!   the bin takes to give way, so the bin's space is as good as free, and counts in no figure or limit. An undeletion is checked instead.
-//! - **The catalogue's limits**: the cluster's last places for volumes, a new snapshot that has no other place, and the places of a
-//!   volume's recovery points. Temporary volumes, which were made to be lost with their pods, are kept up to [`TEMPORARY_MAX`].
+//! - **Something waits for the space.** A leader reports a write that it cannot admit to the engine of each disk that
+//!   is too full, and a replica reports that it cannot catch up. Fullness alone is no reason, since nobody may ever
+//!   write again. The write waits longer than the bin takes to free space, so the bin's space is as good as free, and
+//!   counts in no figure or limit. An undeletion is checked instead.
+//! - **The catalogue's limits**: the cluster is near its volume limit, or a new snapshot or a volume's recovery points
+//!   need a snapshot slot. Temporary volumes, which were made to be lost with their pods, are kept up to
+//!   [`TEMPORARY_MAX`].
 //! - **A user's request**, with its flag.
 //!
 //! Losing or removing a node is none of these. A volume without a quorum stays until it expires, because its nodes may return, and one
@@ -17,7 +19,7 @@
 //! regrows only when it is undeleted: before that, it would take the space again. Then the disk purges what it cannot shed, which are
 //! last replicas, and snapshots, since all replicas of a volume have the same.
 //!
-//! # Whose entries go
+//! # Fairness between tenants
 //! What is purged early is temporary, or else comes from the tenant that holds most. So one tenant's deletions do not end the retention
 //! of all others. Jobs that each have a namespace are many small tenants, though, among which any new deletion would hold most. So a
 //! tenant is spared while older entries outweigh its own.
@@ -35,24 +37,25 @@ use crate::commands::bin::shed;
 use crate::limits::VOLUMES_MAX;
 use crate::undo::{Binned, Item};
 
-/// Each costs as much memory as an idle volume, and jobs can leave them by the ten thousand.
+/// The most temporary volumes that the bin keeps. Each costs as much memory as an idle volume, and jobs can leave tens
+/// of thousands.
 pub const TEMPORARY_MAX: usize = 2000;
-/// The bin leaves so many of the cluster's places free, which lasts for the creations until a purge has ended.
+/// The bin keeps the cluster this far below its volume limit, so that volumes can be created while a purge runs.
 const SPARE_PLACES: usize = 1000;
-/// An entry must also have looked expired for this part of its time, on a monotonic clock.
+/// A bin entry is purged only after it has looked expired for 1/24 of its retention, by a monotonic clock.
 const GRACE_PART: u64 = 24;
-/// A tenant that goes on creating or deleting volumes is spared only while older entries hold so many times as much as its own. So it
-/// takes at most a ninth of the bin from others.
+/// A tenant that keeps creating or deleting volumes is spared from eviction only while older entries take this many
+/// times as much space as its own. So it takes at most a ninth of the bin from other tenants.
 const BUSY_RATIO: u64 = 8;
-/// Deletions within this time are one accident, such as that of a namespace.
+/// Deletions within this time count as one accident, such as the deletion of a namespace.
 const ACCIDENT_S: u64 = 600;
 
-/// The meta leader's memory of since when entries have looked expired. A wall clock that is briefly wrong purges nothing.
+/// When the meta leader first saw each bin entry as expired. With this, a briefly wrong wall clock purges nothing.
 #[derive(Debug, Default)]
 pub struct Expiry(BTreeMap<(Binned, Item), Duration>);
 
 impl Expiry {
-    /// The entries to purge now.
+    /// The bin entries to purge now.
     pub fn due(&mut self, catalogue: &Catalogue, unix_s: u64, now: Duration) -> Vec<(Binned, Item)> {
         let expired = catalogue
             .bin()
@@ -73,12 +76,13 @@ impl Expiry {
     }
 }
 
-/// The temporary volumes beyond their limit, and others only while the cluster has more than `places` volumes.
+/// The bin entries to purge because of their number: temporary volumes beyond [`TEMPORARY_MAX`], and other volumes only
+/// while the cluster has more than `places` volumes.
 pub(crate) fn overflow(catalogue: &Catalogue, places: usize) -> Vec<(Binned, Item)> {
     let mut volumes: Vec<(Binned, Item)> = catalogue.bin();
     volumes.retain(|(_, item)| item.snapshot.is_none());
     let temporary: usize = volumes.iter().filter(|(_, item)| is_temporary(catalogue, item)).count();
-    // A volume that is being purged has left the bin, and its place is as good as free.
+    // A volume that is being purged has left the bin, and soon stops counting against the volume limit.
     let staying: usize = catalogue.volumes.values().filter(|volume| !volume.deleting).count();
     // Temporary volumes are evicted first.
     let excess: usize = temporary
@@ -95,16 +99,18 @@ fn is_temporary(catalogue: &Catalogue, item: &Item) -> bool {
 /// One tenant's part of the bin. Volumes without a tenant count as one.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Share {
-    /// Its temporary volumes are a share of their own.
+    /// A tenant's temporary volumes form a separate share.
     is_temporary: bool,
     held: u64,
-    /// The positions of its entries, the oldest first. Of two shares that hold the same, the one with the older entry is the greater.
+    /// The positions of the share's entries, oldest first. Of two equally large shares, the one with the older entry
+    /// compares greater.
     entries: Reverse<VecDeque<usize>>,
     is_busy: bool,
 }
 
-/// Chooses entries that free `wanted`: each time the oldest one of the tenant that still holds most, or if that is spared, of all.
-/// `entries` come oldest first, each with what it frees, in the unit of `wanted`.
+/// Chooses bin entries that free at least `wanted`. Each pick is the oldest entry of the tenant that still takes the
+/// most, or the oldest of all if that tenant is spared. `entries` come oldest first, each with the amount that it
+/// frees, in the unit of `wanted`.
 pub(crate) fn evict(
     catalogue: &Catalogue,
     entries: impl IntoIterator<Item = ((Binned, Item), u64)>,
@@ -143,7 +149,7 @@ pub(crate) fn evict(
     chosen
 }
 
-/// Whether a tenant's entries are of several occasions, or it has a volume that is newer than all those in the bin.
+/// Whether a tenant's deletions span more than one accident, or it has a volume newer than all of those in the bin.
 fn is_busy(catalogue: &Catalogue, tenant: &str, entries: &[(Binned, Item)]) -> bool {
     let times = || entries.iter().map(|(binned, _)| binned.deleted_unix_s);
     let volumes = catalogue.volumes.with(VolumeKey::OfTenant(tenant.into()));
@@ -153,7 +159,7 @@ fn is_busy(catalogue: &Catalogue, tenant: &str, entries: &[(Binned, Item)]) -> b
             .is_some_and(|newest| newest.binned.is_none())
 }
 
-/// `amounts` has 0 for the entries that are chosen already.
+/// The share that loses the next entry. `amounts` has 0 for the entries that are already chosen.
 fn next_to_give<'a>(shares: &'a mut Vec<Share>, amounts: &[u64]) -> Option<&'a mut Share> {
     shares.retain(|share| !share.entries.0.is_empty());
     let largest: &Share = shares.iter().max()?;
@@ -169,9 +175,9 @@ fn next_to_give<'a>(shares: &'a mut Vec<Share>, amounts: &[u64]) -> Option<&'a m
 /// How the bin frees space on a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Eviction {
-    /// A volume loses its replica there, and can still be undeleted.
+    /// A deleted volume loses its replica on the disk, and can still be undeleted.
     Shed(GroupId, ReplicaId),
-    /// An entry is deleted for good.
+    /// A bin entry is deleted permanently.
     Purge(Binned, Item),
 }
 
@@ -186,8 +192,8 @@ pub fn spare_replica(catalogue: &Catalogue, group: GroupId, disk: DiskId) -> Opt
     shed(catalogue, group, replica).is_ok().then_some(replica)
 }
 
-/// The unreachable members that a volume has to shed too. No replica is removed if the rest would have no quorum, so the volume would
-/// be purged instead, although a reachable node has all of it.
+/// The unreachable members that a volume in the bin has to shed too. No replica is removed if the rest would have no
+/// quorum, so the volume would otherwise be purged, although a reachable node has all of its data.
 pub fn holding_up(catalogue: &Catalogue, group: GroupId, is_alive: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
     let Some(volume) = catalogue.volumes.get(&group) else {
         return Vec::new();
@@ -205,8 +211,8 @@ pub fn holding_up(catalogue: &Catalogue, group: GroupId, is_alive: impl Fn(Repli
     offline.iter().take(excess).map(|own| own.replica).collect()
 }
 
-/// Frees `wanted` blocks on a disk. `held` has the entries oldest first, each with its blocks there. Of a volume that exists only for the
-/// bin, it has one entry with all blocks.
+/// Chooses evictions that free `wanted` blocks on a disk. `held` lists the bin's entries oldest first, each with its
+/// blocks on that disk. A volume that exists only for the bin has one entry, with all of its blocks.
 pub fn give_way(
     catalogue: &Catalogue,
     disk: DiskId,

@@ -25,7 +25,7 @@ use crate::wire::BackupSpace;
 /// The state of the meta group's state machine.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Catalogue {
-    /// The last index that is applied: the catalogue's revision.
+    /// The index of the last applied log entry, which is the catalogue's revision.
     pub applied: LogIndex,
     /// The cluster; none before it is founded.
     pub cluster: Option<Cluster>,
@@ -33,16 +33,16 @@ pub struct Catalogue {
     pub nodes: Table<NodeRecord>,
     /// The volumes.
     pub volumes: Table<VolumeRecord>,
-    /// Every disk that is or was replaced, by its id.
+    /// Every disk that is lost, removed, replaced or being replaced.
     pub replacements: BTreeMap<DiskId, Replacement>,
-    /// The snapshots of each volume, by number.
+    /// The snapshots, by volume and snapshot id.
     pub snapshots: Table<SnapshotRecord>,
     /// Quotas and usage.
     pub accounts: Accounts,
 }
 
 impl Catalogue {
-    /// The volume of that name; one that is being deleted only if there is no other.
+    /// The volume with this name. One that is being deleted is returned only if there is no other.
     pub fn volume_by_name(&self, name: &str) -> Option<&VolumeRecord> {
         let mut named = self
             .volumes
@@ -56,7 +56,7 @@ impl Catalogue {
         })
     }
 
-    /// The volume of that name, or one that was deleted while its snapshots stay.
+    /// The volume with this name, or a deleted one whose snapshots were kept.
     pub fn volume_or_kept(&self, name: &str) -> Option<&VolumeRecord> {
         let is_kept = |volume: &&VolumeRecord| {
             let is_hidden = volume.hidden && !volume.deleting;
@@ -66,12 +66,12 @@ impl Catalogue {
         self.volume_by_name(name).or_else(kept)
     }
 
-    /// The volumes that people see: all but those that are deleted and stay for clones or snapshots.
+    /// The volumes that users see: all but deleted ones that are retained for their clones, their snapshots or the bin.
     pub fn visible_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
         self.volumes.values().filter(|volume| !volume.hidden || volume.deleting)
     }
 
-    /// The node of that name; one that is gone only if there is no other.
+    /// The node with this name. One that is permanently gone is returned only if there is no other.
     pub fn node_by_name(&self, name: &str) -> Option<&NodeRecord> {
         let named = self.nodes.values().filter(|node| node.name == name);
         named.min_by_key(|node| self.is_gone(node))
@@ -88,7 +88,7 @@ impl Catalogue {
         name.or_else(former).map_or_else(|| node.to_string(), String::clone)
     }
 
-    /// The nodes that have left, or whose disks are all given up.
+    /// The nodes that have left the cluster, or whose disks are all declared lost.
     pub fn former_nodes(&self) -> impl DoubleEndedIterator<Item = &FormerNode> {
         let all = self.cluster.iter().flat_map(|cluster| &cluster.former_nodes);
         all.filter(|former| self.nodes.get(&former.id).is_none_or(|node| self.is_gone(node)))
@@ -109,14 +109,15 @@ impl Catalogue {
             .is_some_and(|cluster| cluster.leaving_disks.contains(&disk))
     }
 
-    /// Whether the disk was replaced or taken out, and is empty. Unlike one that was lost, it is never used again.
+    /// Whether the disk was replaced or removed, and is empty. Unlike a lost disk, it is never used again.
     pub fn is_out_for_good(&self, disk: DiskId) -> bool {
         self.replacements
             .get(&disk)
             .is_some_and(|known| known.is_done() && !known.is_spread())
     }
 
-    /// Who holds a volume: a node, a client that is called like one, or its file server. Others are known by their number only.
+    /// The display name of whoever has a volume attached: a node, a client named after a node, or a node's file server.
+    /// Other clients are shown by their id.
     pub fn holder_name(&self, holder: Holder) -> String {
         match holder.kind() {
             HolderKind::Revert(_) => AttachedTo::Revert.as_str().to_owned(),
@@ -140,7 +141,7 @@ impl Catalogue {
             .is_some_and(|cluster| cluster.members.iter().any(|member| member.node == node))
     }
 
-    /// Whether the disk is or was replaced: nothing new is put on it.
+    /// Whether the disk is lost, removed, replaced or being replaced. No new replica is placed on such a disk.
     pub fn is_given_up(&self, disk: DiskId) -> bool {
         self.replacements.contains_key(&disk)
     }
@@ -150,7 +151,7 @@ impl Catalogue {
         self.replacements.get(&disk).is_some_and(Replacement::is_spread)
     }
 
-    /// Whether the disk was given up, and no group has a member on it any more.
+    /// Whether the disk is lost, removed or replaced, and no group has a member on it any more.
     pub fn is_removed(&self, disk: DiskId) -> bool {
         self.replacements.get(&disk).is_some_and(Replacement::is_done)
     }
@@ -166,7 +167,7 @@ impl Catalogue {
         self.replaced_regions(disk).any(|known| known.was_lost)
     }
 
-    /// The disk whose replacement by one other disk this move is a part of.
+    /// The disk that this move helps to replace, if the move is part of a one-to-one disk replacement.
     pub fn replaced_disk(&self, replica_move: &ReplicaMove) -> Option<DiskId> {
         let mut disks = replica_move.leaving.iter().map(|member| member.disk);
         disks.find(|disk| self.replacements.get(disk).is_some_and(|known| !known.is_spread()))
@@ -177,7 +178,7 @@ impl Catalogue {
         self.nodes.with(disk).next()
     }
 
-    /// How the group's members change: a volume's, or the meta group's.
+    /// The planned and past membership changes of a volume or of the meta group.
     pub fn member_changes(&self, group: GroupId) -> Option<&MemberChanges> {
         if group == GroupId::META {
             self.cluster.as_ref().map(|cluster| &cluster.member_changes)
@@ -194,7 +195,7 @@ impl Catalogue {
         })
     }
 
-    /// A volume's group, unless it is being deleted, or the meta group.
+    /// The Raft group with this id: the meta group, or that of a volume that is not being deleted.
     pub fn group(&self, id: GroupId) -> Option<Group<'_>> {
         let volume = self.volumes.get(&id).filter(|volume| !volume.deleting);
         let members: Vec<Member> = match volume {
@@ -215,14 +216,14 @@ impl Catalogue {
         ids.filter_map(|id| self.group(*id))
     }
 
-    /// The meta group, and those of a set of volumes.
+    /// The meta group, and the groups of the volumes that match `key`.
     pub fn groups_with(&self, key: VolumeKey) -> impl Iterator<Item = Group<'_>> {
         std::iter::once(GroupId::META)
             .chain(self.volumes.with(key).map(|volume| volume.group))
             .filter_map(|id| self.group(id))
     }
 
-    /// The volumes with a replica on a node, or one that comes or goes. One may be named twice.
+    /// The volumes with a present, joining or leaving replica on the node. A volume may be listed twice.
     pub fn volumes_on<'a>(&'a self, node: &'a NodeRecord) -> impl Iterator<Item = &'a VolumeRecord> {
         node.disks
             .iter()
@@ -239,17 +240,17 @@ impl Catalogue {
         snapshots.chain(self.volumes.difference(&other.volumes)).collect()
     }
 
-    /// The nodes that are not gone.
+    /// The nodes that are not permanently gone.
     pub fn present_nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values().filter(|node| !self.is_gone(node))
     }
 
-    /// Whether the node has a permit to be away.
+    /// Whether the node has a drain approval, and so may go offline.
     pub fn is_permitted(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.drain.is_permitted)
     }
 
-    /// Every group's member_changes.
+    /// The membership changes of the meta group, and of the volumes that match `key`.
     fn member_changes_with(&self, key: VolumeKey) -> impl Iterator<Item = (GroupId, &MemberChanges)> {
         let meta = self
             .cluster
@@ -262,7 +263,7 @@ impl Catalogue {
         )
     }
 
-    /// Every replica that is taking another's place, with its group.
+    /// Every replica move in progress, with its group.
     pub fn moves(&self) -> impl Iterator<Item = (GroupId, &ReplicaMove)> {
         let all = self.member_changes_with(VolumeKey::Unsettled);
         all.flat_map(|(group, member_changes)| {
@@ -273,19 +274,19 @@ impl Catalogue {
         })
     }
 
-    /// Every member that is to go although nobody takes its place, with its group.
+    /// Every member that is being removed without a successor, with its group.
     pub fn departing(&self) -> impl Iterator<Item = (GroupId, &Member)> {
         let all = self.member_changes_with(VolumeKey::Unsettled);
         all.flat_map(|(group, member_changes)| member_changes.departing.iter().map(move |member| (group, member)))
     }
 
-    /// Every replica that is no member any more and is not known to be dropped, with its group.
+    /// Every former member whose disk has not yet reported it as dropped, with its group.
     pub fn removed(&self) -> impl Iterator<Item = (GroupId, &Member)> {
         let all = self.member_changes_with(VolumeKey::WithRemoved);
         all.flat_map(|(group, member_changes)| member_changes.removed.iter().map(move |member| (group, member)))
     }
 
-    /// Those on one disk.
+    /// The former members on `disk` that it has not yet reported as dropped, with their groups.
     pub fn removed_from(&self, disk: DiskId) -> impl Iterator<Item = (GroupId, &Member)> {
         let all = self.member_changes_with(VolumeKey::RemovedFrom(disk));
         all.flat_map(|(group, changes)| changes.removed.iter().map(move |member| (group, member)))
@@ -313,13 +314,14 @@ impl Catalogue {
         taking.map(|disk| disk.pool.as_str()).collect()
     }
 
-    /// The volume's pool: the one that it moves to, else the stored one, else the one that most of its replicas are in.
+    /// The volume's pool: the one it is moving to, else the stored one, else the one with most of its replicas.
     pub fn pool_of<'a>(&'a self, volume: &'a VolumeRecord) -> &'a str {
         let pool: Option<&str> = volume.policy.wanted_pool();
         pool.or_else(|| self.main_pool(volume)).unwrap_or(DEFAULT_POOL)
     }
 
-    /// The pool with most of the volume's replicas, apart from the pool that it moves to. Among equals, that of the earlier replica.
+    /// The pool with most of the volume's replicas, not counting the pool that it is moving to. In a tie, the pool of
+    /// the earlier replica.
     pub fn main_pool(&self, volume: &VolumeRecord) -> Option<&str> {
         let disks = volume.data_replicas().filter_map(|replica| self.disk(replica.disk));
         let pools: Vec<&str> = disks
@@ -330,7 +332,7 @@ impl Catalogue {
         pools.iter().copied().rev().max_by_key(count)
     }
 
-    /// The volumes of a node that go on with one copy when their witness is full. Only their setting allows that.
+    /// The node's volumes whose settings let them continue with a single copy when their witness is full.
     pub fn going_alone(&self, node: NodeId) -> BTreeSet<GroupId> {
         let disks = self.nodes.get(&node).into_iter().flat_map(|node| &node.disks);
         let volumes = disks.flat_map(|disk| self.volumes.with(VolumeKey::OnDisk(disk.id)));
@@ -351,7 +353,7 @@ impl Catalogue {
         })
     }
 
-    /// The groups that have something on the disk: a member, or one that is to be.
+    /// The groups with a present, joining or leaving member on the disk.
     pub fn groups_on(&self, disk: DiskId) -> impl Iterator<Item = GroupId> + '_ {
         let there = self
             .groups_with(VolumeKey::OnDisk(disk))
@@ -359,18 +361,18 @@ impl Catalogue {
         there.map(|group| group.id)
     }
 
-    /// The generation of the meta group that it is from.
+    /// The generation of the meta group that this catalogue is from. Each cluster salvage begins a new one.
     pub const fn generation(&self) -> u64 {
         generation::of(self.applied.get())
     }
 
-    /// Whether it is of that generation, or was salvaged from it.
+    /// Whether this catalogue is of generation `ancestor`, or was salvaged from it.
     pub fn descends_from(&self, ancestor: u64) -> bool {
         let mut earlier = self.cluster.iter().flat_map(|cluster| &cluster.unaccounted);
         self.generation() == ancestor || earlier.any(|first| generation::of(first.get()) == ancestor)
     }
 
-    /// The limit on rebuilds.
+    /// The cluster's settings for limiting and pausing rebuilds.
     pub fn rebuilds(&self) -> RebuildSettings {
         self.cluster
             .as_ref()
@@ -378,12 +380,12 @@ impl Catalogue {
             .unwrap_or_default()
     }
 
-    /// Whether the two are from different salvages, neither of which knew of the other.
+    /// Whether the two catalogues are from different salvages, neither of which knew of the other.
     pub fn is_rival_of(&self, other: &Self) -> bool {
         !self.descends_from(other.generation()) && !other.descends_from(self.generation())
     }
 
-    /// Whether an engine that has `own` is to take this one instead.
+    /// Whether an engine should replace its copy of the catalogue, `own`, with this one.
     pub fn supersedes(&self, own: &Self) -> bool {
         if mutated!(OldCatalogueTaken) && generation::index_of(self.applied) > generation::index_of(own.applied) {
             return true;
@@ -391,13 +393,14 @@ impl Catalogue {
         self.applied > own.applied && self.descends_from(own.generation())
     }
 
-    /// Whether a replica of the meta group of that generation is from before a salvage, and is to be dropped.
+    /// Whether a meta group replica of this generation predates a salvage, and must be dropped.
     pub fn fences(&self, generation: u64) -> bool {
         generation < self.generation() && !mutated!(OldMembersKept)
     }
 
-    /// What a group's leader reports when a departing replica is no member any more. To a lost meta group, the same replica may have been
-    /// a newcomer, of which `Settled` says the opposite: that it votes. Such a report can still arrive after a salvage.
+    /// The step that a group's leader reports once a departing replica has left the group. After a salvage it is not
+    /// `Settled`: the lost meta group may have had the same replica as a newcomer, for which `Settled` means that it
+    /// votes, and such a report can still arrive.
     pub const fn departure_step(&self) -> MoveStep {
         if self.generation() > 0 {
             MoveStep::Withdrawn
@@ -406,7 +409,7 @@ impl Catalogue {
         }
     }
 
-    /// Whether the group was a volume that is deleted. Numbers are never given twice, so that what an old catalogue says of this stays true.
+    /// Whether the group belonged to a deleted volume. Ids are never reused, so a stale catalogue's yes stays true.
     pub fn is_forgotten(&self, group: GroupId) -> bool {
         let next = self.cluster.as_ref().map(|cluster| cluster.next_group);
         let mut unaccounted = self.cluster.iter().flat_map(|cluster| &cluster.unaccounted);
@@ -429,7 +432,8 @@ impl Catalogue {
         disk.takes_replicas() && !self.is_given_up(disk.id) && !self.is_leaving(disk.id)
     }
 
-    /// Whether the node is gone for good, as far as is known: its disks are declared lost without a successor, but for some that were removed.
+    /// Whether the node is permanently gone, as far as is known: at least one of its disks is declared lost, and every
+    /// other one is lost or removed too.
     pub fn is_gone(&self, node: &NodeRecord) -> bool {
         let disks = || node.disks.iter().map(|disk| disk.id);
         disks().any(|disk| self.is_lost(disk)) && disks().all(|disk| self.is_lost(disk) || self.is_taken_out(disk))
@@ -443,7 +447,7 @@ impl Catalogue {
             .map(|(_, snapshot)| snapshot)
     }
 
-    /// How many snapshots a volume has that nobody is shown.
+    /// How many ready snapshots of a volume are hidden from users.
     pub fn hidden_snapshots(&self, group: GroupId) -> u64 {
         let made = self
             .snapshots_of(group)
@@ -451,13 +455,13 @@ impl Catalogue {
         made.filter(|snapshot| snapshot.hidden).count() as u64
     }
 
-    /// Whether a volume has snapshots that people see, and that are to stay.
+    /// Whether a volume has snapshots that users see and that are not being deleted.
     pub fn has_visible_snapshots(&self, group: GroupId) -> bool {
         let mut snapshots = self.snapshots_of(group);
         snapshots.any(|snapshot| !snapshot.hidden && snapshot.phase != SnapshotPhase::Deleting)
     }
 
-    /// What the bin has of a volume.
+    /// The bin's entries for a volume and its snapshots.
     pub fn bin_of(&self, group: GroupId) -> impl Iterator<Item = (Binned, Item)> {
         let volume: Option<&VolumeRecord> = self.volumes.get(&group).filter(|volume| !volume.deleting);
         let ready = self
@@ -470,7 +474,7 @@ impl Catalogue {
         all.filter_map(move |(binned, snapshot)| Some((binned?, Item { group, snapshot })))
     }
 
-    /// All of the bin, the oldest first.
+    /// All entries of the bin, oldest first.
     pub fn bin(&self) -> Vec<(Binned, Item)> {
         let volumes = self.volumes.with(VolumeKey::Binned).map(|volume| volume.group);
         let groups: BTreeSet<GroupId> = volumes
@@ -499,21 +503,22 @@ impl Catalogue {
             && (self.snapshots_of(group).next().is_none() || origins().all(|origin| origin.is_released))
     }
 
-    /// The snapshot of a volume of that name.
+    /// The volume's snapshot with this name.
     pub fn snapshot_by_name(&self, group: GroupId, name: &str) -> Option<&SnapshotRecord> {
         self.snapshots_of(group).find(|snapshot| {
             !snapshot.hidden && (snapshot.name == name || (snapshot.is_kept && snapshot.kept_name() == name))
         })
     }
 
-    /// The snapshots of an attempt, on the volumes that it was for.
+    /// The snapshots that the group snapshot attempt `token` has requested of these volumes.
     pub fn snapshots_of_attempt(&self, groups: &[GroupId], token: u64) -> Vec<&SnapshotRecord> {
         let all = groups.iter().flat_map(|group| self.snapshots_of(*group));
         all.filter(|snapshot| snapshot.together.is_some_and(|together| together.token == token))
             .collect()
     }
 
-    /// Tenant, name, record and space of each volume that has backups, once for each repository. A later volume of that name is another.
+    /// Tenant, name, record and backup space of each volume that has backups, once for each repository. The record is
+    /// `None` for a deleted volume, even if a later one has its name.
     pub fn backup_space(&self) -> impl Iterator<Item = (&str, &str, Option<&VolumeRecord>, &BackupSpace)> {
         self.accounts
             .backups
@@ -533,7 +538,7 @@ impl Catalogue {
             })
     }
 
-    /// The node that a holder is, or runs on.
+    /// The node that has a volume attached, or on which the attached client runs.
     pub fn node_of_holder(&self, holder: Holder) -> Option<&NodeRecord> {
         let name: String = self.holder_name(holder);
         self.node_by_name(&name)

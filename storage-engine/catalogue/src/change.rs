@@ -10,11 +10,11 @@ use crate::records::{Cluster, NodeRecord, SnapshotRecord, VolumeRecord};
 /// What a command achieved.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It is done, or was done already.
+    /// The command took effect, now or earlier.
     Done,
-    /// The volume of that number stands in the catalogue.
+    /// The volume that the command created, found or changed.
     Volume(GroupId),
-    /// The snapshot of that number stands in the catalogue.
+    /// The snapshot that the command created, found or changed.
     Snapshot(SnapshotId),
 }
 
@@ -24,26 +24,26 @@ pub enum Refusal {
     /// A value breaks a rule.
     #[error("{what} is '{value}': {rule}")]
     Invalid {
-        /// Which value.
+        /// The name of the invalid parameter.
         what: &'static str,
-        /// What was given.
+        /// The invalid value.
         value: String,
-        /// What it must be.
+        /// The rule that the value breaks.
         rule: String,
     },
-    /// Something else of that name is there.
+    /// The name or id belongs to something else.
     #[error("{0}")]
     Exists(String),
-    /// It is not there.
+    /// The volume, snapshot, node or disk does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// Not in this state.
+    /// The present state does not allow the command.
     #[error("{0}")]
     Precondition(String),
     /// The volume has snapshots, and the command does not say what becomes of them.
     #[error("{0}")]
     HasSnapshots(String),
-    /// It would exceed a quota.
+    /// The command would exceed a tenant's quota.
     #[error("{0}")]
     Quota(String),
 }
@@ -61,17 +61,17 @@ pub enum Change {
     Node(NodeRecord),
     /// A volume's record.
     Volume(VolumeRecord),
-    /// A volume is forgotten, and its snapshots with it.
+    /// Removes a volume's record and those of its snapshots.
     Forget(GroupId),
     /// A disk's replacement.
     Replacement(Replacement),
-    /// A disk is not given up any more.
+    /// Removes a disk's replacement record, so that the disk is in service again.
     KeepDisk(DiskId),
-    /// A node is forgotten.
+    /// Removes a node's record.
     ForgetNode(NodeId),
     /// A snapshot's record.
     Snapshot(SnapshotRecord),
-    /// A snapshot is forgotten.
+    /// Removes a snapshot's record.
     ForgetSnapshot(GroupId, SnapshotId),
     /// A quota, or a record of usage.
     Account(Account),
@@ -107,7 +107,7 @@ pub(crate) fn preview(catalogue: &Catalogue, changes: &[Change]) -> Catalogue {
     after
 }
 
-/// Carries out what was decided, and moves the revision to `index`.
+/// Applies the changes that a command was decided to make, and sets the catalogue's revision to `index`.
 pub fn carry_out(catalogue: &mut Catalogue, index: LogIndex, changes: &[Change]) {
     for change in changes {
         match change {

@@ -21,167 +21,169 @@ use crate::wire::{BackupReport, Quota, Sample, Terms};
 pub enum Command {
     /// The first command of a cluster.
     FoundCluster {
-        /// Its id.
+        /// The cluster's id.
         id: ClusterId,
-        /// Its name.
+        /// The cluster's name.
         name: String,
-        /// Its nodes.
+        /// The founding nodes.
         nodes: Vec<NodeRecord>,
         /// The meta group's members.
         members: Vec<Member>,
     },
-    /// A node's addresses and disks: adds it or brings it up to date.
+    /// Adds a node, or updates its addresses and disks.
     RegisterNode(NodeRecord),
-    /// Makes a volume on these disks; its numbers are given when it is applied.
+    /// Creates a volume. Its id and those of its replicas are assigned when the command is applied.
     CreateVolume {
-        /// Its name.
+        /// The volume's name.
         name: String,
-        /// Its capacity.
+        /// The volume's capacity.
         size_bytes: u64,
-        /// A node and a disk of it, for each replica.
+        /// The node and disk of each replica.
         places: Vec<(NodeId, DiskId)>,
-        /// What it may be asked for.
+        /// The volume's QoS limits.
         limits: VolumeLimits,
-        /// Its key, if it is to be encrypted.
+        /// The wrapped data key, if the volume is encrypted.
         encryption: Option<PlannedEncryption>,
-        /// What it is to be a clone of, if it is: the places are its source's then.
+        /// The source, if the volume is a clone or a restore. A clone's `places` must be those of its source.
         source: Option<Source>,
     },
-    /// A replica of a clone has dropped its base: the entry that filled the last of it is applied there.
+    /// Reports that a clone's replica is flattened: it has applied the entry that copied the last of its base.
     ReportWhole {
         /// The clone.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// Puts another wrapping of a volume's key in the place of one.
+    /// Replaces a volume's wrapped data key with another wrapping of the same key.
     RewrapVolume {
         /// The volume.
         group: GroupId,
-        /// The wrapping that must still be there.
+        /// The wrapped key that must still be stored.
         replaces: Vec<u8>,
-        /// The new one.
+        /// The newly wrapped key.
         key: WrappedKey,
     },
-    /// A replica was made, or dropped.
+    /// Reports that an engine has created or dropped a replica.
     ReportReplica {
         /// The volume.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
-        /// Dropped rather than made.
+        /// True if the replica was dropped, false if it was created.
         dropped: bool,
     },
-    /// Changes what a volume may be asked for.
+    /// Changes a volume's QoS limits.
     LimitVolume {
         /// The volume.
         group: GroupId,
-        /// What is different from then on.
+        /// The limits to change.
         change: LimitChange,
     },
-    /// Gives a volume more replicas, or fewer.
+    /// Adds replicas to a volume, or removes some.
     SetReplicas {
         /// The volume.
         group: GroupId,
-        /// A node and a disk of it, for each that comes.
+        /// The node and disk of each new replica.
         coming: Vec<(NodeId, DiskId)>,
-        /// Those that go.
+        /// The replicas to remove.
         going: Vec<ReplicaId>,
     },
-    /// Makes a volume larger.
+    /// Expands a volume.
     ResizeVolume {
         /// The volume.
         group: GroupId,
-        /// Its capacity from then on.
+        /// The new capacity.
         size_bytes: u64,
     },
     /// Begins to delete a volume.
     DeleteVolume {
         /// The volume.
         group: GroupId,
-        /// Its snapshots, too; without, a volume that has some is kept.
+        /// Deletes the snapshots too. Without this or `keep_snapshots`, a volume that has snapshots is refused.
         snapshots: bool,
-        /// Its snapshots stay, and it goes with the last of them.
+        /// Keeps the snapshots. The volume's data is dropped with the last of them.
         keep_snapshots: bool,
     },
-    /// Something of snapshots.
+    /// Creates or deletes snapshots, or reports on them.
     Snapshot(SnapshotCommand),
     /// A step of salvaging a volume.
     Salvage(SalvageCommand),
-    /// A volume's leader has found replicas that differ from its own.
+    /// Reports that a volume's leader has found replicas whose data differs from its own.
     SetAside(DifferenceReport),
-    /// Something of nodes that are away, and of where replicas belong.
+    /// Drains, failure domains, volume policies, rebuild limits and the meta group's size.
     Maintenance(MaintenanceCommand),
-    /// A volume's stored pool and count, or the cancellation of unfinished work.
+    /// Stored pools and replica counts, moves, disk removal, and the cancellation of unfinished work.
     Placement(PlacementCommand),
     /// Changes who shares a volume, or its iSCSI export.
     Share(GroupId, SharingChange),
     /// The bin, recovery points and reverts.
     Undo(UndoCommand),
-    /// Terms, quotas, usage and cold data.
+    /// Tenants' volume settings, quotas, usage and cold data.
     Tenancy(Box<TenancyCommand>),
     /// Changes several settings of a volume, all or none.
     Update(Box<Update>),
-    /// A step of one of Cairn's own procedures. It counts for quotas, but none refuses it.
+    /// A step of one of Cairn's own procedures. It counts towards quotas, but no quota refuses it.
     Exempt(Box<Command>),
-    /// A creation of a volume or of snapshots, which only the same request may repeat. It needs version 14 of the rules.
+    /// A creation of a volume or of snapshots, which only the same request may repeat. It needs version 14 of the
+    /// rules.
     Requested(RequestId, Box<Command>),
-    /// Gives a disk up for another one: every replica on it is to be replaced by one on the other.
+    /// Replaces a disk: each replica on it is rebuilt on the new disk.
     ReplaceDisk {
-        /// The disk that is given up.
+        /// The disk to replace.
         old: DiskId,
-        /// The one that takes its place.
+        /// The replacement disk.
         new: DiskId,
     },
-    /// Gives a disk up that was lost with its machine: each group on it is to get a replica somewhere else. Also asked again, when nothing is left.
+    /// Declares a disk lost, so that each group rebuilds its replica elsewhere. Proposed again once the disk is empty.
     GiveUpDisk(DiskId),
-    /// A disk that was given up by itself is back.
+    /// Reinstates a disk that was declared lost and has returned.
     KeepDisk(DiskId),
-    /// A new replica on this disk is to take the place of another.
+    /// Moves a replica: a new one is built on another disk, and then replaces it.
     MoveReplica {
         /// The group.
         group: GroupId,
-        /// The replica that goes.
+        /// The replica to replace.
         replica: ReplicaId,
-        /// Where the new one comes.
+        /// The node and disk of the new replica.
         place: (NodeId, DiskId),
     },
-    /// A replica that takes another's place has come so far.
+    /// Reports the progress of a replica move.
     AdvanceMove {
         /// The group.
         group: GroupId,
-        /// The replica that comes.
+        /// The new replica.
         joining: ReplicaId,
-        /// How far it is.
+        /// The step that the move has reached.
         step: MoveStep,
         /// For the last step, the index of the group's last change of members.
         revision: LogIndex,
     },
 }
 
-/// What a volume's leader has found.
+/// A leader's report that some of its volume's replicas differ from its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DifferenceReport {
     /// The volume.
     pub group: GroupId,
-    /// That leader.
+    /// The reporting leader.
     pub by: ReplicaId,
-    /// The replicas that differ from its own.
+    /// The replicas that differ from the leader's.
     pub difference: cairn_core::event::Difference,
-    /// When, in seconds since 1970 by the clock of the meta leader.
+    /// When the difference was found, by the meta leader's clock.
     pub found_unix_s: u64,
 }
 
-/// Which of a volume's limits are to be others; `None` leaves one as it is.
+/// A change of a volume's QoS limits. `None` leaves a limit as it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LimitChange {
-    /// Requests a second; `Some(None)` lifts the limit.
+    /// The IOPS limit; `Some(None)` lifts it.
     pub iops: Option<Option<u64>>,
-    /// Bytes a second; `Some(None)` lifts the limit.
+    /// The bandwidth limit; `Some(None)` lifts it.
     pub bytes_per_s: Option<Option<u64>>,
-    /// Milliseconds' worth of both.
+    /// The allowed burst, in milliseconds' worth of both limits.
     pub burst_ms: Option<u32>,
-    /// The limits that it sets do not follow the tenant's defaults. It needs version 14 of the rules.
+    /// Marks the limits set here as explicit, so that they do not follow the tenant's defaults. It needs version 14 of
+    /// the rules.
     pub is_explicit: bool,
 }
 
@@ -190,61 +192,63 @@ pub struct LimitChange {
 pub struct Update {
     /// The volume.
     pub group: GroupId,
-    /// The terms that it must still have, and its new ones.
+    /// The tenant, zone and tiering settings that the volume must still have, and the new ones.
     pub terms: Option<(Terms, Terms)>,
-    /// Its QoS limits.
+    /// The change of the volume's QoS limits.
     pub limits: LimitChange,
-    /// Its time in the bin; `Some(None)` for the engines' default.
+    /// The volume's retention in the bin; `Some(None)` for the engines' default.
     pub bin_s: Option<Option<u64>>,
-    /// Whether it gets recovery points.
+    /// Whether the volume gets recovery points.
     pub points: Option<bool>,
-    /// Whether it is spread strictly.
+    /// Whether the volume's replicas must be spread over zones or racks.
     pub is_strict: Option<bool>,
     /// Labels to set, also Cairn's own; an empty value removes one.
     pub labels: BTreeMap<String, String>,
 }
 
-/// What a clone is asked to be made of.
+/// The volume, snapshot or backup from which a new volume gets its content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Source {
-    /// Instead of all that follows, a backup: its name, and [`crate::records::CloneOrigin::backup`].
+    /// For a restore, the backup's name and its [`crate::records::CloneOrigin::backup`]. The other fields are then
+    /// ignored.
     pub backup: Option<(String, String)>,
-    /// The volume.
+    /// The volume to clone.
     pub group: GroupId,
-    /// A snapshot of it; none for the volume as it is.
+    /// The snapshot to clone; `None` for the volume's present content.
     pub snapshot: Option<SnapshotId>,
-    /// When it is asked for, in seconds since 1970.
+    /// When the clone was requested.
     pub created_unix_s: u64,
 }
 
-/// The encryption of a volume that is to be made.
+/// The wrapped data key of a volume that is about to be created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PlannedEncryption {
-    /// The number that the volume must get: it is inside the wrapping, where no other can be put.
+    /// The id that the volume must get, because it is sealed inside the wrapped key.
     pub volume: GroupId,
-    /// Its key.
+    /// The wrapped data key.
     pub key: WrappedKey,
 }
 
 /// A change of the catalogue's snapshots.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotCommand {
-    /// Asks for a snapshot; its number is given when it is applied.
+    /// Requests a snapshot. Its id is assigned when the command is applied.
     Create {
         /// The volume.
         group: GroupId,
-        /// Its name.
+        /// The snapshot's name.
         name: String,
-        /// When it is asked for, in seconds since 1970.
+        /// When the snapshot was requested.
         created_unix_s: u64,
     },
-    /// A snapshot was made, or deleted.
+    /// Reports that a snapshot was taken or deleted.
     Report {
         /// The volume.
         group: GroupId,
         /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
-        /// The entry of the volume's log that made it, and the volume's size then in bytes; none if it was deleted.
+        /// The index of the volume's log entry that took the snapshot, and the volume's size in bytes at that point;
+        /// `None` if the snapshot was deleted.
         made: Option<(LogIndex, u64)>,
     },
     /// Deletes a snapshot that a salvage has lost, even if clones need it, and marks those clones.
@@ -261,29 +265,29 @@ pub enum SnapshotCommand {
         /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
     },
-    /// Asks for snapshots of several volumes at one instant; whoever proposes it makes them.
+    /// Requests a crash-consistent group snapshot of several volumes. The proposing engine takes it.
     CreateTogether {
         /// The volumes.
         groups: Vec<GroupId>,
         /// The name of each snapshot.
         name: String,
-        /// When they are asked for, in seconds since 1970.
+        /// When the group snapshot was requested.
         created_unix_s: u64,
-        /// The attempt: no other is called the same.
+        /// A unique id of this attempt.
         token: u64,
     },
-    /// All snapshots of an attempt were made.
+    /// Completes a group snapshot, all of whose snapshots were taken.
     CompleteTogether {
-        /// The attempt.
+        /// The id of the attempt.
         token: u64,
-        /// Its snapshots.
+        /// The snapshots that were taken.
         made: Vec<Made>,
     },
-    /// Gives an attempt up; what is complete stays.
+    /// Abandons an attempt at a group snapshot, unless it is already complete.
     AbortTogether {
-        /// The attempt.
+        /// The id of the attempt.
         token: u64,
-        /// The volumes that it was for.
+        /// The volumes of the attempt.
         groups: Vec<GroupId>,
     },
 }
@@ -291,98 +295,98 @@ pub enum SnapshotCommand {
 /// The salvage of a volume that has lost its quorum for good.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SalvageCommand {
-    /// One replica is to go on alone.
+    /// Makes one surviving replica the volume's only member.
     Begin {
         /// The volume.
         group: GroupId,
-        /// That replica.
+        /// The replica that the volume continues from.
         survivor: Member,
     },
-    /// It does: the others may be dropped.
+    /// Reports that the survivor has taken over, so that the other replicas may be dropped.
     Complete {
         /// The volume.
         group: GroupId,
-        /// The revision of its members since.
+        /// The volume's membership revision after the salvage.
         revision: LogIndex,
-        /// The snapshots that it has.
+        /// The snapshots that the survivor has.
         snapshots: Vec<SnapshotId>,
     },
-    /// After a salvage of the meta group, a replica knows its volume better than the catalogue.
+    /// After a salvage of the meta group, corrects a volume's record from a replica that has newer knowledge.
     Correct(Box<Remains>),
 }
 
-/// A snapshot that was made.
+/// One snapshot of a group snapshot, as it was taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Made {
     /// The volume.
     pub group: GroupId,
     /// The id of the snapshot within its volume.
     pub snapshot: SnapshotId,
-    /// The entry of the volume's log that made it.
+    /// The index of the volume's log entry that took the snapshot.
     pub index: LogIndex,
-    /// The volume's size then.
+    /// The volume's size at that entry.
     pub size_bytes: u64,
 }
 
-/// What the planner goes by. Every engine must know these commands before the first one is proposed.
+/// Commands that set the planner's input. Every engine must know them before the first one is proposed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MaintenanceCommand {
-    /// Calls a move off: the replica that was to leave stays, and the newcomer goes.
+    /// Cancels a replica move: the old replica stays, and the new one is removed.
     CancelMove {
         /// The group.
         group: GroupId,
-        /// The newcomer.
+        /// The new replica.
         joining: ReplicaId,
     },
-    /// Somebody wants a node to be away, or does not any more.
+    /// Adds, renews or withdraws a request to drain a node.
     SetDrain {
         /// The node.
         node: NodeId,
-        /// Who; everybody if empty, to end their requests.
+        /// The requester's name. In a withdrawal, an empty name withdraws all requests.
         holder: String,
-        /// What he wants.
+        /// The request; `None` withdraws it.
         request: Option<DrainRequest>,
     },
-    /// A node may be away.
+    /// Approves a drain: the node may go offline.
     GrantPermit {
         /// The node.
         node: NodeId,
-        /// Those that had a permit when that was judged: refused if another one has got one since.
+        /// The nodes that had an approval when this one was checked. It is refused if another node has one by now.
         beside: Vec<NodeId>,
     },
-    /// Says where a node stands.
+    /// Sets a node's failure domain.
     LocateNode {
         /// The node.
         node: NodeId,
-        /// Its zone and rack.
+        /// The node's zone and rack.
         domain: Domain,
     },
     /// Changes a volume's policy.
     SetPolicy {
         /// The volume.
         group: GroupId,
-        /// What is different from then on.
+        /// The parts of the policy to change.
         change: PolicyChange,
     },
-    /// All replicas of a volume are in a pool. Does nothing if the volume was sent to another one meanwhile.
+    /// Ends a volume's move to a pool, once all replicas are there. Ignored if it has since been sent to another pool.
     EndPoolMove {
         /// The volume.
         group: GroupId,
-        /// The pool.
+        /// The pool that the replicas have reached.
         pool: String,
     },
     /// Limits, pauses or resumes rebuilds; what is absent stays as it is.
     SetRebuilds {
-        /// 0 lifts the limit.
+        /// The rebuild bandwidth limit; 0 lifts it.
         bytes_per_s: Option<u64>,
-        /// Whether they stand still.
+        /// Whether rebuilds are paused.
         is_paused: Option<bool>,
     },
-    /// Gives the meta group more members, or fewer.
+    /// Adds members to the meta group, or removes some.
     SetMetaMembers {
-        /// A node and a disk of it, for each that comes.
+        /// The node and disk of each new member.
         coming: Vec<(NodeId, DiskId)>,
-        /// Those that go.
+        /// The members to remove.
         going: Vec<ReplicaId>,
     },
 }
@@ -396,88 +400,88 @@ impl From<MaintenanceCommand> for Command {
 /// Commands for stored pools and replica counts, and for the moves that meet them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PlacementCommand {
-    /// Stores a volume's pool and count, unless they are stored already.
+    /// Stores a volume's pool and replica count, unless they are stored already.
     Record {
         /// The volume.
         group: GroupId,
-        /// Its pool.
+        /// The volume's pool.
         pool: String,
-        /// Its count; `None` for as many as it has.
+        /// The replica count; `None` for the number that the volume has.
         replicas: Option<u32>,
-        /// [`crate::VolumePolicy::restore_bytes`].
+        /// The amount of data in the backup that the volume is restored from; 0 if unknown.
         restore_bytes: u64,
     },
-    /// Stores a volume's count, and takes a step towards it if replicas are named.
+    /// Stores a volume's replica count, and adds or removes the named replicas as a step towards it.
     SetCount {
         /// The volume.
         group: GroupId,
-        /// The count that must still be stored.
+        /// The replica count that must still be stored; `None` for any.
         from: Option<u32>,
-        /// The count from then on.
+        /// The new replica count.
         to: u32,
-        /// A node and a disk of it, for each replica that comes.
+        /// The node and disk of each new replica.
         coming: Vec<(NodeId, DiskId)>,
-        /// Those that go.
+        /// The replicas to remove.
         going: Vec<ReplicaId>,
     },
-    /// As [`Command::MoveReplica`], for a replica that is of no use any more: also of a clone that is not flattened, or of its source.
+    /// Like [`Command::MoveReplica`], for a lost replica. It is also allowed for an unflattened clone and its source.
     Rebuild {
         /// The volume.
         group: GroupId,
-        /// The replica that goes.
+        /// The replica to replace.
         replica: ReplicaId,
-        /// Where the new one comes.
+        /// The node and disk of the new replica.
         place: (NodeId, DiskId),
     },
     /// As [`Command::MoveReplica`], for a move that is recorded as optional.
     OptionalMove {
         /// The volume.
         group: GroupId,
-        /// The replica that goes.
+        /// The replica to replace.
         replica: ReplicaId,
-        /// Where the new one comes.
+        /// The node and disk of the new replica.
         place: (NodeId, DiskId),
     },
     /// Adds replicas to a volume that has fewer than its count, even while clones read from it.
     Regrow {
         /// The volume.
         group: GroupId,
-        /// A node and a disk of it, for each replica that comes.
+        /// The node and disk of each new replica.
         coming: Vec<(NodeId, DiskId)>,
     },
-    /// Cancels a move at any step; if it adds a replica, the other additions, too.
+    /// Cancels a move at any step. If the move only adds a replica, the group's other additions are cancelled too.
     CancelMoves {
         /// The group.
         group: GroupId,
-        /// One of the newcomers.
+        /// The new replica of one of the moves.
         joining: ReplicaId,
     },
-    /// A volume stays in the pool that it came from; the planner brings back what has moved.
+    /// Cancels a volume's move to another pool. The planner brings back the replicas that have already moved.
     CancelPoolMove(GroupId),
-    /// A disk that is being replaced is as before, in all its regions, with the replicas that have not left it.
+    /// Cancels the replacement of all regions of a disk. It keeps the replicas that have not yet left it.
     CancelReplacement {
-        /// Any of its regions.
+        /// Any region of the disk.
         disk: DiskId,
-        /// It was lost before, and is again.
+        /// Whether the disk was lost before the replacement began, and so is declared lost again.
         stays_lost: bool,
     },
-    /// Notes how a node leaves, before its last disk is given up, or corrects that afterwards.
+    /// Records why a node leaves, before its last disk is declared lost, or corrects that afterwards.
     SetFate {
         /// The node.
         node: NodeId,
-        /// How it leaves.
+        /// Whether the node is lost, removed or retired.
         fate: Fate,
     },
-    /// A disk gets no new replicas, and the planner moves those that it has.
+    /// Begins to empty a disk: it gets no new replicas, and the planner moves its replicas away.
     EmptyDisk(DiskId),
-    /// It stays in service after all.
+    /// Stops emptying a disk, which stays in service.
     CancelEmptying(DiskId),
-    /// A disk that was emptied is taken out for good.
+    /// Permanently removes a disk that was emptied.
     RemoveDisk(DiskId),
 }
 
 impl PlacementCommand {
-    /// The cancellation of a disk's replacement, by what this catalogue remembers of the disk.
+    /// The command that cancels a disk's replacement. The disk stays lost if it was lost before.
     pub fn cancel_replacement(catalogue: &Catalogue, disk: DiskId) -> Self {
         Self::CancelReplacement {
             disk,
@@ -497,38 +501,39 @@ impl From<PlacementCommand> for Command {
 pub enum TenancyCommand {
     /// A [`Command::CreateVolume`] whose volume has this policy from the start.
     Create(Command, Box<VolumePolicy>),
-    /// Replaces a volume's terms, if they are still the first.
+    /// Replaces a volume's [`Terms`] with the second value, provided that they still equal the first.
     SetTerms(GroupId, Terms, Terms),
     /// Replaces or removes a tenant's quota.
     SetQuota(String, Option<Quota>),
-    /// Adds readings to the month's usage.
+    /// Adds a sample of the volumes' meters to the month's usage.
     Sample(Sample),
     /// Records the space of backups.
     ReportBackups(BackupReport),
     /// Sends a volume to its cold pool, or back.
     SetCold(GroupId, bool),
-    /// Opens the attempt of this number to put a volume to sleep.
+    /// Begins the attempt with this number to put a volume to sleep, that is, to archive it in a backup.
     BeginSleep(GroupId, u64),
-    /// Completes it.
+    /// Completes an attempt to put a volume to sleep.
     Sleep(GroupId, Sleep),
-    /// Ends an open attempt, or the sleep.
+    /// Wakes a sleeping volume, or cancels an attempt to put it to sleep.
     Wake(GroupId),
 }
 
-/// What replaces a volume's data while it sleeps.
+/// The backup that replaces a volume's data while it sleeps.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sleep {
-    /// The attempt.
+    /// The number of the attempt that this completes.
     pub attempt: u64,
-    /// As [`Source::backup`].
+    /// The backup's name and handle, as in [`Source::backup`].
     pub backup: (String, String),
-    /// How much data that holds.
+    /// The amount of data in the backup.
     pub restore_bytes: u64,
     /// A new key, if the volume is encrypted.
     pub encryption: Option<PlannedEncryption>,
-    /// Only for a volume that sleeps already: its new disks.
+    /// New disks for a volume that is already asleep; otherwise ignored.
     pub places: Vec<(NodeId, DiskId)>,
-    /// Whether the record keeps what the volume was created from. It is false in entries stored before version 12 of the rules.
+    /// Whether the record keeps what the volume was created from. It is false in entries stored before version 12 of
+    /// the rules.
     pub keeps_provenance: bool,
 }
 

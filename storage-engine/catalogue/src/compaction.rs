@@ -19,19 +19,20 @@ use prost::Message;
 
 use crate::wire::{StateEntry, StatePart};
 
-/// Bytes of a part: clients of the same disks do not feel a write of this size.
+/// The size of one part of a catalogue snapshot: small enough not to delay other clients of the same disks.
 pub const PART_BYTES: usize = 256 << 10;
-/// No log of fewer entries is cut: each cut costs every member a checkpoint.
+/// A shorter log is not compacted, since each compaction costs every member a checkpoint.
 const ENTRIES_MIN: u64 = 256;
-/// The log may be so many times as large as the state, so that states are at most a fifth of what is written.
+/// The log may grow to this multiple of the state's size, so that snapshots are at most a fifth of all writes.
 const LOG_PER_STATE: u64 = 4;
 
-/// How many entries a log may have before a state of so many bytes is written. An entry takes a block at least.
+/// How many entries the log may have before a state of this size is written. An entry takes at least a block.
 pub fn entries_max(state_bytes: usize) -> u64 {
     ((state_bytes as u64).div_ceil(BLOCK_BYTES) * LOG_PER_STATE).max(ENTRIES_MIN)
 }
 
-/// The entries that hold a state, to be committed in this order. `attempt` tells them from those of anybody else.
+/// Splits a state into log entries, to be committed in this order. `attempt` distinguishes them from the parts of other
+/// writers.
 pub fn parts(state: &[u8], as_of: LogIndex, attempt: u64, part_bytes: usize) -> Vec<Vec<u8>> {
     let count: u64 = state.len().div_ceil(part_bytes) as u64;
     let encode = |(number, bytes): (u64, &[u8])| -> Vec<u8> {
@@ -52,49 +53,50 @@ pub fn parts(state: &[u8], as_of: LogIndex, attempt: u64, part_bytes: usize) -> 
 pub struct CompactionPoint {
     /// The last entry that the state contains.
     pub behind: LogIndex,
-    /// The state's last part.
+    /// The index of the entry with the state's last part.
     pub complete: LogIndex,
 }
 
 /// What a state machine is to do about an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Nothing: it came before, or there is a gap in front of it.
+    /// Do nothing: the entry was seen before, or follows a gap.
     Wait,
-    /// Apply it: it is a command.
+    /// Apply the entry, which is a command.
     Apply,
-    /// Count it as applied: it is a part.
+    /// Count the entry as applied, since it is only a part of a snapshot.
     Pass,
     /// Take this state, apply these commands to it, and count the entry as applied.
     Restore {
-        /// As it was given to [`parts`].
+        /// The encoded state, as it was given to [`parts`].
         state: Vec<u8>,
-        /// Those that it does not contain, in order.
+        /// The commands that are newer than the state, in order.
         commands: Vec<(LogIndex, Vec<u8>)>,
     },
 }
 
-/// Entries were missed.
+/// Log entries that were compacted away before this reader saw them.
 #[derive(Debug)]
 struct Gap {
     upto: LogIndex,
-    /// The commands since.
+    /// The commands that came after the gap.
     commands: Vec<(LogIndex, Vec<u8>)>,
 }
 
-/// Stands between a log and its state machine. Several replicas may feed it at once, each in order.
+/// Filters a log's entries for its state machine. Several replicas may feed it at once, each in order.
 #[derive(Debug, Default)]
 pub struct Reader {
-    /// The last entry that came, or was missed.
+    /// The last entry that was read or skipped.
     seen: LogIndex,
     gap: Option<Gap>,
-    /// The last part of a state that has come without one missing; in a gap with the bytes of all of them.
+    /// The latest part of the snapshot being read, if none before it is missing. During a gap it accumulates the bytes
+    /// of all parts.
     collected: Option<StatePart>,
     point: Option<CompactionPoint>,
 }
 
 impl Reader {
-    /// For a state machine that has applied everything up to here.
+    /// A reader for a state machine that has applied all entries up to `applied`.
     pub fn new(applied: LogIndex) -> Self {
         Self {
             seen: applied,
@@ -107,7 +109,7 @@ impl Reader {
         self.point
     }
 
-    /// A replica has no entries up to here any more.
+    /// Notes that the entries up to `upto` were compacted away.
     pub fn skip(&mut self, upto: LogIndex) {
         if upto > self.seen {
             (self.seen, self.collected) = (upto, None);
@@ -118,7 +120,7 @@ impl Reader {
         }
     }
 
-    /// Takes a committed entry.
+    /// Reads a committed entry, and says what the state machine should do with it.
     pub fn take(&mut self, index: LogIndex, data: &[u8]) -> Step {
         if index <= self.seen {
             return Step::Wait;
@@ -146,7 +148,7 @@ impl Reader {
         if self.gap.is_some() { Step::Wait } else { Step::Pass }
     }
 
-    /// Gives the state when its last part has come. A first part ends whatever was begun before.
+    /// Returns the snapshot once its last part has arrived. A first part discards any incomplete snapshot.
     fn collect(&mut self, part: StatePart) -> Option<StatePart> {
         if part.number == 0 {
             self.collected = Some(part);

@@ -98,7 +98,6 @@ fn dispatch(catalogue: &Catalogue, command: &Command) -> Decision {
     }
 }
 
-/// What a command of snapshots does.
 fn decide_on_snapshots(catalogue: &Catalogue, command: &SnapshotCommand) -> Decision {
     match command {
         SnapshotCommand::Create {
@@ -120,7 +119,6 @@ fn decide_on_snapshots(catalogue: &Catalogue, command: &SnapshotCommand) -> Deci
     }
 }
 
-/// What a command of maintenance does.
 fn decide_on_maintenance(catalogue: &Catalogue, command: &MaintenanceCommand) -> Decision {
     match command {
         MaintenanceCommand::CancelMove { group, joining } => moves::cancel(catalogue, *group, *joining),
@@ -136,7 +134,6 @@ fn decide_on_maintenance(catalogue: &Catalogue, command: &MaintenanceCommand) ->
     }
 }
 
-/// What a command of placement does.
 fn decide_on_placement(catalogue: &Catalogue, command: &PlacementCommand) -> Decision {
     match command {
         PlacementCommand::Record {

@@ -1,11 +1,11 @@
-//! When a volume's record and its Raft group disagree about the members, which only a salvage of the meta group can cause.
+//! Detects that a volume's record and its Raft group disagree about the members, which only a salvage of the meta group
+//! can cause.
 //!
-//! The lost meta group may have moved replicas after the copy that its successor starts from, and
-//! goes on doing so while it runs in another part of the network. The group's own log is the
-//! authority, so the record follows it, whenever a replica that knows better is found: at the
-//! salvage, or months later ([`crate::commands::corrections`]). Until then the group's leader
-//! changes no members. Corrections call this module while a command is applied, so its results must
-//! be the same in all versions.
+//! The lost meta group may have moved replicas after the copy that its successor starts from, and goes on doing so
+//! while it runs in another part of the network. The group's own log is the authority, so the record follows it,
+//! whenever a replica with a newer state is found: at the salvage, or months later ([`crate::commands::corrections`]).
+//! Until then the group's leader changes no members. Corrections call this module while a command is applied, so its
+//! results must be the same in all versions.
 //!
 //! A correction never drops a replica on its own account. A replica that is not a voter *departs*,
 //! and is dropped only when the leader has confirmed that it is no member. The exception is a
@@ -19,7 +19,7 @@ use crate::member_changes::MemberChanges;
 use crate::records::VolumeRecord;
 use crate::remains::Remains;
 
-/// Whether no plan in the record explains these members.
+/// Whether the group's actual voters and learners contradict the volume's record and the moves planned in it.
 pub(crate) fn differs(volume: &VolumeRecord, voters: &[Member], learners: &[Member], revision: LogIndex) -> bool {
     let (changes, members): (&MemberChanges, Vec<Member>) = (&volume.member_changes, volume.members());
     let is_moving = |member: &Member| {
@@ -48,8 +48,8 @@ pub(crate) fn is_known(volume: &VolumeRecord, member: &Member) -> bool {
     volume.salvageable().iter().any(is_same) || volume.member_changes.removed.iter().any(is_same)
 }
 
-/// Whether the replica's word counts: it belongs to the history that the record is about, or to a later salvage of that. The generation
-/// alone does not tell, since the lost meta group may have salvaged the volume too.
+/// Whether the replica's report can be trusted: it belongs to the history that the record describes, or to a later
+/// salvage of that. The generation alone is not enough, since the lost meta group may have salvaged the volume too.
 pub(crate) fn is_credible(volume: &VolumeRecord, remains: &Remains) -> bool {
     let (changes, member): (&MemberChanges, &Member) = (&volume.member_changes, &remains.member);
     let is_fenced: bool =

@@ -4,10 +4,10 @@
 //! of its own. So it stays until the volume is rebuilt, or until its disk is needed and the leader has verified its replica with the
 //! donor's help. A replica that was merely replaced, and left a redundant volume behind, goes at once.
 //!
-//! While the leader lists lost blocks, every donor stays unless the volume's rebuild needs its disk. Even then it stays if its drive has
-//! failed to read one of them: the error may pass, and its bytes may be the last that anybody can recover. A donor whose copies are
-//! absent or have the wrong checksum makes way. The removal of a donor's disk and the retirement of its node wait ([`last_copies`]),
-//! also if the loss is found only while the disk is emptied.
+//! While the leader lists lost blocks, every donor stays unless the volume's rebuild needs its disk. Even then it stays
+//! if its drive has failed to read one of them: the error may pass, and its bytes may be the last that anybody can
+//! recover. A donor whose copies are absent or have the wrong checksum is dropped. The removal of a donor's disk and
+//! the retirement of its node wait ([`last_copies`]), also if the loss is found only while the disk is emptied.
 //!
 //! A fenced replica may also have the only copy of writes that the salvage has lost, and its engine starts before anybody can export
 //! them. So it is *retained* for as long as the bin would keep its volume, counted from its return. Only a rebuild that needs its disk,
@@ -27,25 +27,25 @@ use crate::group::Group;
 use crate::observation::{Observation, ReplicaReport};
 use crate::records::{NodeRecord, VolumeRecord};
 
-/// What becomes of a donor now.
+/// Whether a former replica that is kept as a source of blocks (a donor) may be dropped now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It stays, and is offered to the leader.
+    /// The donor stays, and is offered to the leader.
     Keep,
-    /// It is dropped once the leader has verified its own replica with this donor.
+    /// The donor is dropped once the leader has verified its own replica with the donor's help.
     Verify,
-    /// It has nothing to give.
+    /// The donor has nothing that the volume needs.
     Drop,
 }
 
 /// A former replica that is still on its disk.
 #[derive(Clone, Copy, Debug)]
 pub struct Donor {
-    /// That disk.
+    /// The disk that has the replica.
     pub disk: DiskId,
-    /// Whether it is from before the volume's last salvage.
+    /// Whether the replica predates the volume's last salvage.
     pub is_fenced: bool,
-    /// Whether it has been back for less than the bin's retention, and nothing waits for its space.
+    /// Whether the replica has been back for less than the bin's retention, and nothing waits for its space.
     pub is_recent: bool,
     /// Whether the planner needs its disk for a rebuild ([`crate::planner::Findings::obstacles`]).
     pub is_obstacle: bool,
@@ -60,12 +60,12 @@ pub fn is_fenced(volume: &VolumeRecord, status: &GroupStatus) -> bool {
 
 /// Decides on a donor of `volume`, by what the volume's leader reports.
 pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Option<&ReplicaReport>) -> Verdict {
-    // It was shed, and something waits for its space.
+    // The replica was shed from a volume in the bin, because something waits for its space.
     if view.is_only_binned(volume.group) && !donor.is_fenced && volume.shape().data < volume.replicas_wanted() {
         return Verdict::Drop;
     }
     let Some(leader) = leader else {
-        // The volume may need it more than ever.
+        // A volume without a leader may need the donor more than ever.
         return Verdict::Keep;
     };
     // A volume in the bin is not rebuilt, and would be purged for the space of its donor.
@@ -78,7 +78,7 @@ pub fn judge(view: &Catalogue, volume: &VolumeRecord, donor: Donor, leader: Opti
     let is_retained: bool = donor.is_fenced && donor.is_recent;
     let is_useful: bool = donor.is_fenced && (!is_rebuilt || is_only_base(view, volume, donor.disk));
     let is_needed: bool = donor.is_obstacle || volume.members_and_coming().any(|member| member.disk == donor.disk);
-    // A rebuild has read every block. A volume whose count was lowered to one has had none.
+    // A rebuild has read, and so verified, every block. A volume reduced to one replica has had no rebuild.
     let is_read: bool = volume.shape().data > 1 && (is_rebuilt || !donor.is_fenced);
     let may_have_last_copy: bool = leader.has_lost_blocks && (!is_needed || donor.has_read_errors);
     if may_have_last_copy || !is_needed && (is_retained || is_useful && !is_departing(view, donor.disk)) {
@@ -111,7 +111,7 @@ pub fn fenced(view: &Catalogue) -> BTreeMap<DiskId, BTreeSet<&str>> {
     found
 }
 
-/// The disks that may have a fenced replica, and on which something may come to wait for its space.
+/// The disks that may have a fenced replica, whose space a write or a rebuild may come to need.
 pub fn fenced_disks(view: &Catalogue) -> impl Iterator<Item = DiskId> {
     view.removed()
         .filter(|(_, own)| !own.is_witness() && !view.is_removed(own.disk))
@@ -139,13 +139,14 @@ fn is_departing(view: &Catalogue, disk: DiskId) -> bool {
         || view.node_of(disk).is_some_and(|node| node.drain.retires())
 }
 
-/// The disk's node, unless the disk has nothing to give because it is dead, or was removed all the same.
+/// The disk's node, unless the disk can supply no blocks because it is dead or was removed.
 fn giving_node<'a>(view: &'a Catalogue, seen: &Observation, disk: DiskId) -> Option<&'a NodeRecord> {
     view.node_of(disk)
         .filter(|_| seen.is_alive(disk) && !view.is_taken_out(disk))
 }
 
-/// The volumes that may have the last copy of a block or of a write in a donor on this disk, each with the reason and the remedy.
+/// The volumes for which a donor on this disk may have the last copy of a block or of a write, each with the reason and
+/// the remedy.
 ///
 /// Only the donor's engine knows when a retention ends. So a fenced replica counts until that engine has dropped it.
 pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
@@ -154,7 +155,7 @@ pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(G
         return found;
     };
     for (group, member) in view.removed_from(disk).filter(|(_, own)| !own.is_witness()) {
-        // A survivor that has moved away has a number as low as the fenced replicas, but it has the volume's generation.
+        // A survivor that has moved away has an id as low as the fenced replicas', but the volume's generation.
         let report: Option<&ReplicaReport> = seen.replicas.get(&member.replica);
         let is_retained = |volume: &&VolumeRecord| {
             was_fenced(volume, member.replica)
@@ -175,13 +176,14 @@ pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(G
     found
 }
 
-/// Those of [`last_copies`] that may be the last intact copy of a block which the volume still has.
+/// The subset of [`last_copies`] whose donor may have the last intact copy of a block that the volume still uses.
 pub(crate) fn last_blocks(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
     giving_node(view, seen, disk).map_or_else(Vec::new, |node| blocks_on(view, seen, disk, &node.name))
 }
 
-/// [`last_copies`] for a disk whose replacement is done. A node is forgotten with its last disk until its engine registers again, and
-/// nobody knows meanwhile whether the disk serves. So its blocks count, unless it was declared lost.
+/// [`last_copies`] for a disk whose replacement is done. A node is forgotten with its last disk until its engine
+/// registers again, and nobody knows meanwhile whether the disk serves. So its blocks count, unless it was declared
+/// lost.
 pub fn last_copies_after(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
     let is_forgotten: bool = view.node_of(disk).is_none()
         && view
@@ -194,7 +196,7 @@ pub fn last_copies_after(view: &Catalogue, seen: &Observation, disk: DiskId) -> 
     }
 }
 
-/// The volumes that may need a block of their former replica on a disk, which the sentences call `place`.
+/// The volumes that may need a block of their former replica on a disk, which the messages call `place`.
 fn blocks_on(view: &Catalogue, seen: &Observation, disk: DiskId, place: &str) -> Vec<(GroupId, String)> {
     let told = |group: Group<'_>| {
         let has_losses = |member: &Member| {

@@ -18,15 +18,15 @@ use crate::records::VolumeRecord;
 /// What is to be done about a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Duty {
-    /// Make it as one of a new volume, unless it is there, and report that.
+    /// Create the replica as an initial member of a new volume, unless it exists, and report that.
     Make,
-    /// Make it as one that joins its group, unless it is there, and report that.
+    /// Create the replica as one that joins an existing group, unless it exists, and report that.
     Join,
-    /// Drop it, if it is there, and report that.
+    /// Drop the replica, if it exists, and report that.
     Drop,
-    /// Fence it, and offer its blocks to the leader until [`crate::donors`] lets it be dropped.
+    /// Fence the replica, and offer its blocks to the leader until [`crate::donors`] allows dropping it.
     Donate,
-    /// Nothing can be done here: it was made once, and is gone.
+    /// The replica was created once and has disappeared. It must not be created again.
     Missing,
 }
 
@@ -39,8 +39,8 @@ pub fn of_disk(
     among(view, disk, present, view.volumes.with(VolumeKey::OnDisk(disk)))
 }
 
-/// The same if only some groups were inspected: the meta group and `volumes`. These include all that are unsettled or removed from
-/// the disk.
+/// Like [`of_disk`], but inspects only the meta group and `volumes`. These must include all volumes that are unsettled
+/// or have a replica removed from the disk.
 pub fn among<'a>(
     view: &Catalogue,
     disk: DiskId,
@@ -48,7 +48,7 @@ pub fn among<'a>(
     volumes: impl Iterator<Item = &'a VolumeRecord>,
 ) -> Vec<(Duty, GroupId, ReplicaId)> {
     let removed: Vec<(Duty, GroupId, ReplicaId)> = of_former(view, disk, present).collect();
-    // Deleted while this disk was given up: nobody waited for it.
+    // These volumes were deleted while this disk was declared lost, without waiting for it.
     let forgotten = present.iter().filter(|(group, _)| view.is_forgotten(*group));
     let forgotten = forgotten.map(|(group, replica)| (Duty::Drop, *group, *replica));
     let coming = view
@@ -86,7 +86,7 @@ pub fn of_former<'a>(
     view.removed_from(disk).filter_map(|(group, member)| {
         let living: Option<&VolumeRecord> = view.volumes.get(&group).filter(|volume| !volume.deleting);
         let duty: Duty = match living {
-            // Until a salvage is complete, any of them may be needed in the survivor's place.
+            // Until a salvage is complete, any former replica may be needed in the survivor's place.
             Some(volume) if volume.member_changes.is_salvaging() => return None,
             Some(_) if present.contains(&(group, member.replica)) && !member.is_witness() => Duty::Donate,
             _ => Duty::Drop,
@@ -95,7 +95,7 @@ pub fn of_former<'a>(
     })
 }
 
-/// What a replica is to be made with, if the current catalogue has not heard that it was.
+/// The spec to create a replica with, if the current catalogue still wants it created.
 pub fn to_make(current: &Catalogue, group: GroupId, replica: ReplicaId) -> Option<GroupSpec> {
     let group = current.group(group)?;
     let joins = group

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use cairn_api::ids::{DiskId, NodeId};
 pub use cairn_api::status::Fate;
 
-/// A node that has left, or was about to. While the node itself has a record with a disk in service, this means nothing.
+/// A node that has left the cluster, or was about to. It is ignored while the node has a disk in service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FormerNode {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its name, which another node may have by now.
+    /// The node's name, which another node may have by now.
     pub name: String,
-    /// How it has left.
+    /// Whether the node was lost, removed or retired.
     pub fate: Fate,
     /// The paths of its whole disks.
     pub disks: BTreeMap<DiskId, String>,
-    /// The holders of the drains that retired it.
+    /// The requesters of the drains that retired the node.
     pub retired_by: Vec<String>,
 }

@@ -10,10 +10,10 @@
 use cairn_api::ids::{LogIndex, NodeId};
 use cairn_core::event::GroupSpec;
 
-/// More than a cluster uses of any number in its life.
+/// The gap between the ids and revisions of two generations: more than a cluster uses in its lifetime.
 pub const STRIDE: u64 = 10_000_000_000;
 
-/// Generations among which one salvage chooses by its founder.
+/// The number of generations from which a salvage picks one, by the id of its founding node.
 const FOUNDERS: u64 = 10_000;
 
 /// A generation above `last`, for this founder. Node ids are random, so one pair of founders in 10,000 gets the same.
@@ -22,7 +22,7 @@ pub fn next(last: u64, founder: NodeId) -> u64 {
     (last / FOUNDERS + 1) * FOUNDERS + founder.to_bytes().into_iter().fold(0, place)
 }
 
-/// The generation in which a number was given out.
+/// The generation in which an id or a revision was assigned.
 pub const fn of(number: u64) -> u64 {
     number / STRIDE
 }

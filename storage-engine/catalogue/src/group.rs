@@ -12,36 +12,36 @@ use crate::records::VolumeRecord;
 pub struct Group<'a> {
     /// The id of the Raft group, unique in the cluster.
     pub id: GroupId,
-    /// Its members, without those that are coming.
+    /// The present members, without those that are joining.
     pub members: Vec<Member>,
-    /// How they change.
+    /// The group's planned and past membership changes.
     pub changes: &'a MemberChanges,
-    /// Its volume; none of the meta group.
+    /// The group's volume; `None` for the meta group.
     pub volume: Option<&'a VolumeRecord>,
 }
 
 impl Group<'_> {
-    /// The replicas that are coming.
+    /// The replicas that are joining the group.
     pub fn coming(&self) -> impl Iterator<Item = &Member> {
         self.changes.moves.iter().map(|replica_move| &replica_move.joining)
     }
 
-    /// Its members, and those that are coming.
+    /// The present members, and those that are joining.
     pub fn all(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().chain(self.coming())
     }
 
-    /// Its members once all that is under way is done.
+    /// The members that the group has once all moves and removals are done.
     pub fn planned(&self) -> impl Iterator<Item = &Member> {
         self.all().filter(|member| !self.changes.is_leaving(member.replica))
     }
 
-    /// Whether it has a replica on the node, or is about to.
+    /// Whether the group has a present or joining member on the node.
     pub fn is_on(&self, node: NodeId) -> bool {
         self.all().any(|member| member.node == node)
     }
 
-    /// Whether the disk may hold anything of it, even a replica that is still to be dropped: a disk holds one replica of a group.
+    /// Whether the disk may have a replica of the group, even one yet to be dropped. It can have only one.
     pub fn occupies(&self, disk: DiskId) -> bool {
         self.changes.has_on(&self.members, disk) || self.changes.removed.iter().any(|member| member.disk == disk)
     }
@@ -51,14 +51,14 @@ impl Group<'_> {
         !replica_move.leaving.iter().any(|member| self.members.contains(member))
     }
 
-    /// Whether a move can be called off: no voter has changed for it, and none will unless the catalogue hears of it first
-    /// ([`crate::steps`]). One that goes on where another newcomer failed may have been further once.
+    /// Whether a move can be cancelled: no voter has changed for it, and none will before the catalogue records that
+    /// ([`crate::steps`]). A move that continues for a failed newcomer cannot, as that one may have got further.
     pub fn can_cancel(&self, replica_move: &ReplicaMove) -> bool {
         let is_early = replica_move.step < MoveStep::Switch || mutated!(CancelledWhileSwitching);
         is_early && matches!(&replica_move.leaving[..], [only] if self.members.contains(only))
     }
 
-    /// The same, also for a move that only adds a replica.
+    /// Like [`Self::can_cancel`], but also true for an early move that only adds a replica.
     pub(crate) fn can_drop_newcomer(&self, replica_move: &ReplicaMove) -> bool {
         self.can_cancel(replica_move) || replica_move.leaving.is_empty() && replica_move.step < MoveStep::Switch
     }

@@ -1,4 +1,5 @@
-//! What the catalogue's records are found by, so that no command or background task has to walk through all of them.
+//! The secondary indices of the catalogue's records, so that no command or background task has to walk through all of
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,46 +13,46 @@ use crate::records::{NodeRecord, SnapshotPhase, SnapshotRecord, VolumePhase, Vol
 use crate::shape::Shape;
 use crate::table::Record;
 
-/// A set of volumes.
+/// A key of the volumes' secondary index. Each selects a set of volumes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum VolumeKey {
-    /// Also hidden ones.
+    /// Volumes with this name, including hidden ones.
     Named(Arc<str>),
-    /// Of a tenant that has a name.
+    /// The volumes of this tenant.
     OfTenant(Arc<str>),
-    /// With a replica there, or one that comes or goes.
+    /// Volumes with a present, joining or leaving replica on this disk.
     OnDisk(DiskId),
-    /// Being created, deleted, moved or salvaged, or with another number of replicas than is wanted.
+    /// Volumes that are being created, deleted, moved or salvaged, or that differ from their replica count.
     Unsettled,
-    /// With a removed replica that is not known to be dropped. On a lost disk it never will be.
+    /// Volumes with a removed replica that is not known to be dropped. One on a lost disk never will be.
     WithRemoved,
-    /// The same, on this disk.
+    /// Volumes with a removed replica on this disk that is not known to be dropped.
     RemovedFrom(DiskId),
-    /// Ever salvaged.
+    /// Volumes that were ever salvaged.
     Salvaged,
-    /// With replicas that differ.
+    /// Volumes whose replicas differ in their data.
     Differing,
-    /// Deleted, but kept.
+    /// Deleted volumes whose data is retained.
     Hidden,
-    /// In the bin.
+    /// Volumes in the bin.
     Binned,
-    /// Made from a snapshot or a backup.
+    /// Clones, and volumes restored from a backup.
     Derived,
-    /// Made from a snapshot of this volume.
+    /// The clones of this volume.
     CloneOf(GroupId),
-    /// Derived, and still holding on to its origin.
+    /// Clones and restored volumes that still need their origin.
     Dependent,
-    /// Ever expanded.
+    /// Volumes that were ever expanded.
     Expanded,
-    /// With recovery points switched on, or off again.
+    /// Volumes whose recovery points were explicitly switched on or off.
     WithPoints,
-    /// With the lease of a copy in another cluster.
+    /// Volumes with the lease of an asynchronous replication to another cluster.
     Leased,
-    /// Exported over iSCSI.
+    /// Volumes that are exported over iSCSI.
     Exported,
 }
 
-/// A set of snapshots.
+/// A key of the snapshots' secondary index. Each selects a set of snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SnapshotKey {
     /// Being created or deleted.
@@ -62,18 +63,18 @@ pub enum SnapshotKey {
     Binned,
 }
 
-/// What is planned on a disk, of volumes that are not being deleted.
+/// Totals over the replicas on one disk, not counting volumes that are being deleted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DiskLoad {
-    /// Replicas that stay or come.
+    /// The number of replicas that stay on the disk or are joining it.
     pub planned: usize,
-    /// Those that are about to go.
+    /// The number of replicas that are leaving the disk.
     pub leaving: usize,
-    /// The sizes of the planned ones, apart from witnesses and deleted volumes, which cannot grow.
+    /// The provisioned size of the planned replicas, without witnesses and deleted volumes, which cannot grow.
     pub promised_bytes: i128,
-    /// Those of them that are their volume's first.
+    /// The number of planned replicas that are their volume's first, and so its initial leader.
     pub firsts: usize,
-    /// The disks that it shares volumes with, and how many.
+    /// The other disks that share volumes with this one, and how many each shares.
     pub partners: BTreeMap<DiskId, usize>,
 }
 

@@ -93,17 +93,17 @@ pub fn difference(one: &Catalogue, other: &Catalogue) -> BTreeSet<RecordId> {
     ids
 }
 
-/// See the module.
+/// The ids of the records that the latest commands have changed, by revision.
 #[derive(Default, Debug)]
 pub struct Journal {
-    /// It has all changes after this revision, up to `last`.
+    /// The journal has all changes after this revision, up to `last`.
     first: LogIndex,
     last: LogIndex,
     changes: VecDeque<(LogIndex, RecordId)>,
 }
 
 impl Journal {
-    /// Notes the step from one revision to the next. After a gap, it starts anew.
+    /// Records the changes from one revision to the next. After a gap, the journal starts over.
     pub fn note(&mut self, before: LogIndex, revision: LogIndex, changes: &[Change]) {
         if std::mem::replace(&mut self.last, revision) != before {
             (self.first, self.changes) = (before, VecDeque::new());
@@ -115,7 +115,8 @@ impl Journal {
         }
     }
 
-    /// The records that changed between two revisions, if that is known. A generation's first revision is a plan, which no log has.
+    /// The records that changed between two revisions, if the journal covers them. It never covers a generation's first
+    /// revision, which is a salvage's plan and is in no log.
     pub fn between(&self, known: LogIndex, upto: LogIndex) -> Option<BTreeSet<RecordId>> {
         let is_covered: bool = known == upto || (self.first <= known && known < upto && upto <= self.last);
         let is_in_log: bool =

@@ -20,29 +20,30 @@ use crate::observation::Observation;
 use crate::records::{DiskRecord, NodeRecord};
 use crate::shape::WITNESS_POOL;
 
-/// Partners that a disk takes freely.
+/// The number of other disks that a disk may share volumes with before placement avoids adding more.
 pub(crate) const PARTNERS_MAX: usize = 24;
-/// Room is compared in so many steps of a disk's size; with less than one of them free, a disk is nearly full.
+/// Free space is compared in this many steps of a disk's size. With less than one step free, a disk is nearly full.
 const ROOM_STEPS: u64 = 20;
 
-/// A disk with what is planned on it: moves count as done.
+/// A disk that may take a replica, with its load. Moves in progress count as done.
 #[derive(Debug)]
 pub(crate) struct Candidate<'a> {
     pub(crate) node: &'a NodeRecord,
     pub(crate) disk: &'a DiskRecord,
-    /// What it can still take; 0 if it takes no replicas now.
+    /// The disk's free space; 0 if it takes no replicas now.
     pub(crate) free_bytes: u64,
-    /// Volumes whose first replica is here, which leads until somebody uses the volume.
+    /// The number of volumes whose first replica is here. That replica leads until the volume is attached.
     pub(crate) firsts: usize,
     pub(crate) partners: BTreeSet<DiskId>,
-    /// Data that it takes at most; its size if its engine does not say.
+    /// The most data that the disk can store; its size if its engine does not report that.
     capacity_bytes: u64,
     promised_bytes: i128,
     replicas: usize,
 }
 
 impl Candidate<'_> {
-    /// Bytes that are neither used nor promised to a volume; negative on an over-promised disk, which is still usable since volumes are thin.
+    /// Bytes that are neither used nor provisioned. Negative on an overcommitted disk, which is still usable because
+    /// volumes are thin.
     pub(crate) fn room_bytes(&self) -> i128 {
         i128::from(self.free_bytes).min(i128::from(self.capacity_bytes) - self.promised_bytes)
     }
@@ -51,14 +52,15 @@ impl Candidate<'_> {
         (self.node.id, self.disk.id)
     }
 
-    /// How many of the others are in its zone, and how many in its rack.
+    /// How many of `others` are in this disk's zone, and how many in its rack.
     pub(crate) fn shared(&self, others: &[&Self]) -> (usize, usize) {
         let in_zone = others.iter().filter(|other| other.node.zone() == self.node.zone());
         let in_rack = in_zone.clone().filter(|other| other.node.rack() == self.node.rack());
         (in_zone.count(), in_rack.count())
     }
 
-    /// With how many of the others it would be a new partner although one of the two has enough, and how many are its partners already.
+    /// How many of `others` would be new partners beyond [`PARTNERS_MAX`] on either side, and how many are partners
+    /// already.
     fn partnerships(&self, others: &[&Self]) -> (usize, usize) {
         let new = others.iter().filter(|other| !self.partners.contains(&other.disk.id));
         let beyond = new
@@ -68,11 +70,11 @@ impl Candidate<'_> {
     }
 }
 
-/// All disks.
+/// All disks of the cluster, as candidates for placement.
 #[derive(Debug)]
 pub(crate) struct Layout<'a> {
     pub(crate) disks: BTreeMap<DiskId, Candidate<'a>>,
-    /// Whether disks are in several zones; else racks are what a strict volume is spread over.
+    /// Whether the disks are in several zones. If not, a strict spread is over racks.
     has_zones: bool,
 }
 
@@ -142,12 +144,13 @@ impl<'a> Layout<'a> {
             .collect()
     }
 
-    /// What strict volumes are spread over.
+    /// The kind of failure domain that a strict spread uses.
     pub(crate) const fn domain_kind(&self) -> &'static str {
         if self.has_zones { "zone" } else { "rack" }
     }
 
-    /// Whether a volume of so many replicas, with one there beside the others, keeps its majority without that zone or rack.
+    /// Whether a volume of `replicas` replicas, with one on `own` and the others on `beside`, keeps its quorum without
+    /// the zone or rack of `own`.
     pub(crate) fn is_spread(&self, own: &Candidate<'a>, beside: &[&Candidate<'a>], replicas: usize) -> bool {
         let (in_zone, in_rack) = own.shared(beside);
         let (name, shared) = if self.has_zones {
@@ -164,7 +167,7 @@ pub(crate) fn is_in_pool(kind: MemberKind, own: &str, pool: &str) -> bool {
     own == pool || (kind == MemberKind::Witness && own == WITNESS_POOL)
 }
 
-/// Narrows the disks for a witness down to those of the pool for witnesses, if one of them is as good for the spread as any.
+/// Narrows the candidates for a witness to the witness pool, if one of its disks gives the best possible spread.
 pub(crate) fn prefer_witness_pool<'a>(candidates: &mut Vec<&Candidate<'a>>, beside: &[&Candidate<'a>]) {
     let rank = |own: &Candidate<'a>| (own.node.drain.is_requested(), own.shared(beside));
     let best = candidates.iter().map(|own| rank(own)).min();
@@ -176,7 +179,7 @@ pub(crate) fn prefer_witness_pool<'a>(candidates: &mut Vec<&Candidate<'a>>, besi
     }
 }
 
-/// The best of these disks for a replica beside others. The ids make the order total, so that equal reports give equal places.
+/// The best candidate for a replica whose peers are on `beside`. Ids break ties, so equal input gives equal results.
 pub(crate) fn best<'l, 'a>(candidates: &[&'l Candidate<'a>], beside: &[&Candidate<'a>]) -> Option<&'l Candidate<'a>> {
     let roomiest = candidates.iter().max_by_key(|own| own.room_bytes())?;
     let step_bytes = i128::from(roomiest.disk.size_bytes / ROOM_STEPS).max(1);

@@ -13,7 +13,7 @@
 //! | [`names`], [`limits`] | valid names, and limits on counts and sizes |
 //! | [`codec`] | the encoding of records and commands |
 //! | `pages`, `table`, `indices`, [`journal`] | copies that share their pages; lookups without walks; which records changed when |
-//! | [`cut`] | log compaction: the whole catalogue stored as entries of its own log |
+//! | [`compaction`] | log compaction: the whole catalogue stored as entries of its own log |
 //! | [`commands`], `decide` | the implementation of each command, and the dispatch to it |
 //! | [`vote`], [`observation`] | failure detection; what engines report about their disks and replicas |
 //! | `layout`, [`placement`] | the ranking of disks for a replica; the placement of a new volume |

@@ -8,18 +8,18 @@ use crate::change::{Refusal, invalid};
 
 /// The largest volume in bytes: 64 TiB keeps a volume's map within what a disk's thread can page.
 pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
-/// Volumes of a cluster. Each costs every engine some memory for its catalogue entry.
+/// The most volumes in a cluster. Each costs every engine some memory for its catalogue entry.
 pub const VOLUMES_MAX: usize = 100_000;
-/// Nodes of a cluster: every core may hold a link to every other.
+/// The most nodes in a cluster, since every disk thread may have a connection to every other.
 pub const NODES_MAX: usize = 1_000;
-/// Disks of a node.
+/// The most disks of one node.
 pub const DISKS_PER_NODE_MAX: usize = 64;
-/// Volumes of which snapshots are made at one instant: their writes are held for as long as it takes to reach all of their leaders.
+/// The most volumes in a group snapshot. Their writes are quiesced for as long as it takes to reach all leaders.
 pub const TOGETHER_MAX: usize = 64;
 /// The longest wrapped key in bytes: several times what any key service makes of the 96 bytes of an envelope.
 pub const WRAPPED_BYTES_MAX: usize = 4096;
 
-/// Checks what does not depend on the catalogue.
+/// Validates a volume's name, size and replica count.
 pub fn check_volume(name: &str, size_bytes: u64, replicas: usize) -> Result<(), Refusal> {
     if !names::is_storable(name) {
         return Err(invalid("name", name, names::RULE));
@@ -58,7 +58,7 @@ pub fn check_size(size_bytes: u64) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks what a volume may be asked for.
+/// Validates a volume's QoS limits.
 pub fn check_limits(limits: &VolumeLimits) -> Result<(), Refusal> {
     let refused = |error: LimitError| Refusal::Invalid {
         what: error.what,
@@ -68,7 +68,7 @@ pub fn check_limits(limits: &VolumeLimits) -> Result<(), Refusal> {
     limits.check().map_err(refused)
 }
 
-/// Checks what does not depend on the catalogue.
+/// Validates a snapshot's name.
 pub fn check_snapshot_name(name: &str) -> Result<(), Refusal> {
     if names::is_storable(name) {
         return Ok(());
@@ -76,7 +76,7 @@ pub fn check_snapshot_name(name: &str) -> Result<(), Refusal> {
     Err(invalid("snapshot name", name, names::RULE))
 }
 
-/// Checks a name that nothing has yet, before a command is proposed. `what` says whose name it is.
+/// Validates a new name before a command is proposed. `what` names the parameter in the refusal.
 pub fn check_new_name(what: &'static str, name: &str) -> Result<(), Refusal> {
     if names::is_valid_new(name) {
         return Ok(());
@@ -84,5 +84,5 @@ pub fn check_new_name(what: &'static str, name: &str) -> Result<(), Refusal> {
     Err(invalid(what, name, names::RULE))
 }
 
-/// Members that the meta group is brought to: fewer bear no loss, and more only make each decision slower.
+/// The meta group's target size. Fewer members tolerate no failure, and more only slow down each decision.
 pub const META_MEMBERS: std::ops::RangeInclusive<usize> = 3..=5;

@@ -13,25 +13,25 @@ use cairn_api::ids::{DiskId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_core::event::Member;
 use cairn_core::membership::{first_revision, generation_of};
 
-/// How far a move is. The order is that in which it happens.
+/// The steps of a replica move, in the order in which they happen.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MoveStep {
-    /// The new replica is to be made on its disk.
+    /// The new replica has yet to be created on its disk.
     Make,
-    /// It is made, and is to become a member.
+    /// The new replica exists, and has yet to be added as a learner.
     Join,
-    /// It is a learner, and receives what the group holds.
+    /// The new replica is a learner, and is receiving the group's data.
     CatchUp,
     /// Voters are being changed.
     Switch,
-    /// It was cancelled when voters may have changed already. It is withdrawn if none has, and ends as planned otherwise.
+    /// The move was cancelled when voters may have changed. It is withdrawn if none has, and otherwise completes.
     Withdraw,
-    /// A majority knows that the new replica is no member, and nobody else has left. Never stands in the catalogue.
+    /// A quorum knows that the new replica was removed, and no other member has left. Only reported, never stored.
     Withdrawn,
-    /// The new replica votes, and a majority knows that those who leave are no members any more. Never stands in the catalogue:
-    /// a move that is settled is gone. Of a departing replica it says that this one is no member any more.
+    /// The new replica votes, and a quorum knows that the old ones have left. Only reported, never stored: the move's
+    /// record is removed. For a departing replica, it means that this replica has left.
     Settled,
-    /// As `Settled` for a move, but it never ends a departure. A late report can find that its replica is to depart by now.
+    /// Like `Settled` for a move, but it never ends a departure: a late report may find its replica departing by now.
     Joined,
 }
 
@@ -47,7 +47,7 @@ impl MoveStep {
         Self::Joined,
     ];
 
-    /// As the API shows it.
+    /// The step's name in the API.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Make => "make",
@@ -61,7 +61,7 @@ impl MoveStep {
         }
     }
 
-    /// Its number in the log and in the API.
+    /// The step's number in the log and in the API.
     pub const fn code(self) -> u32 {
         match self {
             Self::Make => 1,
@@ -86,42 +86,42 @@ impl MoveStep {
     }
 }
 
-/// One replica that takes the place of another, or comes beside those that are there.
+/// A new replica that replaces another, or is added to the existing ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaMove {
-    /// Those that go: the replica whose place is taken, if one is, and new replicas that failed before they had taken it.
+    /// The replicas to remove: the one being replaced, if any, and earlier newcomers of this move that failed.
     pub leaving: Vec<Member>,
-    /// The one that comes.
+    /// The new replica.
     pub joining: Member,
-    /// How far it is.
+    /// The last reported step of the move.
     pub step: MoveStep,
-    /// Whether it only rebalances or improves locality.
+    /// Whether the move only rebalances or improves locality.
     pub is_optional: bool,
 }
 
-/// What has happened to a group's members since its creation, and what is to happen.
+/// A group's past and planned membership changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MemberChanges {
-    /// The members that the group's log starts from; empty as long as nobody was ever replaced.
+    /// The members that the group's log starts from; empty until the membership first changes.
     pub initial: Vec<Member>,
-    /// What is under way.
+    /// The moves in progress.
     pub moves: Vec<ReplicaMove>,
-    /// Replicas that are no members any more and that their disks have not reported as dropped.
+    /// Former members that their disks have not yet reported as dropped.
     pub removed: Vec<Member>,
     /// The index, in the group's own log, of the last change of members that is known here.
     pub revision: LogIndex,
-    /// Members that are to go although nobody takes their place, and newcomers whose move was called off.
+    /// Members that are being removed without a successor, and newcomers whose move was cancelled.
     pub departing: Vec<Member>,
-    /// The volume's last salvage has fenced every replica up to this number but its survivor; 0 if there was none.
+    /// The volume's last salvage has fenced every replica up to this id, except its survivor; 0 if there was none.
     pub fenced: ReplicaId,
     /// Replicas that differ from the version that clients use, until a salvage is complete.
     pub set_aside: Vec<ReplicaId>,
-    /// The snapshot that was taken when they were found. It may have been deleted since.
+    /// The snapshot that was taken when the replicas were found to differ. It may have been deleted since.
     pub versions_snapshot: Option<SnapshotId>,
 }
 
 impl MemberChanges {
-    /// The members that the group's log starts from, if `present` are those of now.
+    /// The members that the group's log starts from, given its `present` members.
     pub fn initial(&self, present: &[Member]) -> Vec<Member> {
         if self.initial.is_empty() {
             present.to_vec()
@@ -140,32 +140,32 @@ impl MemberChanges {
         self.generation() > 0 && self.revision == first_revision(self.generation())
     }
 
-    /// Whether the replica has to go.
+    /// Whether the replica is being replaced or removed.
     pub fn is_leaving(&self, replica: ReplicaId) -> bool {
         let leaving = self.moves.iter().flat_map(|replica_move| &replica_move.leaving);
         leaving.chain(&self.departing).any(|member| member.replica == replica)
     }
 
-    /// Whether somebody is to come or to go.
+    /// Whether any replica is joining or leaving.
     pub fn is_under_way(&self) -> bool {
         !self.moves.is_empty() || !self.departing.is_empty()
     }
 
-    /// Whether all that is left is a removal beside a witness. That waits while another data replica is missing, so that one's rebuild
-    /// must not wait in turn.
+    /// Whether the only step left is a removal in a group with a witness. That removal waits while another data replica
+    /// is missing, so the rebuild of that replica must not wait for it in turn.
     pub fn may_wait_for_rebuild(&self, present: &[Member]) -> bool {
         let is_copied: bool = self.moves.len() <= 1 && self.moves.iter().all(|own| own.step >= MoveStep::Switch);
         is_copied && present.iter().any(Member::is_witness)
     }
 
-    /// Whether the group has something on the disk that would have to leave it.
+    /// Whether the group has a joining replica on the disk, or a member that is not already leaving it.
     pub fn is_on(&self, present: &[Member], disk: DiskId) -> bool {
         let comes = self.moves.iter().any(|replica_move| replica_move.joining.disk == disk);
         let stays = |member: &Member| member.disk == disk && !self.is_leaving(member.replica);
         comes || present.iter().any(stays)
     }
 
-    /// Whether the group has anything at all on the disk: a member, a replica that comes, or one that has not left yet.
+    /// Whether the group has a present, joining or leaving replica on the disk.
     pub fn has_on(&self, present: &[Member], disk: DiskId) -> bool {
         let moving = self.moves.iter();
         let moving = moving.flat_map(|replica_move| replica_move.leaving.iter().chain([&replica_move.joining]));
@@ -173,7 +173,7 @@ impl MemberChanges {
         all.any(|member| member.disk == disk)
     }
 
-    /// Who remains, or comes, once `disk` is given up.
+    /// The members that stay or join, apart from any on `disk`.
     pub fn staying(&self, present: &[Member], disk: DiskId) -> Vec<Member> {
         let present = present.iter().filter(|member| !self.is_leaving(member.replica));
         let coming = self.moves.iter().map(|replica_move| &replica_move.joining);
@@ -181,14 +181,14 @@ impl MemberChanges {
         all.filter(|member| member.disk != disk).copied().collect()
     }
 
-    /// Before the members are others for the first time.
+    /// Saves the initial members before the first membership change.
     fn keep_initial(&mut self, present: &[Member]) {
         if self.initial.is_empty() {
             self.initial = present.to_vec();
         }
     }
 
-    /// Plans that `joining` comes beside those that are there.
+    /// Plans the addition of `joining` to the present members.
     pub fn add(&mut self, present: &[Member], joining: Member) {
         self.keep_initial(present);
         self.moves.push(ReplicaMove {
@@ -199,13 +199,13 @@ impl MemberChanges {
         });
     }
 
-    /// Plans that a member goes, and that nobody takes its place.
+    /// Plans the removal of a member without a successor.
     pub fn dismiss(&mut self, present: &[Member], leaving: Member) {
         self.keep_initial(present);
         self.departing.push(leaving);
     }
 
-    /// A member that was to go is none any more, since the change of members at `revision`; whether that is news.
+    /// Records that a departing member has left at membership `revision`. Returns whether it was departing.
     pub fn depart(&mut self, replica: ReplicaId, revision: LogIndex) -> bool {
         let Some(place) = self.departing.iter().position(|member| member.replica == replica) else {
             return false;
@@ -215,7 +215,7 @@ impl MemberChanges {
         true
     }
 
-    /// Plans that `joining` takes the place of what the group has on `disk`, and its kind.
+    /// Plans that `joining` replaces the group's replica on `disk`, whose kind it takes.
     pub fn plan(&mut self, present: &[Member], disk: DiskId, mut joining: Member) {
         self.keep_initial(present);
         if let Some(replica_move) = self.moves.iter_mut().find(|own| own.joining.disk == disk) {
@@ -236,19 +236,19 @@ impl MemberChanges {
         });
     }
 
-    /// Calls a move off: its newcomer departs.
+    /// Cancels a move, and plans the removal of its new replica.
     pub fn cancel(&mut self, joining: ReplicaId) {
         let cancelled = self.moves.extract_if(.., |own| own.joining.replica == joining);
         self.departing
             .extend(cancelled.map(|replica_move| replica_move.joining));
     }
 
-    /// The move by which `joining` comes.
+    /// The move whose new replica is `joining`.
     pub fn move_of(&self, joining: ReplicaId) -> Option<&ReplicaMove> {
         self.moves.iter().find(|own| own.joining.replica == joining)
     }
 
-    /// Moves a move forward; whether that is news.
+    /// Advances a move to `step`. Returns whether that changed anything.
     pub fn advance(&mut self, joining: ReplicaId, step: MoveStep) -> bool {
         let replica_move = self.moves.iter_mut().find(|own| own.joining.replica == joining);
         let Some(replica_move) = replica_move.filter(|replica_move| replica_move.step < step) else {
@@ -258,7 +258,7 @@ impl MemberChanges {
         true
     }
 
-    /// Ends a move: the new replica is in its place since the change of members at `revision`.
+    /// Ends a move whose new replica has replaced the old one at membership `revision`.
     pub fn complete(&mut self, joining: ReplicaId, revision: LogIndex) -> Option<ReplicaMove> {
         let place = self.moves.iter().position(|own| own.joining.replica == joining)?;
         let replica_move = self.moves.remove(place);
@@ -267,7 +267,7 @@ impl MemberChanges {
         Some(replica_move)
     }
 
-    /// Ends a move that was to be withdrawn, and was by the change of members at `revision`; whether that is news.
+    /// Ends a move that was withdrawn at membership `revision`. Returns whether such a move was pending.
     pub fn withdraw(&mut self, present: &[Member], joining: ReplicaId, revision: LogIndex) -> bool {
         let is_meant = |own: &ReplicaMove| own.joining.replica == joining && own.step == MoveStep::Withdraw;
         let Some(place) = self.moves.iter().position(is_meant) else {
@@ -280,7 +280,7 @@ impl MemberChanges {
         true
     }
 
-    /// The group is being deleted: nobody takes anybody's place any more, and whoever was to come is dropped.
+    /// Ends and returns all moves of a group that is being deleted. Their new replicas are to be dropped.
     pub fn abandon(&mut self, present: &[Member]) -> Vec<ReplicaMove> {
         let moves = std::mem::take(&mut self.moves);
         self.removed
@@ -290,7 +290,7 @@ impl MemberChanges {
         moves
     }
 
-    /// A replica that was no member any more is dropped; whether that is news.
+    /// Forgets a former member that its disk has dropped. Returns whether it was listed.
     pub fn forget(&mut self, replica: ReplicaId) -> bool {
         let before = self.removed.len();
         self.removed.retain(|member| member.replica != replica);
@@ -298,33 +298,34 @@ impl MemberChanges {
     }
 }
 
-/// A disk that is given up. One that another replaces is kept for ever: it never comes back as itself. One that was lost with its machine
-/// ([`crate::commands::lost_disks`]) has no new disk, and is forgotten when it is back.
+/// A disk that is taken out of service. The record of a replaced disk is permanent, since it never returns under the
+/// same id. A lost disk ([`crate::commands::lost_disks`]) has no new disk, and its record is removed when it returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replacement {
-    /// The disk that is given up.
+    /// The disk that is lost, removed or replaced.
     pub old: DiskId,
-    /// Its node.
+    /// The node of the old disk.
     pub old_node: NodeId,
-    /// The disk that takes its place; nil if what it had goes to several.
+    /// The replacement disk; nil if the old disk is lost, and its replicas are rebuilt on several.
     pub new: DiskId,
-    /// Its node; nil likewise.
+    /// The node of the new disk; nil if there is none.
     pub new_node: NodeId,
-    /// Groups that had a replica on it.
+    /// How many groups had a replica on the old disk.
     pub groups: u32,
-    /// Those of them that still have.
+    /// How many groups still have a replica on the old disk.
     pub left: u32,
-    /// It was lost before `new` was named. No verdict of an unsalvaged cluster may depend on it: stored logs have entries that were decided without it.
+    /// Whether the old disk was lost before `new` was named. In a cluster that was never salvaged, no command's result
+    /// may depend on this, because old log entries were decided without it.
     pub was_lost: bool,
 }
 
 impl Replacement {
-    /// Whether no single disk takes its place: each group goes where there is room for it.
+    /// Whether no single disk replaces the old one: each group rebuilds wherever there is free space.
     pub const fn is_spread(&self) -> bool {
         self.new.is_nil()
     }
 
-    /// Whether somebody has taken it out, after it was emptied. It then names itself as its successor.
+    /// Whether the disk was emptied and removed. Its record then names the disk as its own successor.
     pub fn is_taken_out(&self) -> bool {
         self.new == self.old
     }

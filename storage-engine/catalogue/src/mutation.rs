@@ -1,7 +1,7 @@
 //! Mutation testing: bugs that can be injected into the control plane, to verify that the simulator's checks catch them. They are
 //! compiled only with the feature `mutations`.
 
-/// Whether this mistake is seeded.
+/// Whether this bug is injected.
 macro_rules! mutated {
     ($name:ident) => {{
         #[cfg(feature = "mutations")]
@@ -13,31 +13,31 @@ macro_rules! mutated {
 }
 pub(crate) use mutated;
 
-/// A mistake.
+/// A bug that can be injected.
 #[cfg(feature = "mutations")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutation {
-    /// A move is called off while its voters change.
+    /// A move is cancelled while its voters change.
     CancelledWhileSwitching,
     /// Voters change before the catalogue has heard that they will.
     SwitchUnannounced,
-    /// A newcomer that is called off before it was added leaves its number unused.
+    /// A newcomer that is cancelled before it was added leaves its replica id unused.
     NumberLeftUnused,
-    /// A permit counts on nodes that have one.
+    /// A drain approval counts on nodes that already have one.
     PermitsAddUp,
-    /// A permit counts on replicas that are silent or behind.
+    /// A drain approval counts on replicas that are unreachable or lagging.
     PermitCountsLaggards,
     /// A node retires with replicas on it.
     RetiredWithReplicas,
-    /// A node that only the meta leader misses is lost.
+    /// A node that only the meta leader cannot reach is declared lost.
     LostWithoutVote,
-    /// Many silent nodes are lost like one.
+    /// Many unreachable nodes are declared lost as quickly as a single one.
     OutageIsLoss,
-    /// A disk that returns stays given up.
+    /// A lost disk that returns is not reinstated.
     ReturnIgnored,
-    /// The balance moves a replica although that only turns the difference around.
+    /// Rebalancing moves a replica although that only reverses the imbalance.
     BalanceOvershoots,
-    /// A disk is taken out before it is empty.
+    /// A disk is removed before it is empty.
     DiskRemovedEarly,
     /// A salvaged meta group goes on numbering volumes where its copy of the catalogue ends.
     NumbersGoOn,
@@ -55,6 +55,6 @@ pub enum Mutation {
 
 #[cfg(feature = "mutations")]
 thread_local! {
-    /// The mistake of whatever this thread decides: a simulated cluster runs in one.
+    /// The bug that is injected on this thread. A simulated cluster runs on a single thread.
     pub static SEEDED: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
 }

@@ -6,14 +6,14 @@ pub const DEFAULT_POOL: &str = "default";
 const NAME_BYTES_MAX: usize = 253;
 /// The longest part between two dots: a DNS label.
 const LABEL_BYTES_MAX: usize = 63;
-/// What [`is_node_name`] wants, for people.
+/// The rule of [`is_node_name`], for error messages.
 pub const NODE_RULE: &str =
     "a node's name is 1 to 253 of a-z, 0-9, '-' and '.', with at most 63 between two dots, as Kubernetes has them";
-/// What [`is_pool_name`] wants, for people.
+/// The rule of [`is_pool_name`], for error messages.
 pub const POOL_RULE: &str =
     "a pool's name is 1 to 253 of a-z, 0-9, '-' and '.', with at most 63 between two dots, as Kubernetes has them";
 
-/// What [`is_domain_name`] wants, for people.
+/// The rule of [`is_domain_name`], for error messages.
 pub const DOMAIN_RULE: &str =
     "a zone or a rack is called by at most 63 of A-Z, a-z, 0-9, '-', '_' and '.', as labels of Kubernetes are";
 
@@ -36,7 +36,7 @@ fn is_subdomain(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX && name.split('.').all(is_proper)
 }
 
-/// Whether `name` can be a node's name: what Kubernetes calls nodes, or one label, whose hyphens may be anywhere.
+/// Whether `name` is a valid node name: a Kubernetes node name, or one label with hyphens anywhere.
 pub fn is_node_name(name: &str) -> bool {
     is_label(name) || is_subdomain(name)
 }
@@ -46,7 +46,7 @@ pub fn is_pool_name(name: &str) -> bool {
     is_subdomain(name)
 }
 
-/// The pool that is meant.
+/// `pool`, or the default pool if it is empty.
 pub fn pool_or_default(pool: String) -> String {
     if pool.is_empty() { DEFAULT_POOL.to_owned() } else { pool }
 }

@@ -12,77 +12,78 @@ use crate::rebuilds::RebuildProgress;
 use crate::steps::WITNESS_BEHIND_MAX;
 use crate::vote::Verdict;
 
-/// The trouble with a replica that answers and is behind.
+/// The description of a replica that is reachable but lags.
 pub(crate) const CATCHING_UP: &str = "is catching up";
 
-/// What the leader learnt of a node just now.
+/// A node's answer to the meta leader's latest poll.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeReport {
     /// The node.
     pub node: NodeId,
-    /// Its usable disks with the bytes their logs can still take, or why there are none.
+    /// The node's usable disks with their free bytes, or why there are none.
     pub disks: Result<Vec<(DiskId, u64)>, String>,
 }
 
-/// What a replica is in its group, on its own word.
+/// A replica's role in its group, as the replica itself reports it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ReplicaRole {
-    /// It leads, in this term.
+    /// The replica leads, in this term.
     Leader(u64),
-    /// It votes.
+    /// The replica is a follower or a candidate.
     #[default]
     Voter,
-    /// It does not vote yet.
+    /// The replica does not vote yet.
     Learner,
-    /// It never will again: it was removed, or is gone from its disk.
+    /// The replica will never vote again: it was removed, or has disappeared from its disk.
     Void,
 }
 
 /// What an engine says of a replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaReport {
-    /// What it is.
+    /// The replica's role in its group.
     pub role: ReplicaRole,
-    /// What it takes on its disk, with its snapshots.
+    /// The space that the replica takes on its disk, including its snapshots.
     pub stored_bytes: u64,
-    /// Of that, what the volume shows now.
+    /// The part of `stored_bytes` that the volume's present content uses.
     pub allocated_bytes: u64,
-    /// Of that, what any snapshot shows.
+    /// The part of `stored_bytes` that any snapshot uses.
     pub snapshotted_bytes: u64,
-    /// Its disk has no room for what it needs to keep up.
+    /// Whether the replica's disk lacks the free space that it needs to keep up.
     pub lacks_room: bool,
-    /// It hears from no leader, and campaigns.
+    /// Whether the replica hears from no leader, and is campaigning.
     pub is_candidate: bool,
-    /// Rises as it receives entries or the leader's state.
+    /// A counter that rises as the replica receives log entries or a state transfer.
     pub progress: u128,
-    /// Who uses the volume.
+    /// Who has the volume attached.
     pub holder: Option<Holder>,
-    /// On the leader, the members that are silent or behind. Only it sees all of them at one instant.
+    /// On the leader, the members that are unreachable or lagging. Only the leader sees all of them at one instant.
     pub lagging: Vec<ReplicaId>,
-    /// On the leader, the members that catch up, with what they lack of its log.
+    /// On the leader, the members that are catching up, with how much of its log each lacks.
     pub backlogs: Vec<(ReplicaId, RebuildProgress)>,
     /// On the leader, whether it delays writes so that a rebuild converges.
     pub is_slowing_writes: bool,
-    /// What it still lacks of the state that it is receiving.
+    /// The bytes still to arrive of a state transfer that the replica is receiving.
     pub state_left_bytes: Option<u64>,
-    /// Whether it lists blocks that no replica could supply.
+    /// Whether the replica lists corrupt blocks of which no replica could supply an intact copy.
     pub has_lost_blocks: bool,
-    /// How many salvages its history has had. It is lower than its volume's on a fenced replica.
+    /// How many salvages the replica's history has had. On a fenced replica it is lower than the volume's.
     pub generation: u8,
 }
 
 impl ReplicaReport {
-    /// Orders by the last entry first, because each round of a transfer counts its blocks from 0.
+    /// The value of the `progress` field. It orders by the last log entry first, because each pass of a state transfer
+    /// counts its blocks from 0.
     pub fn progress(last: u64, staged_blocks: Option<u64>) -> u128 {
         u128::from(last) << u64::BITS | u128::from(staged_blocks.unwrap_or(0))
     }
 
-    /// How far this replica is, if its leader is bringing it up to date.
+    /// The progress of this replica's rebuild, if its leader is bringing it up to date.
     pub fn rebuild(&self, id: ReplicaId, leader: &Self) -> Option<RebuildProgress> {
         let (_, log): &(ReplicaId, RebuildProgress) = leader.backlogs.iter().find(|(replica, _)| *replica == id)?;
         let left_bytes: u64 = match self.state_left_bytes {
             Some(state_bytes) => state_bytes + log.left_bytes,
-            // Its state transfer may not have begun yet.
+            // The replica's state transfer may not have begun yet.
             None => log
                 .left_bytes
                 .max(leader.stored_bytes.saturating_sub(self.stored_bytes)),
@@ -93,16 +94,18 @@ impl ReplicaReport {
     /// On the leader, whether a write that needs this member would wait for longer than a failover takes.
     pub fn finds_far_behind(&self, id: ReplicaId) -> bool {
         const WAIT_S_MAX: u64 = 5;
-        /// Assumed for a member that has only just returned.
+        /// The rate that is assumed for a member that has only just returned.
         const BYTES_PER_S_MIN: u64 = 4 << 20;
         self.backlogs
             .iter()
             .any(|(replica, log)| *replica == id && log.left_bytes / log.bytes_per_s.max(BYTES_PER_S_MIN) > WAIT_S_MAX)
     }
 
-    /// Why this replica is not up to date; `None` if it is. Health, drain approvals and so upgrades all go by this one rule.
+    /// Why this replica is not up to date; `None` if it is. Health, drain approvals and so upgrades all use this one
+    /// rule.
     ///
-    /// Only the leader can tell: a count of entries says nothing of their bytes, and the replicas' own reports are of different instants.
+    /// Only the leader can tell: a count of entries says nothing of their bytes, and the replicas' own reports are of
+    /// different instants.
     pub fn trouble(&self, id: ReplicaId, leader: Option<&Self>) -> Option<&'static str> {
         match (self.role, leader) {
             (ReplicaRole::Void, _) => Some("has lost its replica"),
@@ -115,10 +118,10 @@ impl ReplicaReport {
         }
     }
 
-    /// From what its core says.
+    /// Builds the report from the replica's status in the core.
     pub fn of(status: &GroupStatus) -> Self {
         let is_behind = |(replica, matched): &&(ReplicaId, LogIndex)| {
-            // A witness gets its entries in batches, and the log need not wait for that: a state without blocks replaces them.
+            // A witness gets entries in batches, and may trail the log's start: a state without blocks replaces them.
             let is_late: bool = match status.membership.is_witness(*replica) {
                 true => matched.get() == 0 || matched.get() + WITNESS_BEHIND_MAX < status.committed.get(),
                 false => matched.get() < status.first.get().saturating_sub(1).max(1),
@@ -171,45 +174,45 @@ impl ReplicaReport {
     }
 }
 
-/// One look at the cluster. It is taken after the catalogue that it is compared with.
+/// The result of one poll of the cluster. It is taken after the catalogue that it is compared with.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     /// What each node answered.
     pub nodes: Vec<NodeReport>,
-    /// The disks that serve, with the bytes of data that each takes at most.
+    /// The disks in service, with the most data that each can store.
     pub capacities: BTreeMap<DiskId, u64>,
-    /// The bytes that the bin has on each of them. They count as free.
+    /// The bytes that the bin takes on each disk. They count as free.
     pub binned: BTreeMap<DiskId, u64>,
     /// Disks that their engines are opening, which may take minutes.
     pub recovering: BTreeSet<DiskId>,
-    /// Disks that their engines have given up.
+    /// Disks that their engines report as failed.
     pub failed: BTreeSet<DiskId>,
-    /// Disks that serve, and that their engines expect to fail. They take no replicas, and are evacuated.
+    /// Disks in service that their engines expect to fail. They take no new replicas, and are evacuated.
     pub failing: BTreeSet<DiskId>,
-    /// Those of them that may not open again once their engine has stopped.
+    /// Failing disks that may not open again once their engine has stopped.
     pub fragile: BTreeSet<DiskId>,
-    /// What each node's watchers say.
+    /// The failure detector's verdict on each node.
     pub verdicts: BTreeMap<NodeId, Verdict>,
     /// Nodes that answer, but are cut off from the replication network. They take no replicas.
     pub isolated: BTreeSet<NodeId>,
     /// Nodes that do not know [`crate::PlacementCommand::OptionalMove`].
     pub without_optional_moves: BTreeSet<NodeId>,
-    /// The replicas that were found.
+    /// The report of each replica that an engine has.
     pub replicas: BTreeMap<ReplicaId, ReplicaReport>,
 }
 
 impl Observation {
-    /// Whether the disk serves.
+    /// Whether the disk is in service.
     pub fn serves(&self, disk: DiskId) -> bool {
         self.capacities.contains_key(&disk)
     }
 
-    /// Whether the disk serves, or is about to.
+    /// Whether the disk is in service, or is being opened.
     pub(crate) fn is_alive(&self, disk: DiskId) -> bool {
         self.serves(disk) || self.recovering.contains(&disk)
     }
 
-    /// Whether a majority of the group's members answers and has its replica, even if they are electing a leader just now.
+    /// Whether a quorum of the group's members is reachable and has its replica, even during an election.
     pub fn has_quorum(&self, group: &Group<'_>) -> bool {
         let is_there = |member: &&Member| self.serves(member.disk) && !self.is_void(member);
         group.members.iter().filter(is_there).count() * 2 > group.members.len()
@@ -222,13 +225,14 @@ impl Observation {
             .is_some_and(|own| own.role == ReplicaRole::Void)
     }
 
-    /// The bytes that a disk can still take, if it serves.
+    /// The free space of a disk, if it is in service.
     pub(crate) fn free_bytes(&self, disk: DiskId) -> Option<u64> {
         let mut disks = self.nodes.iter().flat_map(|report| &report.disks).flatten();
         disks.find(|(own, _)| *own == disk).map(|(_, bytes)| *bytes)
     }
 
-    /// The group's leader. A deposed one may still believe in itself: the highest term is right. A witness that leads serves nobody.
+    /// The group's leader. A deposed one may still claim to lead, so the highest term wins. A witness that leads is
+    /// ignored, since it serves no I/O.
     pub(crate) fn leader(&self, group: &Group<'_>) -> Option<(Member, &ReplicaReport)> {
         let leaving = group
             .changes
@@ -249,7 +253,7 @@ impl Observation {
         leaders.max_by_key(|(term, _)| *term).map(|(_, leader)| leader)
     }
 
-    /// Why a majority cannot count on a member now; `None` if it can.
+    /// Why a member does not count towards a quorum now; `None` if it does.
     pub(crate) fn trouble(&self, group: &Group<'_>, member: &Member) -> Option<&'static str> {
         if group.changes.set_aside.contains(&member.replica) && self.answer(member).is_some() {
             return Some("differs from the version that clients use");
@@ -257,7 +261,7 @@ impl Observation {
         self.trouble_with_writes(group, member)
     }
 
-    /// Why a member acknowledges no write now. One that is set aside does.
+    /// Why a member acknowledges no writes now. One that is set aside for differing data still acknowledges them.
     pub(crate) fn trouble_with_writes(&self, group: &Group<'_>, member: &Member) -> Option<&'static str> {
         let Some(report) = self.answer(member) else {
             return Some("does not answer");
@@ -269,18 +273,18 @@ impl Observation {
         self.replicas.get(&member.replica).filter(|_| self.serves(member.disk))
     }
 
-    /// Whether all members are up to date, and none comes or goes.
+    /// Whether the group is healthy: all members are up to date, and none is joining or leaving.
     pub(crate) fn is_whole(&self, group: &Group<'_>) -> bool {
         !group.changes.is_under_way() && group.members.iter().all(|member| self.trouble(group, member).is_none())
     }
 
-    /// What a replica of the group takes on a disk.
+    /// The space that one replica of the group takes on a disk.
     pub(crate) fn stored_bytes(&self, group: &Group<'_>) -> u64 {
         let reports = group.all().filter_map(|member| self.replicas.get(&member.replica));
         reports.map(|report| report.stored_bytes).max().unwrap_or(0)
     }
 
-    /// What a new member of the same kind as this one is sent.
+    /// The bytes that must be copied to a new member of the same kind as `member`.
     pub(crate) fn copied_bytes(&self, group: &Group<'_>, member: &Member) -> u64 {
         if member.is_witness() {
             0

@@ -9,7 +9,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::{fmt, iter, ptr};
 
-/// Copying a page takes a cache miss for each pointer in it. Smaller still in tests, so that trees grow deep there.
+/// The most entries in a page, kept small because copying one takes a cache miss for each pointer. It is smaller still
+/// in tests, so that trees grow deep there.
 const PAGE_ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 32 };
 
 #[derive(Clone)]
@@ -115,7 +116,7 @@ impl<K: Ord + Clone, H: Clone> Page<K, H> {
         }
     }
 
-    /// Pushes the page's parts, so that the first is on top.
+    /// Pushes the page's entries or children on the stack, with the first on top.
     fn unfold<'a>(&'a self, stack: &mut Vec<(&'a K, Part<'a, K, H>)>) {
         match self {
             Self::Leaf(entries) => stack.extend(entries.iter().rev().map(|(key, value)| (key, Part::Value(value)))),
@@ -124,13 +125,13 @@ impl<K: Ord + Clone, H: Clone> Page<K, H> {
     }
 }
 
-/// What is still to be compared.
+/// A page or a value that [`Pages::difference`] has yet to compare.
 enum Part<'a, K, H> {
     Page(&'a Page<K, H>),
     Value(&'a H),
 }
 
-/// See the module. `H` holds a value: an [`Arc`] shares a large one, and a small one can hold itself.
+/// An ordered copy-on-write map. `H` stores a value: an [`Arc`] to share a large one, or a small value itself.
 #[derive(Clone)]
 pub struct Pages<K, V, H = Arc<V>> {
     root: Arc<Page<K, H>>,
@@ -154,7 +155,7 @@ impl<K: Ord + Clone, V, H: Borrow<V> + Clone> Pages<K, V, H> {
         self.len
     }
 
-    /// Whether it has no entry.
+    /// Whether the map has no entries.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }

@@ -13,19 +13,19 @@ use crate::names::DEFAULT_POOL;
 use crate::observation::{NodeReport, Observation};
 use crate::shape::{Shape, WITNESS_POOL};
 
-/// Why there is no place.
+/// Why a volume's replicas cannot be placed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{}", self.describe())]
 pub struct NoPlace {
-    /// Replicas wanted.
+    /// The number of members requested.
     pub replicas: usize,
-    /// The last of them is a witness.
+    /// Whether the last member is a witness.
     pub has_witness: bool,
-    /// The pool in which they are wanted.
+    /// The requested pool.
     pub pool: String,
-    /// Nodes that could take one. If they are enough, a strict spread is what refuses them.
+    /// The number of nodes that could take a replica. If they are enough, the strict spread is what fails.
     pub found: usize,
-    /// Each node with what is wrong with it, or its room.
+    /// Each node with its problem or its free space.
     pub details: String,
 }
 
@@ -60,31 +60,31 @@ impl NoPlace {
     }
 }
 
-/// What places are wanted for.
+/// The constraints for placing a volume's replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct PlacementRequest<'a> {
-    /// How many replicas.
+    /// The number of members to place.
     pub replicas: usize,
-    /// The last of them is a witness.
+    /// Whether the last member is a witness.
     pub has_witness: bool,
-    /// The pool in which they are to be.
+    /// The pool for the replicas.
     pub pool: &'a str,
-    /// One is to be on the first of these nodes that can take it, if any can.
+    /// Preferred nodes: one replica goes to the first of them that can take it.
     pub near: &'a [NodeId],
-    /// So much must not be promised to others yet where it is to be for that.
+    /// The unprovisioned space that a disk of a preferred node must have.
     pub size_bytes: u64,
-    /// Disks that have a replica already.
+    /// Disks that already have a replica of the volume.
     pub beside: &'a [DiskId],
     /// Disks that can take a witness, but no data.
     pub without_room: &'a [DiskId],
-    /// No zone may have so many that the volume would stop without it.
+    /// Whether no zone may have so many replicas that the volume would lose its quorum with that zone.
     pub is_strict: bool,
-    /// Replicas are only in these zones; anywhere if there are none.
+    /// The zones that the replicas must be in; any zone if empty.
     pub zones: &'a [String],
 }
 
 impl<'a> PlacementRequest<'a> {
-    /// Anywhere in the pool.
+    /// A request for `replicas` data replicas anywhere in the pool.
     pub const fn new(replicas: usize, pool: &'a str) -> Self {
         Self {
             replicas,
@@ -99,7 +99,7 @@ impl<'a> PlacementRequest<'a> {
         }
     }
 
-    /// All members of a volume with this replica count, anywhere in the pool.
+    /// A request for all members of a volume with this replica count, anywhere in the pool.
     pub const fn of_volume(count: usize, pool: &'a str) -> Self {
         let shape: Shape = Shape::wanted(count);
         Self {
@@ -118,7 +118,7 @@ impl<'a> PlacementRequest<'a> {
     }
 }
 
-/// Chooses places. One that is near comes first, and a witness's last.
+/// Chooses a node and disk for each member. A preferred node comes first, and the witness last.
 pub fn place(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -143,8 +143,8 @@ pub fn place(
     Ok(best.iter().map(|candidate| candidate.place()).collect())
 }
 
-/// The largest volume in bytes that has room as it is wished, without anything being promised twice; 0 if there are too few nodes, or
-/// none that is near.
+/// The size in bytes of the largest volume that fits the request without overcommitting; 0 if there are too few nodes,
+/// or no preferred one.
 pub fn largest(catalogue: &Catalogue, seen: &Observation, wish: &PlacementRequest<'_>) -> u64 {
     let layout = Layout::new(catalogue, seen);
     let best = choose(&layout, wish);
@@ -158,7 +158,7 @@ pub fn largest(catalogue: &Catalogue, seen: &Observation, wish: &PlacementReques
     bytes - bytes % BLOCK_BYTES
 }
 
-/// As many of the places as there are.
+/// Chooses disks for as many of the requested members as possible.
 pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>) -> Vec<&'l Candidate<'a>> {
     let mut taken: Vec<&Candidate<'a>> = layout.get(wish.beside);
     let before: usize = taken.len();
@@ -188,7 +188,7 @@ pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>
         .flatten();
     let mut chosen = taken.split_off(before);
     if !is_near {
-        // The first one leads. Of a silent node only one free byte is assumed.
+        // The first replica leads. An unreachable node is assumed to have only one free byte, so it sorts last.
         chosen.sort_by_key(|own| {
             (
                 own.node.drain.is_requested() || own.free_bytes < BLOCK_BYTES,
@@ -200,7 +200,7 @@ pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>
     chosen
 }
 
-/// The disks that may take a member of this kind beside those that are `taken`, of `all`.
+/// The disks that may take a member of this kind, given those already `taken` for a group of `all` members.
 fn allowed<'l, 'a>(
     layout: &'l Layout<'a>,
     wish: &PlacementRequest<'_>,
@@ -217,7 +217,7 @@ fn allowed<'l, 'a>(
     candidates
 }
 
-/// Each node of the pool with what is wrong with it, or its room.
+/// Describes each node of the pool with its problem or its free space.
 fn details(layout: &Layout<'_>, seen: &Observation, wish: &PlacementRequest<'_>) -> String {
     let beside = layout.get(wish.beside);
     let describe = |report: &NodeReport| {

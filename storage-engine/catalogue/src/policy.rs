@@ -8,45 +8,45 @@ use cairn_api::labels::EVICTING_HOLDER;
 use crate::undo::Protection;
 use crate::wire::{ExplicitLimits, Terms, Tier};
 
-/// What a node may fail together with. Nodes without a zone are in one zone; so with racks, within a zone.
+/// A node's failure domain. Nodes without a zone count as one zone, and within a zone those without a rack as one rack.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Domain {
-    /// Its zone; empty for none.
+    /// The node's zone; empty for none.
     pub zone: String,
-    /// Its rack; empty for none.
+    /// The node's rack; empty for none.
     pub rack: String,
 }
 
-/// Somebody's request that a node may be away.
+/// A request to take a node offline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DrainRequest {
-    /// It leaves for good, and is emptied first.
+    /// Whether the node leaves permanently, and so is emptied first.
     pub retires: bool,
-    /// For how long it is wanted.
+    /// How long the request lasts unless it is renewed.
     pub valid_s: u32,
 }
 
-/// Who wants a node to be away, and whether it may.
+/// A node's drain requests, and whether its drain is approved.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Drain {
-    /// The requests, by their holders.
+    /// The requests, by the requester's name.
     pub requests: BTreeMap<String, DrainRequest>,
-    /// It may stop at any moment: no majority counts on it.
+    /// Whether the drain is approved: the node may stop at any moment, because no quorum depends on it.
     pub is_permitted: bool,
 }
 
 impl Drain {
-    /// Whether anybody wants the node to be away.
+    /// Whether the node has any drain request.
     pub fn is_requested(&self) -> bool {
         !self.requests.is_empty()
     }
 
-    /// Whether it leaves for good.
+    /// Whether the node leaves permanently.
     pub fn retires(&self) -> bool {
         self.requests.values().any(|request| request.retires)
     }
 
-    /// Whether somebody waits to delete it, so that it is emptied before other nodes that retire.
+    /// Whether the node's deletion is waiting for its retirement, so that it is emptied before other retiring nodes.
     pub fn is_awaited(&self) -> bool {
         self.requests
             .get(EVICTING_HOLDER)
@@ -54,40 +54,41 @@ impl Drain {
     }
 }
 
-/// Where a volume belongs, and what others have noted on it.
+/// A volume's placement policy, settings and labels.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VolumePolicy {
-    /// The pool that it is moving to.
+    /// The pool that the volume is moving to.
     pub pool: Option<String>,
-    /// The pool that it belongs in, unless it is moving to another; `None` in a record stored before version 6 of the rules.
+    /// The volume's pool, unless it is moving to another; `None` in a record from before version 6 of the rules.
     pub settled_pool: Option<String>,
-    /// How many replicas it is to have; `None` in a record stored before version 6 of the rules, whose count is what it has.
+    /// The volume's replica count; `None` in a record from before version 6 of the rules, whose present replicas count.
     pub replicas: Option<u32>,
-    /// How much data the backup holds that it is restored from; 0 if that is not known.
+    /// The amount of data in the backup that the volume is restored from; 0 if unknown.
     pub restore_bytes: u64,
-    /// It rather lacks a replica than have so many in one zone that it would stop without that zone.
+    /// Whether the volume stays degraded rather than have a quorum depend on one zone.
     pub is_strict: bool,
-    /// The node that its only replica has left for a drain, and goes back to.
+    /// The node that the volume's only replica has left for a drain, and returns to.
     pub home: Option<NodeId>,
-    /// The user's labels, the settings that are stored as labels, and [`cairn_api::notes`]. The catalogue's rules read some of Cairn's.
+    /// The user's labels, the settings that are stored as labels, and [`cairn_api::notes`]. The catalogue's rules read
+    /// some of Cairn's.
     pub labels: BTreeMap<String, String>,
-    /// Its protection from mistakes.
+    /// The volume's settings for the bin, recovery points and reverts.
     pub protection: Protection,
-    /// Whose it is, and what its class has promised.
+    /// The volume's tenant, allowed zones, data locality and tiering settings.
     pub terms: Terms,
-    /// Where those have put it.
+    /// Whether tiering has moved the volume to its cold pool, or put it to sleep.
     pub tier: Tier,
-    /// Which of its QoS limits were asked for.
+    /// Which QoS limits were set explicitly, and so do not follow the tenant's defaults.
     pub explicit: ExplicitLimits,
 }
 
 impl VolumePolicy {
-    /// The pool that its replicas are to be in, if that is stored.
+    /// The pool that the volume's replicas should be in, if one is stored.
     pub fn wanted_pool(&self) -> Option<&str> {
         self.pool.as_deref().or(self.settled_pool.as_deref())
     }
 
-    /// Whether it is on its way to no pool, or only back from its cold one.
+    /// Whether the volume may move to its cold pool: it is not moving between pools, except back from the cold one.
     pub fn may_cool(&self) -> bool {
         self.pool.is_none() || self.pool == self.tier.warm_pool
     }
@@ -98,14 +99,14 @@ impl VolumePolicy {
     }
 }
 
-/// What of a [`VolumePolicy`] is to be different; `None` leaves it as it is.
+/// A change of a [`VolumePolicy`]. `None` leaves a setting as it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PolicyChange {
-    /// The pool that it is to move to.
+    /// The pool to move the volume to.
     pub pool: Option<String>,
-    /// Whether it is spread strictly.
+    /// Whether the volume's replicas must be spread over zones or racks.
     pub is_strict: Option<bool>,
-    /// The node that it goes back to; nil for none.
+    /// The node that the volume's only replica returns to after a drain; nil for none.
     pub home: Option<NodeId>,
     /// Labels to set; an empty value removes one.
     pub labels: BTreeMap<String, String>,

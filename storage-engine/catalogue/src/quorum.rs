@@ -19,7 +19,7 @@ use crate::member_changes::MoveStep;
 use crate::mutation::mutated;
 use crate::observation::Observation;
 
-/// Why the group would stop without these nodes, for people; `None` if it would not.
+/// Describes how the group would lose its quorum without these nodes; `None` if it would keep it.
 pub(crate) fn loss(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -78,17 +78,17 @@ fn is_full_witness(seen: &Observation, member: &Member) -> bool {
             .is_some_and(|free| free < capacity_bytes / 20)
 }
 
-/// The leader may have removed it already. It is not told so, and goes on reporting as a voter.
+/// Whether the leader may already have removed the member, which is not told and still reports as a voter.
 fn may_be_removed(group: &Group<'_>, member: &Member) -> bool {
     let mut moves = group.changes.moves.iter();
     moves.any(|own| matches!(own.step, MoveStep::Switch | MoveStep::Withdraw) && own.leaving.contains(member))
 }
 
-/// The sets of voters that the group may have until all that is under way is done, the present one first.
+/// Every set of voters that the group may pass through until its moves are done, the present one first.
 fn configurations(group: &Group<'_>) -> Vec<Vec<Member>> {
     let mut all: Vec<Vec<Member>> = vec![group.members.clone()];
     for replica_move in &group.changes.moves {
-        // A newcomer that failed may have been promoted before it did.
+        // A failed newcomer may have been promoted before it failed.
         let failed = replica_move
             .leaving
             .iter()

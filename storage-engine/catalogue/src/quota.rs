@@ -1,8 +1,9 @@
 //! Exact quotas. They are checked on the changes of every command, so no command has to know of them.
 //!
-//! A command is refused if it raises a tenant's use of a resource and leaves it above the limit. Use follows only from what was asked
-//! for: the stored count, and the pools that a volume belongs in. So repairs never raise it. A volume that is sent to another pool
-//! counts in both until it has arrived, and a cold or sleeping one counts as it did before. So every way back is open.
+//! A command is refused if it raises a tenant's use of a resource and leaves it above the limit. Use follows only from
+//! what was asked for: the stored count, and the pools that a volume belongs in. So repairs never raise it. A volume
+//! that is sent to another pool counts in both until it has arrived, and a cold or sleeping one counts as it did
+//! before. So no quota can block its return.
 //!
 //! A volume without a QoS limit gets its tenant's default written into its record. A limit that was asked for is marked as explicit,
 //! and only the others change and end with the default. The command says whether to mark, and says so only once every engine has
@@ -54,7 +55,7 @@ fn add<'a>(sum: &mut Use, volume: &VolumeRecord, snapshots: impl Iterator<Item =
     count(BANDWIDTH, volume.limits.bytes_per_s.unwrap_or(0));
 }
 
-/// What tenants use of the exact resources: one, or all.
+/// The use of the resources with exact quotas, by tenant: of the tenant `only`, or of all.
 pub fn used<'a>(catalogue: &'a Catalogue, only: Option<&str>) -> BTreeMap<&'a str, Use> {
     let mut all: BTreeMap<&str, Use> = BTreeMap::new();
     let volumes: Vec<&VolumeRecord> = match only {
@@ -99,7 +100,8 @@ impl Quota {
     }
 }
 
-/// For a volume's IOPS and bandwidth limits: true if it is marked as explicit, false if it follows the default, and otherwise `None`.
+/// For a volume's IOPS and bandwidth limits: true if it is marked as explicit, false if it follows the default, and
+/// otherwise `None`.
 pub fn explicit_limits(catalogue: &Catalogue, volume: &VolumeRecord) -> (Option<bool>, Option<bool>) {
     let (all, explicit): (VolumeLimits, ExplicitLimits) = (volume.limits, volume.policy.explicit);
     let quota = catalogue.accounts.quotas.get(&volume.policy.terms.tenant);
@@ -110,7 +112,7 @@ pub fn explicit_limits(catalogue: &Catalogue, volume: &VolumeRecord) -> (Option<
     )
 }
 
-/// Those that it is in, or is promised.
+/// The pools that the volume is in, is moving to, or may move to by tiering.
 fn pools_of(volume: &VolumeRecord) -> impl Iterator<Item = &String> {
     let policy: &VolumePolicy = &volume.policy;
     let named = [&policy.pool, &policy.settled_pool, &policy.tier.warm_pool]
@@ -119,11 +121,13 @@ fn pools_of(volume: &VolumeRecord) -> impl Iterator<Item = &String> {
     named.chain([&policy.terms.cold_pool]).filter(|pool| !pool.is_empty())
 }
 
-/// Refuses a volume that enters a pool which is not allowed. One that is there can grow, sleep, be undeleted, and leave.
+/// Refuses a volume that enters a pool which its tenant may not use. One that is already there can still be expanded,
+/// sleep, be undeleted, and leave.
 fn check_pools(catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Refusal> {
     let (tenant, before): (&String, Option<&VolumeRecord>) =
         (&volume.policy.terms.tenant, catalogue.volumes.get(&volume.group));
-    // A volume falls asleep under a new id, and one of an early release has its pool recorded late.
+    // A volume gets a new id when it sleeps, and one from an early release has its pool recorded late. Neither enters a
+    // pool.
     let was_there: bool = before.map_or(volume.policy.tier.is_asleep, |own| own.policy.settled_pool.is_none());
     let Some(allowed) = catalogue
         .accounts
@@ -209,7 +213,7 @@ pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [C
             volume.limits = quota.complete(volume.limits);
         }
     }
-    // A salvage and a change of tenant only record what is there already. No quota may keep a difference from being recorded.
+    // A salvage and a change of tenant only record existing data. Nor may a quota prevent recording differing replicas.
     let is_exempt: bool = match command {
         Command::Salvage(_) | Command::SetAside(_) | Command::Exempt(_) => true,
         Command::Update(update) => update.terms.as_ref().is_some_and(|(from, to)| from.tenant != to.tenant),
@@ -228,7 +232,7 @@ pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [C
         let mut total: Option<Use> = None;
         for (resource, limit) in quotas.get(tenant).into_iter().flat_map(|quota| &quota.limits) {
             let more: u64 = of(&after, resource).saturating_sub(of(&before, resource));
-            // A higher default is judged by the next quota. A limit that is new has to accept what is there.
+            // Raised default limits are checked against the new quota. A newly added limit must accept existing use.
             if more > 0
                 && let Some(limit) = next.map_or(Some(limit), |next| next.limits.get(resource))
             {

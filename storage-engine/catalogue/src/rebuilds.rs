@@ -5,21 +5,21 @@ use std::num::NonZeroU64;
 
 use cairn_api::units::ByteSize;
 
-/// What an administrator has set. A pause keeps the rate for afterwards.
+/// The administrator's limits on rebuilds. Pausing them keeps the rate limit for afterwards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RebuildSettings {
-    /// What each disk or region receives at most.
+    /// The most rebuild traffic that each disk or region receives.
     pub bytes_per_s: Option<NonZeroU64>,
-    /// Whether rebuilds and moves stand still.
+    /// Whether rebuilds and moves are paused.
     pub is_paused: bool,
 }
 
-/// How a replica fares that catches up.
+/// The progress of a replica that is catching up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RebuildProgress {
-    /// What it is sent.
+    /// The rate at which the replica receives data.
     pub bytes_per_s: u64,
-    /// An estimate of what it lacks.
+    /// An estimate of the data that the replica still lacks.
     pub left_bytes: u64,
 }
 

@@ -20,13 +20,13 @@ use crate::undo::{Binned, SnapshotKind};
 /// The cluster's own record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cluster {
-    /// Its id.
+    /// The cluster's id.
     pub id: ClusterId,
-    /// Its name, for people.
+    /// The cluster's display name.
     pub name: String,
     /// The members of the meta group, as they are now.
     pub members: Vec<Member>,
-    /// How its members change.
+    /// The meta group's planned and past membership changes.
     pub member_changes: MemberChanges,
     /// The number the next volume gets.
     pub next_group: GroupId,
@@ -34,24 +34,25 @@ pub struct Cluster {
     pub next_replica: ReplicaId,
     /// The number the next snapshot gets.
     pub next_snapshot: SnapshotId,
-    /// Rises with each salvage. Engines compare it, so that one that was away learns what is fenced before it serves anybody.
+    /// Rises with each salvage. Engines compare it, so that one that was offline learns what is fenced before it
+    /// serves.
     pub salvages: u64,
-    /// For each meta group that was lost, the first volume number that it may have given out unknown to its successor.
+    /// For each lost meta group, the first volume id that it may have assigned without its successor's knowledge.
     pub unaccounted: Vec<GroupId>,
     /// Nodes that have left, the latest last.
     pub former_nodes: Vec<FormerNode>,
     /// Disks that are being emptied for their removal.
     pub leaving_disks: BTreeSet<DiskId>,
-    /// The limit on rebuilds.
+    /// The settings for limiting and pausing rebuilds.
     pub rebuilds: RebuildSettings,
 }
 
-/// An engine.
+/// A node: one engine and its disks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeRecord {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// `host:port` of its control API.
     pub control_address: String,
@@ -59,15 +60,16 @@ pub struct NodeRecord {
     pub data_address: String,
     /// `host:port` of its NBD listener; empty if off.
     pub nbd_address: String,
-    /// Its disks.
+    /// The node's disks.
     pub disks: Vec<DiskRecord>,
-    /// The version of the catalogue's rules that it knows. No command's verdict may depend on it: stored logs have entries that were decided without it.
+    /// The version of the catalogue's rules that the engine knows. No command's result may depend on it, because old
+    /// log entries were decided without it.
     pub rules: u32,
-    /// Where it stands by its engine's configuration; likewise.
+    /// The zone and rack from the engine's configuration. No command's result may depend on them either.
     pub configured: Domain,
-    /// Where it stands by somebody else's word.
+    /// The zone and rack that were set through the API. Configured ones take precedence.
     pub located: Domain,
-    /// Who wants it to be away.
+    /// The node's drain requests and approval.
     pub drain: Drain,
 }
 
@@ -89,7 +91,7 @@ impl Default for NodeRecord {
 }
 
 impl NodeRecord {
-    /// Its zone; empty for none.
+    /// The node's zone; empty for none.
     pub fn zone(&self) -> &str {
         if self.configured.zone.is_empty() {
             &self.located.zone
@@ -98,7 +100,7 @@ impl NodeRecord {
         }
     }
 
-    /// Its rack; empty for none.
+    /// The node's rack; empty for none.
     pub fn rack(&self) -> &str {
         if self.configured.rack.is_empty() {
             &self.located.rack
@@ -111,13 +113,13 @@ impl NodeRecord {
 /// A disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskRecord {
-    /// Its id.
+    /// The disk's id.
     pub id: DiskId,
-    /// Its path on its node.
+    /// The disk's path on its node.
     pub path: String,
-    /// Its size in bytes; 0 if nothing is ever placed on it, because it only serves volumes of other disks.
+    /// The disk's size; 0 if it stores no replicas, and only serves as a gateway to volumes on other disks.
     pub size_bytes: u64,
-    /// Volumes of this pool are placed on it. No command's verdict may depend on it: stored logs have entries that were decided without it.
+    /// The disk's pool. No command's result may depend on it, because old log entries were decided without it.
     pub pool: String,
 }
 
@@ -126,15 +128,15 @@ pub struct DiskRecord {
 pub struct ReplicaRecord {
     /// The Raft member id, unique within the group.
     pub id: ReplicaId,
-    /// Its node.
+    /// The node that has the replica.
     pub node: NodeId,
-    /// Its disk.
+    /// The disk that has the replica.
     pub disk: DiskId,
     /// Whether it is a data replica or a witness.
     pub kind: MemberKind,
-    /// Its engine has made it. It is never made a second time: it would vote with an empty log.
+    /// Whether the engine has created the replica. It is never created again, since it would vote with an empty log.
     pub created: bool,
-    /// Its engine has dropped it.
+    /// Whether the engine has dropped the replica.
     pub dropped: bool,
 }
 
@@ -145,60 +147,60 @@ pub struct VolumeRecord {
     pub group: GroupId,
     /// Its name, unique among the volumes that are neither hidden nor being deleted.
     pub name: String,
-    /// Its capacity in bytes; whole blocks.
+    /// The volume's capacity, a multiple of the block size.
     pub size_bytes: u64,
-    /// Its capacity when it was created, which is what every replica of it is made with.
+    /// The volume's capacity at its creation, which every new replica starts with.
     pub created_bytes: u64,
-    /// What it may be asked for.
+    /// The volume's QoS limits.
     pub limits: VolumeLimits,
-    /// Its replicas, as they are now; one that is to take another's place is in `member_changes` until it has.
+    /// The present replicas. A new one stays in `member_changes` until its move is complete.
     pub replicas: Vec<ReplicaRecord>,
-    /// It is being deleted.
+    /// Whether the volume's replicas are being dropped.
     pub deleting: bool,
-    /// How its replicas change.
+    /// The volume's planned and past membership changes.
     pub member_changes: MemberChanges,
     /// Its wrapped data key, if it is encrypted.
     pub encryption: Option<WrappedKey>,
-    /// What it was made of, if it is a clone.
+    /// The source of the volume's content, if it is a clone or was restored.
     pub origin: Option<CloneOrigin>,
-    /// Deleted, but for clones that still read from it, or snapshots that were to stay: it goes when nothing needs it any more. Its name is
-    /// free unless somebody can see snapshots of it.
+    /// Whether the volume is deleted, but retained for its clones, its kept snapshots or the bin. It is dropped once
+    /// nothing needs it. Its name is free unless it has visible snapshots.
     pub hidden: bool,
-    /// Where it belongs.
+    /// The volume's placement policy, settings and labels.
     pub policy: VolumePolicy,
     /// Its shared attachments or its iSCSI export.
     pub sharing: Sharing,
-    /// It is hidden, and can be undeleted.
+    /// Set while the volume is in the bin, where it is hidden and can be undeleted.
     pub binned: Option<Binned>,
     /// The request that created it, if that had an id.
     pub request: Option<RequestId>,
 }
 
-/// Where a volume is in its life.
+/// A volume's lifecycle state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumePhase {
-    /// Some replica is not made yet.
+    /// Some replica has not been created yet.
     Creating,
-    /// All replicas are made.
+    /// All replicas have been created.
     Ready,
     /// Some replica is not dropped yet.
     Deleting,
 }
 
 impl VolumeRecord {
-    /// Its id before it first slept, by which its backups know it.
+    /// The volume's id before it first slept, by which its backups know it. Each sleep assigns a new id.
     pub fn first_group(&self) -> GroupId {
         self.policy.tier.first_group.map_or(self.group, GroupId)
     }
 
-    /// Whether some of it may still be in a backup only.
+    /// Whether some of the volume's data may still be only in the backup that it is restored from.
     pub fn is_restoring(&self) -> bool {
         self.origin
             .as_ref()
             .is_some_and(|origin| origin.base().is_backup() && !origin.is_whole())
     }
 
-    /// Where it is in its life.
+    /// The volume's lifecycle state.
     pub fn phase(&self) -> VolumePhase {
         if self.deleting {
             VolumePhase::Deleting
@@ -209,8 +211,9 @@ impl VolumeRecord {
         }
     }
 
-    /// Whether so many of its replicas are made that it can serve. The others are made when their engines are there: one that never was has confirmed
-    /// nothing and voted for nobody, so that it may begin with an empty log at any time.
+    /// Whether a quorum of the replicas has been created, so that the volume can serve. The others can be created at
+    /// any later time: a replica that never existed has neither acknowledged nor voted, so it may begin with an empty
+    /// log.
     pub fn has_majority(&self) -> bool {
         let made = self.replicas.iter().filter(|replica| replica.created).count();
         made * 2 > self.replicas.len()
@@ -221,17 +224,17 @@ impl VolumeRecord {
         self.replicas.iter().map(ReplicaRecord::member).collect()
     }
 
-    /// Its replicas without a witness.
+    /// The replicas that store data, which are all but a witness.
     pub fn data_replicas(&self) -> impl Iterator<Item = &ReplicaRecord> + Clone {
         self.replicas.iter().filter(|replica| replica.kind == MemberKind::Data)
     }
 
-    /// Whether it has a witness, and is not on its way to one replica.
+    /// Whether the volume has a witness, and is not being reduced to one replica.
     pub fn relies_on_witness(&self) -> bool {
         self.shape().witnesses > 0 && self.replicas_wanted() > 1
     }
 
-    /// How many replicas of each kind it has.
+    /// The volume's numbers of data replicas and witnesses.
     pub fn shape(&self) -> Shape {
         let data: usize = self.data_replicas().count();
         Shape {
@@ -240,20 +243,20 @@ impl VolumeRecord {
         }
     }
 
-    /// How many data replicas it is to have.
+    /// The number of data replicas that the volume should have.
     pub fn replicas_wanted(&self) -> usize {
         self.policy
             .replicas
             .map_or_else(|| self.replicas_planned(), |count| count as usize)
     }
 
-    /// The volume that it reads from on each of its disks, while it is a clone that is not flattened.
+    /// The source volume, while this one is an unflattened clone that reads from it.
     pub fn reads_from(&self) -> Option<GroupId> {
         let origin: &CloneOrigin = self.origin.as_ref()?;
         (!origin.is_whole() && !origin.base().is_backup()).then_some(origin.group)
     }
 
-    /// How many data replicas it has once those that are coming are there and those that are going are not.
+    /// The number of data replicas once all additions and removals in progress are done.
     pub fn replicas_planned(&self) -> usize {
         let is_own = |member: &Member| self.data_replicas().any(|replica| replica.id == member.replica);
         let moves = self.member_changes.moves.iter().filter(|own| !own.joining.is_witness());
@@ -264,7 +267,7 @@ impl VolumeRecord {
         self.shape().data + more - fewer.count()
     }
 
-    /// Its replicas as members of the group, and after them those that take another's place.
+    /// The present members, followed by the joining ones.
     pub fn members_and_coming(&self) -> impl Iterator<Item = Member> + '_ {
         let coming = self
             .member_changes
@@ -282,7 +285,7 @@ impl VolumeRecord {
         members
     }
 
-    /// The replicas that a salvage may go on from: all that are not fenced for good.
+    /// The replicas that a salvage may continue from: all that are not permanently fenced.
     pub fn salvageable(&self) -> Vec<Member> {
         let changes: &MemberChanges = &self.member_changes;
         let leaving = changes.moves.iter().flat_map(|replica_move| &replica_move.leaving);
@@ -294,7 +297,7 @@ impl VolumeRecord {
         all
     }
 
-    /// The Raft group as it was created, which is how every replica of it is made.
+    /// The Raft group as it was created. Every new replica starts from this.
     pub fn spec(&self) -> GroupSpec {
         GroupSpec {
             base: self.origin.as_ref().map(CloneOrigin::base),
@@ -304,12 +307,13 @@ impl VolumeRecord {
         }
     }
 
-    /// Whether anything of it that a gateway must know is not as the gateway assumes.
+    /// Whether the volume's size, QoS limits or sharing differ from a gateway's defaults, so that it must be told.
     pub fn was_changed(&self) -> bool {
         self.size_bytes != self.created_bytes || self.limits != VolumeLimits::default() || self.sharing.term > 0
     }
 
-    /// What gateways and their clients' connections are told of the volume, on any disk's thread; one that has none ignores it.
+    /// The core command that tells gateways and their connections the volume's size, limits and writer. A disk thread
+    /// that has neither ignores it.
     pub fn update(&self) -> event::Command {
         event::Command::UpdateVolume {
             group: self.group,
@@ -319,7 +323,7 @@ impl VolumeRecord {
         }
     }
 
-    /// The Raft group with its present members, which is whom a gateway asks.
+    /// The Raft group with its present members, to which a gateway sends requests.
     pub fn present_spec(&self) -> GroupSpec {
         GroupSpec {
             members: self.members(),
@@ -329,7 +333,7 @@ impl VolumeRecord {
 }
 
 impl ReplicaRecord {
-    /// A member that is not made yet.
+    /// The record of a replica that has not been created yet.
     pub const fn planned(member: Member) -> Self {
         Self {
             id: member.replica,
@@ -341,7 +345,7 @@ impl ReplicaRecord {
         }
     }
 
-    /// A member that was made once.
+    /// The record of a replica that has been created.
     pub const fn made(member: Member) -> Self {
         Self {
             created: true,
@@ -379,32 +383,32 @@ impl Cluster {
     }
 }
 
-/// What a clone was made of.
+/// The snapshot or backup from which a clone or a restored volume gets its content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CloneOrigin {
-    /// The source.
+    /// The source volume.
     pub group: GroupId,
-    /// Its snapshot.
+    /// The source's snapshot.
     pub snapshot: SnapshotId,
-    /// So much of the clone the snapshot may show through.
+    /// The length of the range at the clone's start that may be read from the snapshot.
     pub size_bytes: u64,
-    /// What it was called: `VOLUME` or `VOLUME@SNAPSHOT`.
+    /// The source's name at the time: `VOLUME` or `VOLUME@SNAPSHOT`.
     pub name: String,
-    /// If it is a backup: what a worker finds that by. It means nothing to engines.
+    /// For a restore, the handle by which a backup worker finds the backup. It is opaque to engines.
     pub backup: String,
-    /// The replicas that have dropped their base.
+    /// The replicas that are flattened, and so have dropped their base.
     pub whole: Vec<ReplicaId>,
-    /// All had: the snapshot is not needed any more, whoever takes a replica's place.
+    /// Whether all replicas were flattened. The snapshot is then not needed any more, even by later replicas.
     pub is_released: bool,
-    /// A salvage has lost the snapshot, or one that the source reads from in turn.
+    /// Whether a salvage has lost the snapshot, or one that the source reads from in turn.
     pub is_lost: bool,
-    /// The first volume that had the data key, if the source is encrypted and a clone itself. Engines of 0.1.0 drop it, so copies of
-    /// the catalogue may differ in it, and it must decide nothing but warnings.
+    /// The first volume that had the data key, if the source is encrypted and a clone itself. Engines of 0.1.0 drop it,
+    /// so copies of the catalogue may differ in it, and it must decide nothing but warnings.
     pub key_owner: Option<GroupId>,
 }
 
 impl CloneOrigin {
-    /// As the core has it.
+    /// The origin in the form that the core takes.
     pub fn base(&self) -> Base {
         Base {
             group: self.group,
@@ -413,7 +417,7 @@ impl CloneOrigin {
         }
     }
 
-    /// Whether it is known to be whole.
+    /// Whether the volume is known to be flattened or fully restored.
     pub const fn is_whole(&self) -> bool {
         self.is_released || !self.whole.is_empty()
     }
@@ -424,19 +428,19 @@ impl CloneOrigin {
     }
 }
 
-/// Where a snapshot is in its life.
+/// A snapshot's lifecycle state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotPhase {
-    /// Asked for, and not made yet.
+    /// The snapshot is requested, and not yet taken.
     Creating,
-    /// It can be read.
+    /// The snapshot can be read.
     Ready,
-    /// To be deleted, and not gone yet.
+    /// The snapshot's deletion is requested, and not yet done.
     Deleting,
 }
 
 impl SnapshotPhase {
-    /// Its number in records.
+    /// The phase's number in stored records.
     pub const fn code(self) -> u32 {
         match self {
             Self::Creating => 1,
@@ -465,25 +469,26 @@ pub struct SnapshotRecord {
     pub id: SnapshotId,
     /// Its name, unique among the volume's snapshots.
     pub name: String,
-    /// When it was asked for, in seconds since 1970 by the clock of the meta leader.
+    /// When the snapshot was requested, by the meta leader's clock.
     pub created_unix_s: u64,
-    /// Where it is in its life.
+    /// The snapshot's lifecycle state.
     pub phase: SnapshotPhase,
-    /// The entry of the volume's log that made it; 0 while it is not made.
+    /// The index of the volume's log entry that took the snapshot; 0 until then.
     pub index: LogIndex,
-    /// The volume's size when it was made; 0 while it is not.
+    /// The volume's size when the snapshot was taken; 0 until then.
     pub size_bytes: u64,
-    /// What it belongs to, if it is made together with snapshots of other volumes.
+    /// The group snapshot that this one is a part of, if any.
     pub together: Option<Together>,
-    /// Nobody sees it: it was made for a clone, or deleted while clones still read from it. It goes when they are whole.
+    /// Whether users cannot see the snapshot: it was taken for a clone, or is deleted but retained for clones or the
+    /// bin. It is dropped once nothing needs it.
     pub hidden: bool,
-    /// It is hidden, and can be undeleted.
+    /// Set while the snapshot is in the bin, where it is hidden and can be undeleted.
     pub binned: Option<Binned>,
-    /// How it comes to be.
+    /// Whether the snapshot is an ordinary one, a kept one, or the undo snapshot of a revert.
     pub kind: SnapshotKind,
     /// Whether its filesystem was frozen while it was taken.
     pub frozen: bool,
-    /// A user holds it too, under [`Self::kept_name`].
+    /// Whether a user also keeps this worker's snapshot, under [`Self::kept_name`].
     pub is_kept: bool,
     /// The volume's attachment epoch at the end of the revert that began with this snapshot; 0 if that is not recorded.
     pub reverted_epoch: u64,
@@ -514,18 +519,18 @@ impl SnapshotRecord {
     }
 }
 
-/// What a snapshot belongs to that is made together with others.
+/// A snapshot's membership in a crash-consistent group snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Together {
-    /// The number of the first one.
+    /// The id of the group's first snapshot.
     pub first: SnapshotId,
-    /// How many there are.
+    /// The number of snapshots in the group.
     pub parts: u32,
-    /// The attempt that makes them.
+    /// The id of the attempt that takes the group snapshot.
     pub token: u64,
 }
 
-/// Who wraps keys.
+/// The kind of key service that wraps data keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum ServiceKind {
     /// Master keys in a file.
@@ -537,7 +542,7 @@ pub enum ServiceKind {
 }
 
 impl ServiceKind {
-    /// Its name, for people and configurations.
+    /// The service's name in messages and configuration.
     pub const fn name(self) -> &'static str {
         match self {
             Self::File => "file",
@@ -546,7 +551,7 @@ impl ServiceKind {
         }
     }
 
-    /// Its number in the catalogue's records.
+    /// The service's number in stored records.
     pub const fn code(self) -> u32 {
         match self {
             Self::File => 1,
@@ -555,7 +560,7 @@ impl ServiceKind {
         }
     }
 
-    /// The one of that number.
+    /// The service with this number in stored records.
     pub const fn from_code(code: u32) -> Option<Self> {
         match code {
             1 => Some(Self::File),
@@ -569,18 +574,19 @@ impl ServiceKind {
 /// A data key that a master key has wrapped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct WrappedKey {
-    /// Who wrapped it.
+    /// The key service that wrapped the key.
     pub service: ServiceKind,
     /// The master key's name.
     pub key_name: String,
-    /// Its version.
+    /// The master key's version.
     pub version: u32,
-    /// The wrapped envelope, as the service made it. Empty once the volume is being deleted: erased.
+    /// The wrapped envelope, as the service returned it. It is erased, and so empty, once the volume is being deleted.
     pub bytes: Vec<u8>,
 }
 
 impl WrappedKey {
-    /// Stands in for a key that a salvage has lost. To every release it is an erased key, with which nothing can be opened or cloned.
+    /// A placeholder for a key that a salvage has lost. Every release treats it as erased, so the volume can be neither
+    /// opened nor cloned.
     pub fn lost() -> Self {
         Self {
             service: ServiceKind::File,
@@ -590,17 +596,17 @@ impl WrappedKey {
         }
     }
 
-    /// Whether it is [`Self::lost`].
+    /// Whether this is the placeholder [`Self::lost`].
     pub fn is_lost(&self) -> bool {
         self.key_name == LOST_KEY
     }
 
-    /// Whether it was erased.
+    /// Whether the key was erased.
     pub const fn is_erased(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// What wrapped it, in words.
+    /// Describes the master key that wrapped this key.
     pub fn master(&self) -> String {
         format!(
             "version {} of {} key '{}'",

@@ -15,11 +15,11 @@ use crate::tiering;
 /// What the caller knows of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Presence {
-    /// It answers as a member.
+    /// The replica is reachable, and a member.
     Present,
-    /// It does not, and may return.
+    /// The replica is unreachable, and may return.
     Absent,
-    /// Its disk answers, and has lost it.
+    /// The replica's disk is reachable, but has lost it.
     Destroyed,
 }
 

@@ -8,33 +8,33 @@ use cairn_core::event::{GroupSpec, GroupStatus, Member, MemberKind};
 use cairn_core::map::SnapshotSpace;
 use cairn_core::membership::generation_of;
 
-/// A replica on a disk that answers.
+/// The state of a surviving replica, as it is reported for a salvage.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remains {
-    /// Its group, as it was created.
+    /// The replica's group, as it was created.
     pub spec: GroupSpec,
-    /// Which one it is, and where.
+    /// The replica's id, kind and location.
     pub member: Member,
-    /// The voters that it knows.
+    /// The voters according to the replica's log.
     pub voters: Vec<Member>,
-    /// The learners that it knows.
+    /// The learners according to the replica's log.
     pub learners: Vec<Member>,
-    /// The change of members that made them.
+    /// The revision of the membership change that set those voters and learners.
     pub revision: LogIndex,
     /// The term and index of the last entry of its log.
     pub last: (Term, LogIndex),
-    /// The volume's size there, in blocks.
+    /// The volume's size at the end of the replica's log.
     pub size_blocks: u64,
-    /// It is a clone that still reads from its source.
+    /// Whether the replica is of a clone, and still reads from its source.
     pub has_base: bool,
-    /// It has discarded its data for a rebuild.
+    /// Whether the replica has discarded its data for a rebuild.
     pub is_discarded: bool,
-    /// Its snapshots, each with the entry that made it and its size in blocks.
+    /// The replica's snapshots, each with the index of the entry that took it and its size in blocks.
     pub snapshots: Vec<(SnapshotId, LogIndex, u64)>,
 }
 
 impl Remains {
-    /// From what its core says.
+    /// Builds the report from the replica's status in the core.
     pub fn of(member: Member, status: &GroupStatus, snapshots: &[SnapshotSpace]) -> Self {
         Self {
             spec: status.spec.clone(),
@@ -67,18 +67,18 @@ impl Remains {
         (generation_of(self.revision.0), self.last.0, self.last.1)
     }
 
-    /// Whether it has stopped because it has lost a part of its map. The rest can still be exported.
+    /// Whether the replica has stopped because it has lost a part of its block map. The rest can still be exported.
     pub fn is_stopped(&self) -> bool {
         self.is_discarded && !self.is_voter() && !self.learners.contains(&self.member)
     }
 
-    /// Whether it was added to its group, and has received nothing yet. It does not even know whether it is a witness.
+    /// Whether the replica was added to its group but has received nothing, not even whether it is a witness.
     pub fn is_empty(&self) -> bool {
         let is_founder: bool = self.spec.members.iter().any(|own| own.replica == self.member.replica);
         !is_founder && self.last.1.get() <= LOG_BASE
     }
 
-    /// Whether it votes, as far as it knows.
+    /// Whether the replica is a voter according to its own log.
     pub fn is_voter(&self) -> bool {
         self.voters.contains(&self.member)
     }

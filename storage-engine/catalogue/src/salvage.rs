@@ -70,8 +70,8 @@ pub enum Unsalvageable {
     VersionInUse { name: String, clone: String },
 }
 
-/// The replica that a volume is to go on from: the most recent one that is left, or the one on `from`. `found` includes the replicas
-/// of its [`sources`].
+/// Chooses the replica that a volume continues from: the most recent survivor, or the one on `from`. `found` includes
+/// the replicas of the volume's [`sources`].
 pub fn choose<'a>(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
@@ -147,7 +147,8 @@ pub fn choose<'a>(
         })
 }
 
-/// Of replicas that differ, a person has to name one. Another version than the one in use would change what the clones show.
+/// If the replicas differ, a user must name the one to keep. Choosing another version than the one in use is refused
+/// while that would change the content of a clone.
 fn check_version(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
@@ -170,7 +171,8 @@ fn check_version(
     }
 }
 
-/// The names of the nodes on which these replicas of one group are a quorum, by the voters that the most recent of them knows.
+/// The names of the nodes on which these replicas of one group are a quorum, by the voters that the most recent of them
+/// knows.
 fn quorum(catalogue: &Catalogue, left: &[&Remains]) -> Option<String> {
     let voters: &[Member] = &left.iter().max_by_key(|one| one.recency())?.voters;
     let is_left = |voter: &Member| left.iter().any(|one| one.member == *voter);
@@ -203,7 +205,8 @@ pub fn sources<'a>(catalogue: &'a Catalogue, volume: &'a VolumeRecord) -> impl I
     std::iter::successors(Some(volume), source).skip(1)
 }
 
-/// A new replica begins with its volume's base, even if that was given up long ago. Nobody would fill it from there.
+/// Whether the replica reads from a backup that was already released. A new replica always starts with its volume's
+/// base, and nothing would restore it from there any more.
 fn has_released_base(volume: &VolumeRecord, replica: &Remains) -> bool {
     replica.has_base
         && volume
@@ -212,7 +215,8 @@ fn has_released_base(volume: &VolumeRecord, replica: &Remains) -> bool {
             .is_some_and(|origin| origin.is_released && origin.base().is_backup())
 }
 
-/// Whether the replica's disk has every snapshot that the replica reads through. A fenced replica does not count: it will be dropped.
+/// Whether the replica's disk has every snapshot that the replica reads through. A fenced replica does not count: it
+/// will be dropped.
 fn can_read_base(catalogue: &Catalogue, found: &[Remains], replica: &Remains) -> bool {
     let Some(base) = replica.spec.base.filter(|base| replica.has_base && !base.is_backup()) else {
         return true;
@@ -237,7 +241,7 @@ fn nodes_of(catalogue: &Catalogue, members: &[Member]) -> String {
     names.join(", ")
 }
 
-/// What going on from this replica costs, in sentences.
+/// Describes for users what is lost by continuing from this replica.
 pub fn consequences(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
@@ -309,7 +313,7 @@ pub fn consequences(
     told
 }
 
-/// The snapshots that the survivor lacks, and the clones that need them, in sentences.
+/// Describes for users the snapshots that the survivor lacks, and the clones that need them.
 pub fn snapshot_losses(catalogue: &Catalogue, survivor: &Remains) -> Vec<String> {
     let node: String = catalogue.node_name(survivor.member.node);
     let present: Vec<SnapshotId> = survivor.snapshots.iter().map(|(id, ..)| *id).collect();
@@ -335,11 +339,11 @@ pub fn snapshot_losses(catalogue: &Catalogue, survivor: &Remains) -> Vec<String>
     told
 }
 
-/// What the survivor's core is asked for, once the catalogue has begun the salvage.
+/// The salvage request for the survivor's core, once the catalogue has begun the salvage.
 pub fn order(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Salvage> {
     let survivor: Member = volume.replicas.first()?.member();
     let removed = volume.member_changes.removed.iter().map(|member| member.replica);
-    // A meta group that was lost may have given out any number of its generation.
+    // A lost meta group may have assigned any replica id of its generation.
     let before = ReplicaId(generation::first_revision(catalogue.generation()).get());
     Some(Salvage {
         survivor,
@@ -348,15 +352,16 @@ pub fn order(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Salvage> {
     })
 }
 
-/// The names of the nodes on which the meta group still has a quorum, and so needs no salvage. `found` is of all groups.
+/// The names of the nodes on which the meta group still has a quorum, in which case it needs no salvage. `found` has
+/// the replicas of all groups.
 pub fn meta_quorum(best: &Catalogue, found: &[Remains]) -> Option<String> {
     let is_member =
         |one: &&Remains| one.spec.group == GroupId::META && !best.fences(generation::of_meta_group(&one.spec));
     quorum(best, &Vec::from_iter(found.iter().filter(is_member)))
 }
 
-/// The catalogue that the next generation of the meta group starts with, on `founder` alone, and what was taken from the disks.
-/// `unencrypted` are the volumes that a person has declared to be plaintext.
+/// The catalogue that the meta group's next generation starts with, on `founder` alone, and messages about what was
+/// taken from the disks. `unencrypted` lists the volumes that a user has declared to be plaintext.
 pub fn refound(
     best: &Catalogue,
     found: &[Remains],
@@ -378,7 +383,7 @@ pub fn refound(
         *known = std::cmp::max_by_key(*known, one, |one| (one.revision, one.recency()));
     }
     next.applied = first;
-    // A source has a lower number than its clones, so it comes first.
+    // A source has a lower id than its clones, so it is adopted first.
     for (group, remains) in latest {
         if !next.volumes.contains_key(&group) {
             told.push(adopt(&mut next, remains, !unencrypted.contains(&group)));
@@ -405,21 +410,21 @@ pub fn refound(
     Some((next, told))
 }
 
-/// The member that this node is to start the new meta group with, while its catalogue is only the plan of that group.
+/// The member with which this node must start the new meta group, while a salvage has only planned that group.
 pub fn founding(view: &Catalogue, node: NodeId) -> Option<Member> {
     let is_planned: bool = view.generation() > 0 && generation::index_of(view.applied) == LogIndex(0);
     let members: &[Member] = &view.cluster.as_ref().filter(|_| is_planned)?.members;
     members.iter().copied().find(|member| member.node == node)
 }
 
-/// What this replica has to tell a salvaged meta group, for [`crate::SalvageCommand::Correct`].
+/// The replica's state for [`crate::SalvageCommand::Correct`], if that would correct a salvaged catalogue.
 pub fn correction(view: &Catalogue, member: Member, status: &GroupStatus) -> Option<Remains> {
     let remains: Option<Remains> = (view.generation() > 0).then(|| Remains::of(member, status, &[]));
     remains.filter(|remains| !corrections::by_replica(view, remains).is_empty() && !mutated!(ReturnedUnheard))
 }
 
-/// The catalogue without its unfinished moves and creations. The lost meta group may have ended any of them in any way, and a replica
-/// that is made a second time would vote with an empty log. The planner begins again what is still needed.
+/// The catalogue without its unfinished moves and creations. The lost meta group may have ended any of them in any way,
+/// and a replica that is created twice would vote with an empty log. The planner restarts what is still needed.
 fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
     let replaced = best
         .replacements
@@ -449,7 +454,8 @@ fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
     (next, told.collect())
 }
 
-/// Records a volume that is only on the disks, and says so. A clone is encrypted if its source is, whatever `is_doubtful` says.
+/// Adds a volume that is only on the disks, and returns a message about it. It gets a lost key if it may be encrypted
+/// (`is_doubtful`) or, for a clone, if its source is encrypted.
 fn adopt(catalogue: &mut Catalogue, remains: &Remains, is_doubtful: bool) -> String {
     let mut volume: VolumeRecord = found_volume(remains);
     let group: GroupId = volume.group;
@@ -475,7 +481,7 @@ fn adopt(catalogue: &mut Catalogue, remains: &Remains, is_doubtful: bool) -> Str
     )
 }
 
-/// Takes what a replica knows better than the catalogue.
+/// Updates the catalogue with the members, size and snapshots that a replica reports.
 fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, told: &mut Vec<String>) {
     let group: GroupId = remains.spec.group;
     let volume: &VolumeRecord = &catalogue.volumes[&group];
@@ -525,8 +531,9 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
     }
 }
 
-/// Whether the volume has a fenced replica that is retained for the writes that its salvage may have lost. `retention_s` is that of
-/// its bin. Only the replica's engine knows when that ends, so the replica counts until it is dropped.
+/// Whether the volume has a fenced replica that is retained for the writes that its salvage may have lost.
+/// `retention_s` is the volume's retention in the bin. Only the replica's engine knows when that ends, so the replica
+/// counts until it is dropped.
 pub fn retains_fenced(view: &Catalogue, volume: &VolumeRecord, retention_s: u64) -> bool {
     let mut former = volume.member_changes.removed.iter();
     retention_s > 0

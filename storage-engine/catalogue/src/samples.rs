@@ -29,12 +29,12 @@ pub fn node(number: u8) -> NodeId {
     NodeId::from_bytes([number; 16])
 }
 
-/// The id of its disk.
+/// The id of the disk of the node with this number.
 pub fn disk(number: u8) -> DiskId {
     DiskId::from_bytes([number ^ 0x80; 16])
 }
 
-/// Its record, with the one disk of 8 GiB.
+/// The record of the node with this number, which has one disk of 8 GiB.
 pub fn record(number: u8) -> NodeRecord {
     NodeRecord {
         id: node(number),
@@ -52,7 +52,7 @@ pub fn record(number: u8) -> NodeRecord {
     }
 }
 
-/// The first command of a cluster of so many nodes.
+/// The command that founds a cluster of `nodes` nodes.
 pub fn found(nodes: u8) -> Command {
     let members = (1..=nodes.min(3))
         .map(|number| Member::data(ReplicaId(u64::from(number)), node(number), disk(number)))
@@ -73,7 +73,7 @@ pub fn run(catalogue: &mut Catalogue, command: &Command) -> Result<Outcome, Refu
     Ok(outcome)
 }
 
-/// A catalogue of so many nodes, each with one disk of 8 GiB.
+/// A catalogue of `nodes` nodes, each with one disk of 8 GiB.
 pub fn sample(nodes: u8) -> Catalogue {
     let mut catalogue = Catalogue::default();
     run(&mut catalogue, &found(nodes)).unwrap();
@@ -101,7 +101,7 @@ pub fn add_volume(catalogue: &mut Catalogue, name: &str, size_bytes: u64, places
     }
 }
 
-/// A volume's key, wrapped by this version of a master key, as far as the catalogue can tell.
+/// A dummy data key for a volume, labelled as wrapped by this version of a master key.
 pub fn planned(volume: u64, version: u8) -> PlannedEncryption {
     let key = WrappedKey {
         service: ServiceKind::File,
@@ -151,7 +151,7 @@ fn snapshot_commands() -> impl Strategy<Value = Command> {
     prop_oneof![3 => snap, 2 => snapped, 1 => unsnap, 3 => several].prop_map(Command::Snapshot)
 }
 
-/// What changes a volume that is there.
+/// Commands that change an existing volume's size, limits or replicas.
 fn settings() -> impl Strategy<Value = Command> {
     let limit = (2_u64..8, 0_u64..30, 0_u32..3).prop_map(|(group, iops, burst)| Command::LimitVolume {
         group: GroupId(group),
@@ -176,7 +176,7 @@ fn settings() -> impl Strategy<Value = Command> {
     prop_oneof![2 => resize, 2 => limit, 4 => count]
 }
 
-/// Disks that are gone or back, and what becomes of their replicas.
+/// Commands that declare disks lost, reinstate them, and move their replicas.
 fn losses() -> impl Strategy<Value = Command> {
     let lost = (1_u8..7, any::<bool>()).prop_map(|(number, is_back)| match is_back {
         true => Command::KeepDisk(disk(number)),
@@ -190,7 +190,7 @@ fn losses() -> impl Strategy<Value = Command> {
     prop_oneof![2 => lost, 3 => relocate]
 }
 
-/// Drains, policies, and moves that are called off.
+/// Commands for drains, policies, and the cancellation of moves.
 fn maintenance() -> impl Strategy<Value = Command> {
     let word = prop::sample::select(vec!["", "a", "b"]).prop_map(str::to_owned);
     let parts = (0..8, 1_u8..6, 1_u64..5, 1_u64..16, word, any::<bool>());
@@ -474,7 +474,7 @@ fn operator_notes(name: &str, number: u64) -> Protection {
     }
 }
 
-/// The report of a volume's first replica that those at these places differ from it.
+/// A report by the volume's first replica that the replicas at these positions differ from it.
 pub fn set_aside(catalogue: &Catalogue, group: GroupId, places: &[usize]) -> Command {
     let volume = &catalogue.volumes[&group];
     Command::SetAside(crate::DifferenceReport {

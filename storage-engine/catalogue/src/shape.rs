@@ -12,14 +12,14 @@ pub const WITNESS_COUNT: usize = 2;
 /// How many members of each kind a group has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shape {
-    /// Data replicas.
+    /// The number of data replicas.
     pub data: usize,
-    /// Witnesses.
+    /// The number of witnesses.
     pub witnesses: usize,
 }
 
 impl Shape {
-    /// That of these members.
+    /// Counts these members by kind.
     pub fn of(members: &[Member]) -> Self {
         let witnesses: usize = members.iter().filter(|member| member.is_witness()).count();
         Self {
@@ -28,7 +28,7 @@ impl Shape {
         }
     }
 
-    /// That of a volume with this replica count.
+    /// The members that a volume with this replica count should have.
     pub const fn wanted(count: usize) -> Self {
         Self {
             data: count,
@@ -36,12 +36,12 @@ impl Shape {
         }
     }
 
-    /// All members.
+    /// The total number of members.
     pub const fn members(self) -> usize {
         self.data + self.witnesses
     }
 
-    /// Whether a witness is involved on the way to a count.
+    /// Whether the group has a witness now, or will with this replica count.
     pub const fn involves_witness(self, count: usize) -> bool {
         self.witnesses > 0 || count == WITNESS_COUNT
     }
@@ -54,7 +54,7 @@ impl Shape {
         }
     }
 
-    /// The kinds of so many new members on the way to a count. Data replicas come first.
+    /// The kinds of `more` new members on the way to a replica count. Data replicas come first.
     pub fn next_kinds(self, count: usize, more: usize) -> impl Iterator<Item = MemberKind> {
         let witness_at: Option<usize> = self
             .lacks(MemberKind::Witness, count)

@@ -10,38 +10,39 @@ use crate::wire::MountFence;
 /// A client of a shared volume, or the engine that serves an iSCSI export.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sharer {
-    /// Its name.
+    /// The client's or engine's name.
     pub name: String,
     /// The generation of its current connections.
     pub generation: u64,
 }
 
 impl Sharer {
-    /// As gateways know it; `None` if the name or the generation is invalid.
+    /// The id by which gateways know the client; `None` if the name or the generation is invalid.
     pub fn id(&self) -> Option<ClientId> {
         ClientId::new(&self.name, self.generation).ok()
     }
 }
 
-/// See the module.
+/// A volume's shared attachments, its iSCSI export, and its mounts as a shared filesystem.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sharing {
     /// Rises whenever the writer or its generation changes, and never falls.
     pub term: u64,
-    /// Who may write.
+    /// The client or engine that may write.
     pub writer: Option<Sharer>,
     /// The second client, which reads.
     pub other: Option<Sharer>,
-    /// Whether that one is the successor, which takes over with its first write. Otherwise it is the former writer.
+    /// Whether `other` is the successor, which takes over with its first write. Otherwise it is the former writer.
     pub has_successor: bool,
-    /// The writer was attached again after its successor, so it succeeds that one in turn. A guest can start to migrate back before its
-    /// first write.
+    /// Whether the writer was attached again after its successor, and so succeeds that one in turn. A guest can start
+    /// to migrate back before its first write.
     pub writer_returns: bool,
     /// Clients that rely on the content not changing. While there are any, there is neither a writer nor an export.
     pub readers: Vec<Sharer>,
     /// The iSCSI export. While there is one, the writer is an engine and there is no second client.
     pub iscsi: Option<Box<Export>>,
-    /// The nodes whose mount of it as a shared filesystem was ever fenced, the oldest first (`docs/internals/shared-filesystems.md`).
+    /// The nodes whose mount of it as a shared filesystem was ever fenced, the oldest first
+    /// (`docs/internals/shared-filesystems.md`).
     pub fences: Vec<MountFence>,
     /// The nodes that may have a writable mount of it as a shared filesystem.
     pub mounts: Vec<Sharer>,
@@ -55,7 +56,8 @@ impl Sharing {
         self.writer.is_some() || self.iscsi.is_some() || !self.readers.is_empty()
     }
 
-    /// Whether its export has an NAA identifier of type 6. Initiators know a disk by that, so only the first export can choose.
+    /// Whether its export has an NAA identifier of type 6. Initiators know a disk by that, so only the first export can
+    /// choose.
     pub const fn gets_naa6(&self, is_wanted: bool) -> bool {
         self.had_naa6 || (is_wanted && self.term == 0)
     }
@@ -92,7 +94,7 @@ impl Sharing {
         self.fences.iter().find(|fence| fence.node == node)
     }
 
-    /// What gateways are told.
+    /// The writer and its term, in the form that gateways take.
     pub fn for_gateways(&self) -> Writer {
         Writer {
             term: self.term,
@@ -136,13 +138,14 @@ pub enum SharingChange {
     Attach {
         /// The client.
         client: Sharer,
-        /// If not 0, only a client that is still attached in this generation. A lower one than the client's is a reconnection, which
-        /// keeps its role. Otherwise a former writer becomes the successor.
+        /// If not 0, the client must still be attached in this generation. A generation lower than the client's means a
+        /// reconnection, which keeps its role. Otherwise a former writer becomes the successor.
         instead_of: u64,
     },
     /// Attaches a client that only reads. Since version 14 of the rules.
     Read(Sharer),
-    /// Detaches a client in this or an earlier generation, or all. The remaining one becomes the writer.
+    /// Detaches a client of this or an earlier generation, or all clients if `None`. A remaining one becomes the
+    /// writer.
     Detach(Option<Sharer>),
     /// Makes the successor the writer.
     TakeOver(Sharer),
@@ -152,23 +155,24 @@ pub enum SharingChange {
     Serve {
         /// The engine.
         engine: Sharer,
-        /// The term that it is to end.
+        /// The sharing term that this command ends.
         term: u64,
     },
     /// Advances a node's fence to this generation and stage, unless it is further already.
     Mount(MountFence),
-    /// Adds a node to [`Sharing::mounts`], or removes it unless it was added in a later generation. Since version 14 of the rules.
+    /// Adds a node to [`Sharing::mounts`], or removes it unless it was added in a later generation. Since version 14 of
+    /// the rules.
     RecordMount {
         /// The node.
         node: Sharer,
-        /// Whether it is added.
+        /// True to add the mount, false to remove it.
         is_writable: bool,
     },
     /// Gives the portal on a node, if the export has one, another address.
     MovePortal {
         /// The engine's name.
         node: String,
-        /// Where it listens now.
+        /// The portal's new address.
         address: String,
     },
 }

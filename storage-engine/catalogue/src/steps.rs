@@ -38,33 +38,33 @@ use crate::group::Group;
 use crate::member_changes::{MoveStep, ReplicaMove};
 use crate::mutation::mutated;
 
-/// How far a learner's log may end behind what is committed for voters to be changed: writes may have to wait for that much.
+/// The most entries by which a learner may trail the commit index when voters change. Writes may wait for that many.
 const BEHIND_MAX: u64 = 64;
-/// The same for a witness, which is sent its entries in batches, and without payload.
+/// Like [`BEHIND_MAX`], for a witness, which is sent its entries in batches and without payload.
 pub(crate) const WITNESS_BEHIND_MAX: u64 = 2048;
 
 /// What the leader does next.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Step {
-    /// Tells the catalogue how far a newcomer is.
+    /// Reports a new replica's progress to the catalogue.
     Report(ReplicaId, MoveStep),
-    /// Asks its core for a change of members.
+    /// Asks the core for a membership change.
     Change(Box<Command>),
     /// Tells the catalogue that this replica has joined, was withdrawn or has departed, if [`is_known`].
     Settle(ReplicaId, MoveStep),
 }
 
-/// The next step for a group that is led by the replica of `status`; none while somebody else has to do something first.
+/// The next membership step for the group that the replica of `status` leads; `None` if there is none to take now.
 pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<Step> {
     // A leader from before a salvage must never get hold of a new replica.
     if status.membership.generation() < group.changes.generation() {
         return None;
     }
-    // Its core refuses too, unless it has only just started.
+    // No membership change while replicas differ. The core refuses too, unless it has only just started.
     if !group.changes.set_aside.is_empty() {
         return None;
     }
-    // Nor must a lost meta group's leader, which has just heard of its successor, report on that from its own members.
+    // A lost meta group's leader that has just heard of its successor must not report on that with its own members.
     let is_stranger: bool = !group.all().any(|member| member.replica == status.replica);
     if view.generation() > 0 && group.volume.is_none() && is_stranger {
         return None;
@@ -85,7 +85,7 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     if let Some(lost) = lost_third(view, group, status) {
         return Some(change(status, MemberChange::Demote(lost)));
     }
-    // Beside a witness, another move may wait for a rebuild, and its step would be refused again and again.
+    // Rebuilds go first: with a witness, another move may wait for one, and its step would be refused repeatedly.
     let is_rebuild = |own: &&ReplicaMove| {
         let is_lost = |member: &Member| group.members.contains(member) && view.is_given_up(member.disk);
         group.members.iter().any(Member::is_witness) && own.leaving.iter().any(is_lost)
@@ -97,7 +97,7 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
         .chain(moves.filter(|own| !is_rebuild(own)));
     let step: Option<Step> = moves.find_map(|replica_move| next_of_move(view, group, status, replica_move));
     step.or_else(|| {
-        // A silent voter goes before one that answers, without which the rest might have no quorum.
+        // Remove an unreachable voter before a reachable one, without which the rest might have no quorum.
         let turn = |member: &&Member| {
             let replica: ReplicaId = member.replica;
             (
@@ -111,7 +111,7 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     })
 }
 
-/// A lost data voter beside two others and a witness. While it votes, the witness can free nothing.
+/// A lost data voter in a group with two others and a witness. While it votes, the witness can free no space.
 fn lost_third(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<ReplicaId> {
     let members: &Membership = &status.membership;
     if !members.has_voting_witness() || members.data_voters().count() < 3 {
@@ -124,7 +124,8 @@ fn lost_third(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Opti
     staying.find(is_lost).map(|own| own.replica)
 }
 
-/// Whether the replica answers, and is one of only two data voters of a volume that is to keep two copies beside a witness.
+/// Whether the replica answers, and is one of only two data voters of a volume that is to keep two copies beside a
+/// witness.
 fn is_second_copy(group: &Group<'_>, status: &GroupStatus, replica: ReplicaId) -> bool {
     let members: &Membership = &status.membership;
     members.all().any(Member::is_witness)
@@ -134,7 +135,7 @@ fn is_second_copy(group: &Group<'_>, status: &GroupStatus, replica: ReplicaId) -
         && !status.silent.contains(&replica)
 }
 
-/// Whether a majority knows the present members from its own disks. Until then the answers of those who left may be needed.
+/// Whether a quorum has stored the present membership durably. Until then, former members' votes may be needed.
 pub fn is_known(members: &Membership, durable_revision: impl Fn(&Member) -> Option<LogIndex>) -> bool {
     let knowing = members
         .voters
@@ -149,7 +150,7 @@ fn change(status: &GroupStatus, change: MemberChange) -> Step {
 }
 
 fn next_of_departure(view: &Catalogue, status: &GroupStatus, member: &Member) -> Step {
-    // A salvaged catalogue may have planned a newcomer for a disk on which the lost one had put a member. It cannot be added there.
+    // A salvaged catalogue may have planned a newcomer on a disk where the lost one put a member. It cannot be added.
     let is_barred: bool = view.generation() > 0 && status.membership.on_disk(member.disk).is_some();
     if status.membership.member(member.replica).is_some() {
         change(status, MemberChange::Remove(member.replica))
@@ -172,7 +173,7 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
     if replica_move.step == MoveStep::Make || members.was_removed(joining) && !withdraws {
         return None;
     }
-    // Newcomers that failed would take up the places that a group has. A demoted member stays while its move can be cancelled.
+    // Failed newcomers would use up the group's member slots. A demoted member stays while its move can be cancelled.
     let may_stay: bool = members.all().any(Member::is_witness) && group.can_cancel(replica_move);
     if let Some(failed) = leaving.clone().find(|replica| !may_stay && !members.is_voter(*replica)) {
         return Some(change(status, MemberChange::Remove(failed)));
@@ -184,7 +185,7 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
         return Some(change(status, MemberChange::Remove(joining)));
     }
     if members.member(joining).is_none() {
-        // A number below the last one that was added is taken for that of a removed member.
+        // Add learners in id order: an id below the last one added is taken for that of a removed member.
         let is_next = group
             .coming()
             .all(|other| other.replica >= joining || other.replica <= members.replica_last);
@@ -205,7 +206,7 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
     {
         return Some(change(status, MemberChange::Remove(lost.replica)));
     }
-    // A group with a witness has at most four voters. An interrupted swap may have left it with so many.
+    // A group with a witness has at most four voters, and an interrupted swap may have left it with four.
     if members.has_voting_witness()
         && members.voters.len() >= 4
         && !members.is_voter(joining)
@@ -217,7 +218,7 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
         (true, None) => Step::Settle(joining, MoveStep::Joined),
         (true, Some(remove)) if is_second_copy(group, status, remove) => return None,
         (true, Some(remove)) => change(status, MemberChange::Remove(remove)),
-        // The only voter with data has nobody to hand over to before the promotion.
+        // A swap needs another data voter that could take over the leadership; otherwise promote first.
         (false, Some(remove)) if has_successor(status) => Step::Change(Box::new(Command::SwapMember {
             group: group.id,
             promote: joining,
@@ -227,14 +228,14 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
     })
 }
 
-/// Whether another voter could lead. Beside a witness, none may be left that answers.
+/// Whether another data voter could lead. In a group with a witness, it must also be reachable.
 fn has_successor(status: &GroupStatus) -> bool {
     let members: &Membership = &status.membership;
     let mut others = members.data_voters().filter(|own| own.replica != status.replica);
     others.any(|own| !members.has_voting_witness() || !status.silent.contains(&own.replica))
 }
 
-/// Whether the newcomer has, and all that come beside it if it takes nobody's place.
+/// Whether the new replica has caught up and, if it is an addition, all other additions have too.
 fn have_caught_up(group: &Group<'_>, status: &GroupStatus, replica_move: &ReplicaMove) -> bool {
     let beside = group
         .changes

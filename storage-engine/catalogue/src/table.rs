@@ -5,16 +5,16 @@ use std::ops::Deref;
 
 use crate::pages::Pages;
 
-/// What a [`Table`] holds.
+/// A record that a [`Table`] can store and index.
 pub trait Record: Clone {
-    /// Its primary key.
+    /// The record's primary key.
     type Id: Ord + Copy + Debug;
-    /// What it can be found by.
+    /// A key of the secondary index.
     type Key: Ord + Clone + Debug;
-    /// What is summed over all records.
+    /// The aggregates that the table maintains over all records.
     type Totals: Default + Clone + Eq + Debug;
 
-    /// All that finds this record.
+    /// The secondary keys under which this record is indexed.
     fn keys(&self) -> Vec<Self::Key>;
 
     /// Adds the record to the totals once, or with -1 subtracts it.
@@ -23,11 +23,11 @@ pub trait Record: Clone {
 
 type Set<T> = Pages<T, (), ()>;
 
-/// See the module. It is read like a map.
+/// Records by id, with a secondary index and totals. It dereferences to a read-only map.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Table<R: Record> {
     records: Pages<R::Id, R>,
-    /// Each entry has an id: `None` only serves to find a key's first.
+    /// Every stored entry has an id. `None` is only used to seek to a key's first entry.
     index: Set<(R::Key, Option<R::Id>)>,
     totals: R::Totals,
 }
@@ -87,7 +87,7 @@ impl<R: Record> Table<R> {
         }
     }
 
-    /// Takes the present record out of the totals, too.
+    /// Replaces the index entries of a record with `keys`, and subtracts the present record from the totals.
     fn replace_keys(&mut self, id: R::Id, keys: Vec<R::Key>) {
         let before: Vec<R::Key> = self
             .records
@@ -110,7 +110,7 @@ impl<R: Record> Table<R> {
             .map(|(_, record)| record)
     }
 
-    /// The index from a key on.
+    /// The index's keys and their records, from the key `first` on.
     pub fn starting_with(&self, first: R::Key) -> impl Iterator<Item = (&R::Key, &R)> + Clone {
         self.index
             .starting_at(&(first, None))

@@ -1,4 +1,5 @@
-//! When a volume may sleep, and when its backup may go. `docs/internals/sleep.md` has the argument.
+//! When a volume may sleep (be archived in a backup), and when that backup may be deleted. `docs/internals/sleep.md`
+//! has the argument.
 
 use cairn_api::ids::GroupId;
 use cairn_api::notes::COPY;
@@ -8,7 +9,7 @@ use crate::catalogue::Catalogue;
 use crate::records::{SnapshotPhase, VolumePhase, VolumeRecord};
 use crate::shape::Shape;
 
-/// Why a volume cannot sleep, by the catalogue alone.
+/// Why a volume cannot be put to sleep, judging by the catalogue alone.
 pub fn obstacle(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<&'static str> {
     let has_snapshots: bool = catalogue
         .snapshots_of(volume.group)
@@ -44,7 +45,8 @@ pub fn obstacle(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<&'static
     .find_map(|(holds, why)| holds.then_some(why))
 }
 
-/// A salvaged catalogue may have lost the record of a sleep, so it takes earlier backups for another cluster's.
+/// The prefix of the names of sleep backups. It includes the generation: a salvaged catalogue may have lost the record
+/// of a sleep, so it treats earlier backups as another cluster's.
 fn prefix(catalogue: &Catalogue) -> String {
     let cluster: String = catalogue
         .cluster
@@ -64,7 +66,7 @@ pub fn backup_name(catalogue: &Catalogue, volume: &VolumeRecord, epoch: u64) -> 
     )
 }
 
-/// The volume and the epoch in such a name, if this catalogue has given it out.
+/// The volume and the epoch in the name of a sleep backup, if this catalogue's generation has assigned that name.
 pub fn parse_backup_name(catalogue: &Catalogue, name: &str) -> Option<(GroupId, u64)> {
     parse_asleep(name).filter(|_| name.starts_with(&prefix(catalogue)))
 }
@@ -75,7 +77,7 @@ pub fn needs_no_replica(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
     volume.policy.tier.is_asleep && backup.is_some_and(|(_, name)| parse_backup_name(catalogue, name).is_some())
 }
 
-/// `TARGET/VOLUME@NAME` and `NAME` of each such backup that a volume still reads from, also one in the bin.
+/// `TARGET/VOLUME@NAME` and `NAME` of each sleep backup that a volume still reads from, even a volume in the bin.
 pub fn needed(catalogue: &Catalogue) -> impl Iterator<Item = (&str, &str)> {
     let origins = catalogue
         .volumes

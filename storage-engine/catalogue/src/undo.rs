@@ -4,7 +4,7 @@ use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 
 use crate::wire::{RevertRecord, RevertStage, RevisionChange, Rewrite};
 
-/// The stay of a deleted volume or snapshot in the bin, by the meta leader's clock.
+/// When a volume or snapshot entered the bin and when it expires, by the meta leader's clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Binned {
     /// When it was deleted.
@@ -18,26 +18,28 @@ pub struct Binned {
 pub struct Item {
     /// The volume.
     pub group: GroupId,
-    /// `None` for the volume itself.
+    /// The snapshot; `None` for the volume itself.
     pub snapshot: Option<SnapshotId>,
 }
 
-/// A volume's protection from mistakes. `None` is the default in a record, and no change in a command.
+/// A volume's settings for the bin, recovery points and reverts. `None` means the default in a record, and no change in
+/// a command.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Protection {
-    /// How long it and its snapshots stay in the bin.
+    /// How long the deleted volume and its snapshots stay in the bin.
     pub bin_s: Option<u64>,
-    /// Whether it has recovery points.
+    /// Whether the volume has recovery points.
     pub points: Option<bool>,
-    /// What is needed to recreate its PVC. The catalogue does not read it.
+    /// What is needed to recreate the volume's PVC. It is opaque to the catalogue.
     pub claim: Option<String>,
-    /// When a copy last replaced its content.
+    /// When asynchronous replication last replaced the volume's content.
     pub rewrite: Option<Rewrite>,
-    /// The last changes of its workload's revision. A command adds to them. This and the next fields need version 12, too.
+    /// The latest changes of the workload's revision, to which a command appends. This and the following fields need
+    /// version 12 of the rules.
     pub revision_changes: Vec<RevisionChange>,
     /// The operator's reverts. A command replaces those of the same uid.
     pub reverts: Vec<RevertRecord>,
-    /// Whether the bin purges it first.
+    /// Whether the volume is temporary, so that the bin purges it first.
     pub temporary: Option<bool>,
 }
 
@@ -48,36 +50,36 @@ impl Protection {
     }
 }
 
-/// How a snapshot comes to be.
+/// How a snapshot was created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotKind {
-    /// It is taken.
+    /// An ordinary snapshot.
     Plain,
-    /// The recovery point or the worker's snapshot of this id becomes it.
+    /// The recovery point or worker's snapshot with this id, which a user has kept.
     Kept(SnapshotId),
-    /// It is taken by the entry that begins a revert to this snapshot.
+    /// The undo snapshot that is taken when a revert to this snapshot begins.
     BeforeRevert(SnapshotId),
 }
 
 /// Commands for the bin, recovery points and reverts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UndoCommand {
-    /// Moves something to the bin.
+    /// Moves a volume or snapshot to the bin.
     Bin {
-        /// What.
+        /// The volume or snapshot to delete.
         item: Item,
-        /// For how long.
+        /// The times of its deletion and expiry.
         binned: Binned,
         /// Whether a volume's snapshots go with it or stay. With `None` it must have none.
         with_snapshots: Option<bool>,
     },
-    /// Brings it back under this name.
+    /// Restores a volume or snapshot from the bin under this name.
     Undelete(Item, String),
-    /// Deletes it for good, if it is in the bin since this time.
+    /// Permanently deletes a bin entry, provided that it was deleted at this time.
     Purge(Item, u64),
     /// Removes a replica of a volume in the bin, which keeps its replica count. It needs version 14 of the rules.
     Shed(GroupId, ReplicaId),
-    /// Changes a volume's protection.
+    /// Changes a volume's settings for the bin, recovery points and reverts.
     Protect(GroupId, Protection),
     /// Asks for a recovery point to become a snapshot.
     Keep(GroupId, SnapshotId),
@@ -97,7 +99,7 @@ pub enum UndoCommand {
         target: SnapshotId,
         /// The name for the snapshot of the present content.
         name: String,
-        /// When it is asked for.
+        /// When the revert was requested.
         unix_s: u64,
         /// See [`crate::SnapshotRecord::reverted_epoch`].
         reverted_epoch: u64,

@@ -15,19 +15,19 @@ use cairn_api::ids::NodeId;
 
 use crate::catalogue::Catalogue;
 
-/// How often a watcher asks and reports.
+/// How often a watcher pings its nodes and reports to the meta leader.
 pub const ROUND: Duration = Duration::from_secs(1);
-/// Enough that two with bad links decide nothing.
+/// The watchers of each node: enough that two with bad links cannot decide the vote.
 const WATCHERS: usize = 5;
-/// A longer round is the watcher's own pause, which says nothing of others.
+/// The most time that one round counts for. A longer one means that the watcher itself was paused.
 const ROUND_MAX: Duration = Duration::from_secs(3);
-/// How long a report counts.
+/// How long a watcher's report counts in the vote.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(4);
 
 /// For how long each node has not answered; zero if it does.
 pub type Silences = BTreeMap<NodeId, Duration>;
 
-/// The nodes that `own` watches. Those that are gone watch nobody, so they take no place of the five.
+/// The nodes that `own` watches. Permanently gone nodes watch nobody, so they do not count towards the five.
 pub fn watched(catalogue: &Catalogue, own: NodeId) -> Vec<NodeId> {
     let ring = catalogue
         .nodes
@@ -41,7 +41,7 @@ pub fn watched(catalogue: &Catalogue, own: NodeId) -> Vec<NodeId> {
     next.map(|(id, _)| *id).collect()
 }
 
-/// What one engine has seen of those that it watches.
+/// How long one engine has been unable to reach each node that it watches.
 #[derive(Default, Debug)]
 pub struct Watcher {
     silences: Silences,
@@ -49,7 +49,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// A round has ended, in which each node answered or not. Silence counts from the first round without an answer.
+    /// Records which nodes answered in a round of pings. A node is unreachable from its first round without an answer.
     pub fn round(&mut self, answers: impl IntoIterator<Item = (NodeId, bool)>, now: Duration) -> &Silences {
         let passed: Duration = now.saturating_sub(self.ended).min(ROUND_MAX);
         let silence = |(node, has_answered): (NodeId, bool)| match self.silences.get(&node) {
@@ -63,12 +63,12 @@ impl Watcher {
     }
 }
 
-/// What a node's watchers say.
+/// The result of the vote on one node's reachability.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Verdict {
-    /// For so long most of them have missed it.
+    /// How long more than half of the watchers have been unable to reach the node.
     pub silent: Duration,
-    /// How many have a say.
+    /// The number of watchers whose reports count.
     pub watchers: usize,
 }
 
@@ -77,12 +77,12 @@ pub struct Verdict {
 pub struct Vote(BTreeMap<NodeId, (Duration, Silences)>);
 
 impl Vote {
-    /// A watcher reports.
+    /// Records a watcher's report.
     pub fn take(&mut self, watcher: NodeId, silences: Silences, now: Duration) {
         self.0.insert(watcher, (now, silences));
     }
 
-    /// The verdict on each node of which anybody tells.
+    /// Tallies the recent reports into a verdict on each node that they mention.
     pub fn count(&mut self, now: Duration) -> BTreeMap<NodeId, Verdict> {
         self.0
             .retain(|_, (came, _)| now.saturating_sub(*came) <= REPORT_AGE_MAX);

@@ -11,7 +11,7 @@
 
 include!("codec/generated/cairn.meta.v1.rs");
 
-// The generator does not derive this for messages with maps or lists of messages.
+// The generator does not derive `Eq` for messages with maps or lists of messages.
 impl Eq for BackupReport {}
 impl Eq for Backups {}
 impl Eq for Meters {}

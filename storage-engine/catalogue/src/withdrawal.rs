@@ -1,5 +1,5 @@
-//! Which changes of the catalogue a volume's own log has to record: those after which a name no longer means what it meant, although
-//! the volume's replicas would still serve that.
+//! Which changes of the catalogue a volume's own log has to record: those that withdraw the name of a volume or
+//! snapshot whose data the replicas would still serve.
 //!
 //! The others need no record. A volume that is dropped loses its quorum, a snapshot that is dropped is deleted by an entry, and a size
 //! is an entry, too.
@@ -10,7 +10,8 @@ use cairn_core::event::Standing;
 use crate::catalogue::Catalogue;
 use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
 
-/// The bounds that tell `before` from `after` for one volume; `None` if whoever still has `before` does no harm.
+/// The revision bounds that a volume's log must record for the names withdrawn between `before` and `after`; `None` if
+/// an engine that still has `before` does no harm.
 pub fn between(before: &Catalogue, after: &Catalogue, group: GroupId) -> Option<Standing> {
     let old: &VolumeRecord = before.volumes.get(&group)?;
     let new: &VolumeRecord = living(after, group)?;
@@ -27,7 +28,7 @@ pub fn between(before: &Catalogue, after: &Catalogue, group: GroupId) -> Option<
     )
 }
 
-/// The same if it is unknown what was before: for the deletions that `catalogue` still shows.
+/// Like [`between`] if the earlier catalogue is unknown: the bounds for the deletions that `catalogue` still shows.
 pub fn shown_by(catalogue: &Catalogue, group: GroupId) -> Option<Standing> {
     let has_binned: bool = catalogue.snapshots_of(group).any(|own| own.binned.is_some());
     bounds(catalogue, living(catalogue, group)?.hidden, has_binned)

@@ -39,12 +39,12 @@ pub(super) fn accounts_from_wire(messages: Vec<wire::Account>) -> Result<Account
     Ok(accounts)
 }
 
-/// Encodes a record of the accounts, unless it is a removal.
+/// Encodes a quota or usage record; `None` for a removal.
 pub fn encode_account(account: &Account) -> Option<Vec<u8>> {
     Some(account_to_wire(account.clone())?.encode_to_vec())
 }
 
-/// Decodes one.
+/// Decodes a quota or usage record.
 pub fn decode_account(bytes: &[u8]) -> Result<Account, CodecError> {
     account_from_wire(decode("a record of the accounts", bytes)?)
 }

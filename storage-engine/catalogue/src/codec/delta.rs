@@ -12,7 +12,7 @@ use crate::change::{Change, all_records, carry_out};
 use crate::journal::RecordId;
 use crate::wire;
 
-/// What turns the catalogue of the revision `base` into this one, if they differ only in these records.
+/// Encodes the delta from revision `base` to `catalogue`, which may differ only in the records `ids`.
 pub fn encode_delta(catalogue: &Catalogue, base: LogIndex, ids: &BTreeSet<RecordId>) -> Vec<u8> {
     let mut changed: Catalogue = Catalogue {
         applied: catalogue.applied,
@@ -51,7 +51,7 @@ pub fn encode_delta(catalogue: &Catalogue, base: LogIndex, ids: &BTreeSet<Record
     delta.encode_to_vec()
 }
 
-/// Applies all of a delta or nothing. One that is for another revision is refused: a volume that is missing counts as deleted.
+/// Applies a delta atomically. One for another revision is refused, because a missing volume counts as deleted.
 pub fn apply_delta(catalogue: &mut Catalogue, bytes: &[u8]) -> Result<(), CodecError> {
     let delta: wire::Delta = decode("a delta", bytes)?;
     let changed: Catalogue = decode_catalogue(&delta.changed)?;

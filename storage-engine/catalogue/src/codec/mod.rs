@@ -36,21 +36,21 @@ pub use snapshots::{decode_snapshot, encode_snapshot};
 /// The longest encoded command in bytes, as the log takes it.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 
-/// Why bytes are not what they should be.
+/// Why a command or a record cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CodecError {
-    /// Not the message.
+    /// The bytes are not a valid protobuf message of the expected type.
     #[error("{what} does not decode: {source}")]
     Malformed {
-        /// Which message.
+        /// The expected message.
         what: &'static str,
-        /// Why not.
+        /// The protobuf decoder's error.
         source: prost::DecodeError,
     },
     /// A field is missing or has the wrong length.
     #[error("field {0} is missing or has the wrong length")]
     Field(&'static str),
-    /// The command's kind is none that this version knows.
+    /// This release does not know the command's kind.
     #[error("the command's kind is unknown to this version of the engine: upgrade it")]
     UnknownKind,
 }
@@ -88,7 +88,7 @@ fn collect<T, U>(items: Vec<T>, convert: impl Fn(T) -> Result<U, CodecError>) ->
     items.into_iter().map(convert).collect()
 }
 
-/// Limits are never 0, so that 0 stands for none.
+/// A limit is never 0, so 0 encodes "no limit".
 fn some_if_any(value: u64) -> Option<u64> {
     (value > 0).then_some(value)
 }

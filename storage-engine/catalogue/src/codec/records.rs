@@ -48,7 +48,7 @@ fn origin_from_wire(origin: wire::Origin) -> CloneOrigin {
 }
 
 fn member_changes_to_wire(member_changes: &MemberChanges) -> Option<wire::Succession> {
-    // Nothing at all for a group whose members never changed, which is most of them.
+    // Encode nothing for a group whose members never changed, which is true of most groups.
     (*member_changes != MemberChanges::default()).then(|| wire::Succession {
         founders: members_to_wire(&member_changes.initial),
         swaps: member_changes.moves.iter().map(move_to_wire).collect(),

@@ -79,7 +79,7 @@ pub(super) fn set_aside_from_wire(message: wire::SetAside) -> Result<Command, Co
     }))
 }
 
-/// Encodes what a replica says of itself.
+/// Encodes the state that a surviving replica reports.
 pub fn encode_remains(remains: &Remains) -> Vec<u8> {
     let snapshot = |(id, index, size_blocks): &(SnapshotId, LogIndex, u64)| wire::RemainingSnapshot {
         group: remains.spec.group.get(),
@@ -112,7 +112,7 @@ pub fn encode_remains(remains: &Remains) -> Vec<u8> {
     message.encode_to_vec()
 }
 
-/// Decodes it.
+/// Decodes the state that a surviving replica reports.
 pub fn decode_remains(bytes: &[u8]) -> Result<Remains, CodecError> {
     let message: wire::Remains = decode("a replica's description", bytes)?;
     let snapshots = message.snapshots.iter();

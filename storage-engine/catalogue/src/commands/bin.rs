@@ -1,4 +1,4 @@
-//! Moving volumes and snapshots to the bin, back, and out of it for good.
+//! Moving volumes and snapshots to the bin, undeleting them, and purging them.
 //!
 //! What is in the bin is hidden, and is one more reason for which [`deletion`] retains a hidden record. Purging only removes that reason.
 
@@ -16,7 +16,7 @@ use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::shape::WITNESS_COUNT;
 use crate::undo::{Binned, Item};
 
-/// Only a complete snapshot goes to the bin. Any other is released.
+/// Hides a snapshot. Only a ready one goes to the bin; any other is released.
 fn hide(snapshot: &SnapshotRecord, binned: Option<Binned>) -> Change {
     Change::Snapshot(SnapshotRecord {
         hidden: true,
@@ -78,7 +78,7 @@ pub(crate) fn put_snapshot(catalogue: &Catalogue, group: GroupId, id: SnapshotId
     }
 }
 
-/// The snapshots that were deleted with it come back, too.
+/// Undeletes a volume, and the snapshots that were deleted with it.
 pub(crate) fn undelete_volume(catalogue: &Catalogue, group: GroupId, name: &str) -> Decision {
     let mut volume: VolumeRecord = living(catalogue, group).map_err(|_| not_there())?.clone();
     if !volume.hidden && volume.name == name {
@@ -96,7 +96,7 @@ pub(crate) fn undelete_volume(catalogue: &Catalogue, group: GroupId, name: &str)
     }
     (volume.hidden, volume.name) = (false, name.to_owned());
     volume.policy.labels.remove(ORPHANED.key());
-    // Its copy may have gone on without it, and would never renew that.
+    // Asynchronous replication may have continued without this volume, and would never renew its lease.
     volume.policy.labels.remove(COPY_LEASE.key());
     let is_newest = |own: &&SnapshotRecord| {
         !catalogue
@@ -145,7 +145,7 @@ pub(crate) fn undelete_snapshot(catalogue: &Catalogue, group: GroupId, id: Snaps
     Ok((Outcome::Done, vec![show(snapshot, name)]))
 }
 
-/// A volume takes along the snapshots that were deleted before it or with it.
+/// Purges a bin entry. Purging a volume also purges the snapshots that were deleted before it or with it.
 pub(crate) fn purge(catalogue: &Catalogue, item: Item, deleted_unix_s: u64) -> Decision {
     let group: GroupId = item.group;
     if !catalogue
@@ -173,16 +173,17 @@ pub(crate) fn purge(catalogue: &Catalogue, item: Item, deleted_unix_s: u64) -> D
     Ok((Outcome::Done, deletion::release(catalogue, changes)))
 }
 
-/// Replicas on lost disks go too, and so does a witness that would stand beside a single replica: the rest could not commit without them.
+/// Removes a replica of a volume in the bin. Replicas on lost disks are removed too, and so is a witness that would be
+/// left with a single replica: otherwise the remaining members could not commit.
 ///
-/// Moves are cancelled first, which is all that a newcomer needs. One that cannot be cancelled keeps every replica.
+/// Moves are cancelled first, which is enough to remove a newcomer. If one cannot be cancelled, no replica is shed.
 pub(crate) fn shed(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) -> Decision {
     let mut volume: VolumeRecord = living(catalogue, group)?.clone();
     let wanted: usize = volume.replicas_wanted();
     let is_newcomer: bool = volume.member_changes.move_of(replica).is_some();
     if let Some(before) = catalogue.group(group) {
         for own in &before.changes.moves {
-            // The replacement of a disk has counted its moves.
+            // A disk replacement counts its moves, so they cannot be cancelled one by one.
             if before.can_drop_newcomer(own) && catalogue.replaced_disk(own).is_none() {
                 volume.member_changes.cancel(own.joining.replica);
             }

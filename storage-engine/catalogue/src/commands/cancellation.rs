@@ -21,7 +21,7 @@ fn without(catalogue: &Catalogue, group: &Group<'_>, moves: &[&ReplicaMove]) -> 
         if group.can_drop_newcomer(own) {
             member_changes.cancel(own.joining.replica);
         } else if own.step > MoveStep::Make {
-            // The successor of a failed newcomer has to be made first: the move may turn out to be past withdrawing.
+            // A failed newcomer's successor must be created first, since it may be too late to withdraw the move.
             member_changes.advance(own.joining.replica, MoveStep::Withdraw);
         }
     }
@@ -40,7 +40,8 @@ fn without(catalogue: &Catalogue, group: &Group<'_>, moves: &[&ReplicaMove]) -> 
     })
 }
 
-/// Decides on [`crate::PlacementCommand::CancelMoves`]. Additions go together: one alone would leave an even number of voters.
+/// Decides on [`crate::PlacementCommand::CancelMoves`]. Additions are cancelled together, since a single one would
+/// leave an even number of voters.
 pub(crate) fn of_moves(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -> Decision {
     let name: String = catalogue.group_name(id);
     let missing = || Refusal::NotFound(format!("replica {joining} of {name} is no longer being added"));
@@ -48,7 +49,7 @@ pub(crate) fn of_moves(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -
     let named: &ReplicaMove = group.changes.move_of(joining).ok_or_else(missing)?;
     let is_meant = |own: &&ReplicaMove| *own == named || group.is_addition(named) && group.is_addition(own);
     let moves: Vec<&ReplicaMove> = group.changes.moves.iter().filter(is_meant).collect();
-    // The replacement of a disk has counted its moves.
+    // A disk replacement counts its moves, so they cannot be cancelled one by one.
     if let Some(old) = moves.iter().find_map(|own| catalogue.replaced_disk(own)) {
         return Err(Refusal::Precondition(format!(
             "{name} moves because disk {0} is being replaced: `cairn disk replace {0} --cancel` cancels that",

@@ -35,7 +35,7 @@ pub(crate) fn provenance(volume: &VolumeRecord) -> Option<Provenance> {
     })
 }
 
-/// Checks that a volume of the wanted name which is there was created from the same source.
+/// Checks that an existing volume with the requested name was created from the same source.
 ///
 /// A repeated creation changes no record, so releases may differ in what they accept.
 pub fn check_same(volume: &VolumeRecord, source: Option<&Source>) -> Result<(), Refusal> {
@@ -49,7 +49,7 @@ pub fn check_same(volume: &VolumeRecord, source: Option<&Source>) -> Result<(), 
             .origin
             .as_ref()
             .is_some_and(|origin| origin.base().is_backup() && origin.name == *name),
-        // The caller may wait for it to be flattened.
+        // The caller may wait for the clone to be flattened, so a volume that is being restored does not match.
         Some(source) => {
             let asked: Provenance = Provenance {
                 group: source.group.get(),
@@ -74,7 +74,7 @@ pub fn check_same(volume: &VolumeRecord, source: Option<&Source>) -> Result<(), 
 
 fn source_volume<'a>(catalogue: &'a Catalogue, source: &Source) -> Result<&'a VolumeRecord, Refusal> {
     let volume = catalogue.volumes.get(&source.group);
-    // Of a deleted volume snapshots may be there still.
+    // A deleted volume may still have snapshots, which can be cloned.
     let volume = volume.filter(|volume| !volume.deleting && (!volume.hidden || source.snapshot.is_some()));
     let volume: &VolumeRecord =
         volume.ok_or_else(|| Refusal::NotFound(format!("there is no volume {} to clone", source.group)))?;
@@ -87,7 +87,7 @@ fn source_volume<'a>(catalogue: &'a Catalogue, source: &Source) -> Result<&'a Vo
     Ok(volume)
 }
 
-/// What a new clone stands on, and the snapshot that has to be made for it.
+/// Validates a new clone. Returns its origin, and the hidden snapshot to take if it is of the present content.
 pub(crate) fn begin(
     catalogue: &Catalogue,
     cluster: &mut Cluster,
@@ -135,7 +135,7 @@ pub(crate) fn begin(
                 hidden: true,
                 ..SnapshotRecord::requested(source.group, id, String::new(), source.created_unix_s)
             };
-            // The volume may grow before it is made: the clone is of what there is now.
+            // The volume may be expanded before the snapshot is taken, so the clone uses the present size.
             (id, volume.size_bytes, name.clone(), Some(record))
         }
     };
@@ -156,7 +156,8 @@ pub(crate) fn begin(
     Ok((origin, made))
 }
 
-/// A clone's replicas are on the disks of its source's, and of their kinds. A new group's witness is its last member.
+/// Gives each of a clone's replicas the kind (data or witness) of the source's replica on the same disk. A new group's
+/// witness is its last member.
 pub(crate) fn take_kinds(catalogue: &Catalogue, source: Option<&Source>, replicas: &mut [ReplicaRecord]) {
     let cloned: Option<&Source> = source.filter(|source| source.backup.is_none());
     let Some(volume) = cloned.and_then(|source| catalogue.volumes.get(&source.group)) else {
@@ -203,11 +204,11 @@ fn ready_snapshot<'a>(
     }
 }
 
-/// How many bases a look into a volume may go through.
+/// The length of the chain of bases that a read of the volume may go through.
 fn depth(catalogue: &Catalogue, volume: &VolumeRecord) -> usize {
     let mut depth = 0;
     let mut next = volume.origin.as_ref();
-    // Each was made of what was there before, so that this ends; the bound is for what cannot be.
+    // A clone's source is older than the clone, so the chain ends. The bound only guards against a corrupt catalogue.
     while let Some(origin) = next.filter(|origin| !origin.is_whole() && depth <= BASES_MAX) {
         depth += 1;
         let source = catalogue.volumes.get(&origin.group);
@@ -216,7 +217,7 @@ fn depth(catalogue: &Catalogue, volume: &VolumeRecord) -> usize {
     depth
 }
 
-/// A volume that reads through its base, or through which clones read, stays where it is.
+/// Refuses to move the replicas of an unflattened clone, or of the source of one.
 pub(crate) fn refuse_to_move(catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Refusal> {
     let name = &volume.name;
     if let Some(origin) = volume
@@ -266,7 +267,7 @@ pub(crate) fn check_beside_source(
 /// Decides on [`crate::Command::ReportWhole`].
 pub(crate) fn report_whole(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) -> Decision {
     let Some(volume) = catalogue.volumes.get(&group) else {
-        // It was deleted since.
+        // The clone has been deleted since the report.
         return Ok((Outcome::Done, Vec::new()));
     };
     let Some(origin) = &volume.origin else {
@@ -275,7 +276,7 @@ pub(crate) fn report_whole(catalogue: &Catalogue, group: GroupId, replica: Repli
     if origin.is_released || origin.whole.contains(&replica) {
         return Ok((Outcome::Done, Vec::new()));
     }
-    // A new replica that is no member yet is told of again when it is.
+    // A new replica that is not yet a member is reported again once it is.
     if volume.replicas.iter().all(|known| known.id != replica) {
         return Ok((Outcome::Done, Vec::new()));
     }

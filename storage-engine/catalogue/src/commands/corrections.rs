@@ -1,5 +1,5 @@
-//! Correcting a volume's record by what one of its replicas knows: [`crate::SalvageCommand::Correct`]. [`crate::divergence`] has the
-//! argument.
+//! Correcting a volume's record from the state that one of its replicas reports: [`crate::SalvageCommand::Correct`].
+//! [`crate::divergence`] explains why that is safe.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
 use crate::remains::Remains;
 use crate::shape::{Shape, WITNESS_COUNT};
 
-/// What a replica knows better than the catalogue. Nothing for a volume that is not listed.
+/// The changes that bring a volume's record in line with a replica's newer state; none for an unknown volume.
 pub(crate) fn by_replica(catalogue: &Catalogue, remains: &Remains) -> Vec<Change> {
     let known: Option<&VolumeRecord> = catalogue.volumes.get(&remains.spec.group);
     let (Some(cluster), Some(known)) = (
@@ -30,7 +30,7 @@ pub(crate) fn by_replica(catalogue: &Catalogue, remains: &Remains) -> Vec<Change
     if is_credible(known, remains) {
         volume.size_bytes = known.size_bytes.max(remains.size_blocks * BLOCK_BYTES);
         if differs(known, &remains.voters, &remains.learners, remains.revision) {
-            // The replacement of a disk has counted the moves that end here.
+            // Disk replacements count the moves that end here, so those replacements are cancelled.
             let moves = known.member_changes.moves.iter();
             let replaced: BTreeSet<DiskId> = moves.filter_map(|own| catalogue.replaced_disk(own)).collect();
             changes = cancellation::of_replacements(catalogue, replaced);
@@ -60,7 +60,7 @@ pub(crate) fn by_replica(catalogue: &Catalogue, remains: &Remains) -> Vec<Change
     changes
 }
 
-/// The replica's voters become the members, and all others go.
+/// Makes the voters that the replica reports the volume's members, and removes all others.
 fn take_members(volume: &mut VolumeRecord, remains: &Remains) {
     let before: &MemberChanges = &volume.member_changes;
     let is_member = |member: &Member| remains.voters.contains(member) || remains.learners.contains(member);
@@ -72,14 +72,14 @@ fn take_members(volume: &mut VolumeRecord, remains: &Remains) {
         removed.append(&mut departing);
     }
     departing.extend(&remains.learners);
-    // A count that was raised unknown to the record is not taken back. A move has one voter more than its volume.
+    // Keep a replica count that was raised without this catalogue's knowledge. A move in progress adds one voter.
     let found: usize = match Shape::of(&remains.voters).witnesses {
         0 if volume.replicas_wanted() == WITNESS_COUNT && remains.voters.len() <= 3 => WITNESS_COUNT,
         0 => remains.voters.len().saturating_sub(1) | 1,
         _ => WITNESS_COUNT,
     };
     volume.policy.replicas = u32::try_from(volume.replicas_wanted().max(found.min(5))).ok();
-    // A salvage that the catalogue has missed has settled any difference.
+    // A volume salvage that the catalogue has missed has resolved any difference between the replicas.
     let is_settled: bool = cairn_core::membership::generation_of(remains.revision.get()) != before.generation();
     volume.member_changes = MemberChanges {
         initial: remains.spec.members.clone(),

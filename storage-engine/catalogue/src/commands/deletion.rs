@@ -34,7 +34,7 @@ pub(crate) fn delete(catalogue: &Catalogue, group: GroupId, snapshots: bool, kee
     drop_or_hide(catalogue, group)
 }
 
-/// A volume with snapshots is not deleted by accident.
+/// Refuses to delete a volume that has snapshots, so that they are not lost by accident.
 pub(super) fn refuse_volume_with_snapshots(catalogue: &Catalogue, group: GroupId) -> Result<(), Refusal> {
     let left: Vec<&SnapshotRecord> = catalogue
         .snapshots_of(group)
@@ -54,7 +54,7 @@ pub(super) fn refuse_volume_with_snapshots(catalogue: &Catalogue, group: GroupId
     )))
 }
 
-/// Deletes a volume that has snapshots, and keeps these: it is hidden, and goes with the last of them. Its key stays, too.
+/// Hides a volume but keeps its snapshots and its key. It is dropped with its last snapshot.
 fn delete_but_snapshots(catalogue: &Catalogue, group: GroupId) -> Decision {
     let volume = catalogue
         .volumes
@@ -110,7 +110,7 @@ fn drop_for_good(catalogue: &Catalogue, group: GroupId) -> Decision {
     let members = volume.members();
     let moves = volume.member_changes.abandon(&members);
     for replica in &mut volume.replicas {
-        // Nobody waits for a disk that is given up.
+        // A lost or replaced disk is not waited for.
         replica.dropped |= catalogue.is_given_up(replica.disk);
     }
     let mut changes = vec![kept_or_forgotten(catalogue, volume, None)];
@@ -120,7 +120,8 @@ fn drop_for_good(catalogue: &Catalogue, group: GroupId) -> Decision {
     Ok((Outcome::Done, changes))
 }
 
-/// A volume as it is now, or its end: if it is being deleted and no disk that still counts has anything of it.
+/// The change that stores the volume's record, or that removes it once the volume is being deleted and no disk in
+/// service has a replica. `excluded` is a disk that the same command takes out of service.
 pub(crate) fn kept_or_forgotten(catalogue: &Catalogue, volume: VolumeRecord, given_up: Option<DiskId>) -> Change {
     let is_waited_for = |disk: DiskId| Some(disk) != given_up && !catalogue.is_given_up(disk);
     let is_gone = volume.replicas.iter().all(|replica| replica.dropped)
@@ -136,7 +137,7 @@ pub(crate) fn kept_or_forgotten(catalogue: &Catalogue, volume: VolumeRecord, giv
     }
 }
 
-/// Decides on the report that a replica is dropped which is no member any more; `None` if it is about another.
+/// Decides on the report that a former member was dropped; `None` if the replica is not a former member.
 pub(crate) fn report_retired(catalogue: &Catalogue, group: GroupId, replica: ReplicaId) -> Option<Decision> {
     if group == GroupId::META {
         let mut cluster = catalogue.cluster.clone()?;
@@ -151,7 +152,8 @@ pub(crate) fn report_retired(catalogue: &Catalogue, group: GroupId, replica: Rep
         .then(|| Ok((Outcome::Done, vec![kept_or_forgotten(catalogue, volume, None)])))
 }
 
-/// Nobody waits for a disk that is given up to drop what it has of a volume that is being deleted. `None` if it has nothing.
+/// Stops waiting for a lost or replaced disk to drop its replica of a volume that is being deleted. `None` if that
+/// changes nothing.
 pub(crate) fn without_disk(catalogue: &Catalogue, volume: &VolumeRecord, disk: DiskId) -> Option<Change> {
     let mut left = volume.clone();
     let on_disk = left.replicas.iter_mut().filter(|replica| replica.disk == disk);
@@ -160,7 +162,7 @@ pub(crate) fn without_disk(catalogue: &Catalogue, volume: &VolumeRecord, disk: D
     (change != Change::Volume(volume.clone())).then_some(change)
 }
 
-/// What a replacement's new count means: its record, and the end of a node that has no other disk.
+/// The changes that store a replacement and, once it is done, forget a node that has no other disk.
 pub(crate) fn record(catalogue: &Catalogue, replacement: Replacement) -> Vec<Change> {
     let mut changes = vec![Change::Replacement(replacement)];
     if !replacement.is_done() {
@@ -170,13 +172,14 @@ pub(crate) fn record(catalogue: &Catalogue, replacement: Replacement) -> Vec<Cha
     if let Some(node) = catalogue.nodes.get(&replacement.old_node)
         && node.disks.iter().all(|disk| is_removed(disk.id))
     {
-        // An engine that lives registers itself again, with whatever disks it has by then.
+        // A running engine registers again, with whatever disks it has by then.
         changes.push(Change::ForgetNode(node.id));
     }
     changes
 }
 
-/// Counts groups off the disks that they have left for the one that takes their place. What is left on others is counted when it is asked for.
+/// Decrements the count of remaining groups on each replaced disk that these moves leave. The count of a lost disk is
+/// recomputed on demand instead.
 pub(crate) fn count_off(catalogue: &Catalogue, moves: &[ReplicaMove]) -> Vec<Change> {
     let leaving = moves.iter().flat_map(|replica_move| &replica_move.leaving);
     let disks: BTreeSet<DiskId> = leaving.map(|member| member.disk).collect();
@@ -203,12 +206,13 @@ pub(crate) fn is_needed(catalogue: &Catalogue, group: GroupId, snapshot: Snapsho
     clones_of(catalogue, group).any(|(_, origin)| origin.snapshot == snapshot && !origin.is_released)
 }
 
-/// Whether any snapshot of a volume must stay.
+/// Whether a clone still needs any snapshot of the volume.
 fn is_volume_needed(catalogue: &Catalogue, group: GroupId) -> bool {
     clones_of(catalogue, group).any(|(_, origin)| !origin.is_released)
 }
 
-/// The changes by which a volume has lost a replica. Of a clone it may have been the last that read from what that was made of.
+/// The changes that store a volume after it has lost a replica. For a clone, that replica may have been the last one
+/// that read from the origin, which is then released.
 pub(crate) fn with_fewer_replicas(catalogue: &Catalogue, mut volume: VolumeRecord) -> Vec<Change> {
     release_if_whole(&mut volume);
     with_released(catalogue, vec![Change::Volume(volume)])
@@ -221,7 +225,7 @@ pub(crate) fn release_if_whole(volume: &mut VolumeRecord) {
     }
 }
 
-/// The changes, and what becomes of what is hidden and not needed any more after them.
+/// Appends to `changes` the deletion of the hidden volumes and snapshots that nothing needs after them.
 pub(crate) fn with_released(catalogue: &Catalogue, changes: Vec<Change>) -> Vec<Change> {
     if catalogue.volumes.with(VolumeKey::Derived).next().is_none()
         && catalogue
@@ -234,10 +238,10 @@ pub(crate) fn with_released(catalogue: &Catalogue, changes: Vec<Change>) -> Vec<
     release(catalogue, changes)
 }
 
-/// The same, also if the changes themselves take something out of the bin.
+/// Like [`with_released`], but also correct if `changes` take something out of the bin.
 pub(super) fn release(catalogue: &Catalogue, mut changes: Vec<Change>) -> Vec<Change> {
     let mut after: Catalogue = preview(catalogue, &changes);
-    // What goes may have needed something itself.
+    // Dropping a clone can release its source, so repeat until nothing changes.
     loop {
         let released = released(&after);
         if released.is_empty() {

@@ -20,10 +20,11 @@ use crate::member_changes::Replacement;
 use crate::mutation::mutated;
 use crate::records::{Cluster, NodeRecord};
 
-/// Former nodes that are remembered. They are part of the cluster's record, which is stored with each new volume.
+/// The most former nodes that are remembered. They are part of the cluster's record, which is stored with each new
+/// volume.
 const FORMER_MAX: usize = 256;
 
-/// Changes the cluster's record, if that makes a difference.
+/// Edits the cluster's record, and returns a change only if it differs.
 fn update(catalogue: &Catalogue, change: impl FnOnce(&mut Cluster)) -> Decision {
     let known: &Cluster = founded(catalogue)?;
     let mut cluster: Cluster = known.clone();
@@ -66,7 +67,7 @@ pub(crate) fn set_fate(catalogue: &Catalogue, id: NodeId, fate: Fate) -> Decisio
         }
         all.push(noted);
     })?;
-    // An engine that outlived its last disk has registered again, and has no disk left to be forgotten with.
+    // An engine that outlived its last disk has registered again. No disk's removal would forget it, so this does.
     if record.is_some_and(|node| node.disks.iter().all(|disk| catalogue.is_removed(disk.id))) {
         changes.push(Change::ForgetNode(id));
     }
@@ -137,7 +138,7 @@ pub(crate) fn remove_disk(catalogue: &Catalogue, disk: DiskId) -> Decision {
         left: 0,
         was_lost: false,
     };
-    // Its engine runs on, so the node keeps its record, and with that its drain.
+    // The disk's engine keeps running, so the node keeps its record and its drain.
     changes.push(Change::Replacement(taken_out));
     Ok((outcome, changes))
 }

@@ -1,10 +1,11 @@
 //! Records the replicas that differ from their volume's leader: [`crate::Command::SetAside`]. Only a salvage ends that.
 //!
-//! The first report wins. A replica that is set aside may lead for a moment, and find the others different. Its word does not count, so
-//! the version that clients have seen stays in service.
+//! The first report wins. A replica that is set aside may lead for a moment, and find the others different. Its report
+//! is ignored, so the version that clients have seen stays in service.
 //!
-//! Clients go on writing, also to the replicas that are set aside. A snapshot keeps each replica's own version from that. The same
-//! command asks for it, so no failure can come between the two, and the leader's repeated report is the retry of both.
+//! Clients keep writing, also to the replicas that are set aside. A snapshot preserves each replica's own version from
+//! those writes. The same command asks for it, so no failure can come between the two, and the leader's repeated report
+//! is the retry of both.
 
 use cairn_api::ids::{ReplicaId, SnapshotId};
 use cairn_core::event::Difference;
@@ -39,7 +40,8 @@ pub(crate) fn set_aside(catalogue: &Catalogue, report: &DifferenceReport) -> Dec
     Ok((Outcome::Done, changes))
 }
 
-/// Asks for a snapshot under a free name. `None` if the volume can have no more, which must not keep the difference from being recorded.
+/// Requests a snapshot under an unused name. `None` if the volume is at its snapshot limit, which must not prevent
+/// recording the difference.
 fn keep_versions(catalogue: &Catalogue, volume: &VolumeRecord, now_unix_s: u64) -> Option<(SnapshotId, Vec<Change>)> {
     let first: u32 = u32::from(volume.member_changes.generation()) + 1;
     let name: String = (first..u32::MAX)
@@ -61,7 +63,8 @@ impl Catalogue {
 }
 
 impl VolumeRecord {
-    /// The difference between its replicas, as their cores are told. A salvage that is under way has put an end to it for them.
+    /// The recorded difference between the volume's replicas, in the form that the core takes. `None` during a salvage,
+    /// which resolves it.
     pub fn difference(&self) -> Option<Difference> {
         let changes = &self.member_changes;
         (!changes.set_aside.is_empty() && !changes.is_salvaging()).then(|| Difference {
@@ -70,7 +73,7 @@ impl VolumeRecord {
         })
     }
 
-    /// Whether what the leader `by` has found counts, and is not recorded yet.
+    /// Whether the difference that leader `by` has found is credible, and not yet recorded.
     pub fn is_news(&self, by: ReplicaId, found: &Difference) -> bool {
         let changes = &self.member_changes;
         !self.deleting

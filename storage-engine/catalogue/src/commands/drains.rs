@@ -8,9 +8,9 @@ use crate::commands::nodes;
 use crate::names::is_label;
 use crate::policy::DrainRequest;
 
-/// A permit keeps a node from being replaced, and others from being drained: one that is forgotten must end.
+/// The longest drain approval. It blocks the node's rebuild and other drains, so a forgotten one must expire.
 const VALID_S_MAX: u32 = 24 * 3600;
-/// Holders are kinds of callers, not calls.
+/// The most requesters of one node's drain. A requester is a kind of caller, not a single call, so few are needed.
 const HOLDERS_MAX: usize = 8;
 
 /// Decides on [`crate::MaintenanceCommand::SetDrain`].
@@ -64,8 +64,8 @@ pub(crate) fn grant(catalogue: &Catalogue, id: NodeId, beside: &[NodeId]) -> Dec
     })
 }
 
-/// Refuses new replicas unless most of them are on nodes without a permit. Places are chosen before they are committed, and a permit may
-/// have come in between.
+/// Refuses new replicas unless most of them are on nodes without a drain approval. One may have been granted between
+/// the choice of the disks and the commit.
 pub(crate) fn check_places<T>(catalogue: &Catalogue, places: &[(NodeId, T)]) -> Result<(), Refusal> {
     let away = places.iter().filter(|(node, _)| catalogue.is_permitted(*node));
     let away: Vec<String> = away.map(|(node, _)| catalogue.node_name(*node)).collect();

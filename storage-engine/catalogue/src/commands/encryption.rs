@@ -9,16 +9,16 @@ use crate::command::PlannedEncryption;
 use crate::limits::WRAPPED_BYTES_MAX;
 use crate::records::{VolumeRecord, WrappedKey};
 
-/// What a volume's encryption must be for a request to name an existing one.
+/// The encryption that an existing volume must have to satisfy a repeated creation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WantedEncryption<'a> {
-    /// None.
+    /// Not encrypted.
     Plain,
-    /// Any; under a master key of this name, if one is given.
+    /// Encrypted, under the master key with this name if one is given.
     Encrypted(Option<&'a str>),
 }
 
-/// Refuses a volume that stands and is encrypted otherwise than asked for.
+/// Refuses an existing volume whose encryption differs from the requested one.
 pub fn check_wanted(volume: &VolumeRecord, wanted: WantedEncryption<'_>) -> Result<(), Refusal> {
     let difference = match (&volume.encryption, wanted) {
         (None, WantedEncryption::Plain) => return Ok(()),
@@ -35,7 +35,7 @@ pub fn check_wanted(volume: &VolumeRecord, wanted: WantedEncryption<'_>) -> Resu
     )))
 }
 
-/// The earliest known volume that had this one's data key. It may be purged. A restored volume has a new key.
+/// The earliest known volume that had this volume's data key; it may since have been purged. A restore gets a new key.
 pub fn first_owner(catalogue: &Catalogue, mut group: GroupId) -> GroupId {
     while let Some(origin) = catalogue.volumes.get(&group).and_then(|own| own.origin.as_ref())
         && !origin.base().is_backup()
@@ -45,7 +45,7 @@ pub fn first_owner(catalogue: &Catalogue, mut group: GroupId) -> GroupId {
     group
 }
 
-/// Whether a volume may be made with that key: `number` is the one that it gets.
+/// Checks that the wrapped key is valid, and was wrapped for `number`, the id that the new volume gets.
 pub(crate) fn check_planned(planned: Option<&PlannedEncryption>, number: GroupId) -> Result<(), Refusal> {
     let Some(planned) = planned else { return Ok(()) };
     check_key(&planned.key)?;
@@ -68,8 +68,8 @@ fn check_key(key: &WrappedKey) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Decides on putting another wrapping in the place of one. Done already is done; whoever read an older one is refused, or
-/// two that rewrap at once could bring back a wrapping that was already replaced.
+/// Decides on [`crate::Command::RewrapVolume`], which is idempotent. A caller that read an older wrapping is refused,
+/// or two concurrent rewraps could restore a wrapping that was already replaced.
 pub(crate) fn rewrap(catalogue: &Catalogue, group: GroupId, replaces: &[u8], key: &WrappedKey) -> Decision {
     let volume: &VolumeRecord = known_volume(catalogue, group)?;
     let refuse = |reason: &str| Err(Refusal::Precondition(format!("volume '{}' {reason}", volume.name)));

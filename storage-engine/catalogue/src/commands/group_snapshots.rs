@@ -19,7 +19,7 @@ use crate::commands::snapshots::check_new;
 use crate::limits::{TOGETHER_MAX, check_snapshot_name};
 use crate::records::{Cluster, SnapshotPhase, SnapshotRecord, Together};
 
-/// Checks what does not depend on the catalogue.
+/// Checks that the volumes are distinct, and within the limit for one group snapshot.
 fn check_volumes(groups: &[GroupId]) -> Result<(), Refusal> {
     let distinct: BTreeSet<&GroupId> = groups.iter().collect();
     if distinct.len() == groups.len() && (1..=TOGETHER_MAX).contains(&groups.len()) {
@@ -63,7 +63,7 @@ pub(crate) fn create(
     Ok((Outcome::Snapshot(first), changes))
 }
 
-/// The first one's number if all of them are there under this name already, and no others with them.
+/// The id of its first snapshot, if a group snapshot of exactly these volumes already has this name.
 fn existing(catalogue: &Catalogue, groups: &[GroupId], name: &str) -> Result<Option<SnapshotId>, Refusal> {
     let known: Vec<&SnapshotRecord> = groups
         .iter()
@@ -129,7 +129,7 @@ fn given_up() -> Refusal {
     )
 }
 
-/// Gives up what is not complete.
+/// Deletes the snapshots of an attempt, unless it has been completed.
 pub(crate) fn abort(catalogue: &Catalogue, groups: &[GroupId], token: u64) -> Decision {
     let parts = catalogue.snapshots_of_attempt(groups, token).into_iter();
     let unmade = parts.filter(|snapshot| snapshot.phase == SnapshotPhase::Creating);

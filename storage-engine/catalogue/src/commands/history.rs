@@ -1,4 +1,4 @@
-//! A volume's protection, and the requests to keep a recovery point or to revert.
+//! A volume's settings for the bin and recovery points, and the requests to keep a recovery point or to revert.
 //!
 //! Both requests are snapshot records of a special kind. The volume's log decides on each once, by its id.
 
@@ -16,7 +16,7 @@ use crate::wire::{RevertRecord, RevertStage, RevisionChange};
 
 const REVISION_CHANGES_MAX: usize = 10;
 const REVERTS_MAX: usize = 32;
-/// Enough for a resource's kind, namespace and name.
+/// The longest text in a revert or revision record: enough for a resource's kind, namespace and name.
 const NOTE_BYTES_MAX: usize = 400;
 
 pub(crate) fn protect(catalogue: &Catalogue, group: GroupId, change: &Protection) -> Decision {
@@ -80,7 +80,7 @@ fn record_revert(protection: &mut Protection, record: &RevertRecord) -> Result<(
         ))),
         _ => {
             protection.reverts.push(record.clone());
-            // The snapshots of a record that is dropped stay.
+            // Drop the oldest revert record that is not the reservation. Its snapshots stay.
             if protection.reverts.len() > REVERTS_MAX {
                 let oldest: usize = (protection.reverts[0].stage() == RevertStage::Reserved).into();
                 protection.reverts.remove(oldest);
@@ -113,7 +113,7 @@ pub(crate) fn set_kept(catalogue: &Catalogue, group: GroupId, id: SnapshotId, is
         .ok_or_else(|| Refusal::NotFound("the snapshot was deleted meanwhile".to_owned()))?;
     let name: String = known.kept_name();
     match (known.owner().is_worker(), is_kept) {
-        // Its worker has let go meanwhile.
+        // The worker has released the snapshot meanwhile, so the user is its last holder.
         (false, false) => snapshots::delete(catalogue, group, id),
         (false, true) => Ok((Outcome::Snapshot(id), Vec::new())),
         _ if catalogue

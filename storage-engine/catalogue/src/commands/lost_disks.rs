@@ -1,9 +1,10 @@
 //! Declaring a disk lost without naming a replacement disk.
 //!
-//! [`crate::commands::replacement`] moves everything from one disk to one other disk, planned in one step. When a machine fails, there
-//! may be no such disk, because a disk cannot hold two replicas of one volume. The disk is then declared lost ([`give_up`]), and each
-//! group rebuilds its replica with a separate move ([`crate::commands::moves`]), as soon as the meta leader finds a target for it. The
-//! catalogue records such a disk as a [`Replacement`] without a new disk.
+//! [`crate::commands::replacement`] moves everything from one disk to one other disk, planned in one step. When a
+//! machine fails, there may be no such disk, because a disk cannot hold two replicas of one volume. The disk is then
+//! declared lost ([`declare_lost`]), and each group rebuilds its replica with a separate move
+//! ([`crate::commands::moves`]), as soon as the meta leader finds a target for it. The catalogue records such a disk as
+//! a [`Replacement`] without a new disk.
 //!
 //! The number of groups left on the disk is recounted from the catalogue, never decremented, because volumes may be deleted or lose
 //! replicas in the meantime. When none is left, the meta leader issues the same command again. That marks the record as *done*, and
@@ -82,7 +83,7 @@ pub(crate) fn keep(catalogue: &Catalogue, disk: DiskId) -> Decision {
     Ok((Outcome::Done, vec![Change::KeepDisk(disk)]))
 }
 
-/// Another node of the same name that is not gone.
+/// Another node with the same name that is not permanently gone.
 pub(crate) fn namesake<'a>(catalogue: &'a Catalogue, node: &NodeRecord) -> Option<&'a NodeRecord> {
     let mut others = catalogue.nodes.values().filter(|other| other.id != node.id);
     others.find(|other| other.name == node.name && !catalogue.is_gone(other))

@@ -9,7 +9,7 @@
 //! | [`policy`] | a volume's placement policy and labels |
 //! | [`sharing`] | shared attachments and iSCSI exports |
 //! | [`deletion`] | deleting volumes, and retaining what clones still need |
-//! | [`salvage`] | going on from one replica of a volume |
+//! | [`salvage`] | continuing from one surviving replica of a volume |
 //! | [`snapshots`] | snapshots of one volume |
 //! | [`differences`] | replicas that differ, and the snapshot that keeps their versions |
 //! | [`bin`] | deleting so that it can be undone |
@@ -22,10 +22,10 @@
 //! | [`replicas`] | changing the number of replicas |
 //! | [`moves`] | moving one replica to another disk |
 //! | [`cancellation`] | cancelling additional replicas, a pool move or a disk replacement |
-//! | [`corrections`] | what replicas know better than a salvaged catalogue |
+//! | [`corrections`] | correcting a salvaged catalogue from the replicas' state |
 //! | [`replacement`] | replacing one disk with another |
 //! | [`lost_disks`] | disks that are declared lost without a replacement disk |
-//! | [`departures`] | how nodes have left; disks that are emptied and taken out |
+//! | [`departures`] | how nodes have left; disks that are emptied and removed |
 
 pub(crate) mod bin;
 pub(crate) mod cancellation;

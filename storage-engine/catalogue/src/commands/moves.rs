@@ -78,7 +78,7 @@ fn begin(
     Ok((Outcome::Done, Vec::new()))
 }
 
-/// Plans one move; whether there is anything to move.
+/// Plans one move. Returns false if the replica is already leaving.
 fn plan(
     changes: &mut MemberChanges,
     members: &[Member],
@@ -98,8 +98,8 @@ fn plan(
     if changes.is_leaving(replica) {
         return Ok(false);
     }
-    // One at a time: with two that come and two that go, more votes would hang on those that are not there.
-    // A newcomer that fails gets a successor at any time: others may be waiting for it.
+    // One move at a time: with two, the quorum would depend on more replicas that may be absent. A failed newcomer gets
+    // a successor at any time, because other moves may be waiting for it.
     if changes.is_under_way() && changes.move_of(replica).is_none() && !changes.may_wait_for_rebuild(members) {
         return Err(Refusal::Precondition(format!(
             "another replica of {group} is being added or removed: retry when that is done"
@@ -125,7 +125,7 @@ pub(crate) fn cancel(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -> 
     let missing = || Refusal::NotFound(format!("replica {joining} of {name} is no longer being added"));
     let group = catalogue.group(id).ok_or_else(missing)?;
     let replica_move = group.changes.move_of(joining).ok_or_else(missing)?;
-    // The replacement of a disk by one other has counted its moves, and plans none anew.
+    // A disk replacement counts its moves, and would not plan a cancelled one again.
     if !group.can_cancel(replica_move) || catalogue.replaced_disk(replica_move).is_some() {
         return Err(Refusal::Precondition(format!(
             "adding replica {joining} of {name} can no longer be cancelled: wait until it finishes, then change the volume"

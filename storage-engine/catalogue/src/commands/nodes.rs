@@ -83,7 +83,7 @@ fn check_node(catalogue: &Catalogue, node: &NodeRecord) -> Result<(), Refusal> {
         ));
     }
     for other in catalogue.nodes.values().filter(|other| other.id != node.id) {
-        // A machine that is made anew may have the name of the one that is gone.
+        // A rebuilt machine may take the name of the node that it replaces.
         if other.name == node.name && !catalogue.is_gone(other) {
             return Err(Refusal::Exists(format!(
                 "node name '{}' belongs to node {}, not {}: give each engine its own `name`",
@@ -150,7 +150,7 @@ pub(crate) fn locate(catalogue: &Catalogue, node: NodeId, domain: &Domain) -> De
     })
 }
 
-/// Changes a node's record, if that makes a difference.
+/// Edits a node's record, and returns a change only if it differs.
 pub(crate) fn update(
     catalogue: &Catalogue,
     id: NodeId,

@@ -12,7 +12,8 @@ use crate::names::{POOL_RULE, is_pool_name};
 use crate::policy::{PolicyChange, VolumePolicy};
 use crate::records::VolumeRecord;
 
-/// The user's labels on one volume. Before version 11 of the rules it included Cairn's own. Every engine keeps all in memory.
+/// The most user labels on one volume, since every engine keeps all labels in memory. Before version 11 of the rules,
+/// Cairn's own labels counted too.
 pub const LABELS_MAX: usize = 16;
 const KEY_BYTES_MAX: usize = 63;
 const VALUE_BYTES_MAX: usize = 255;
@@ -25,7 +26,7 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, change: &PolicyChange) 
                 return Err(invalid("pool", pool, POOL_RULE));
             }
             policy.pool = Some(pool.clone());
-            // A cold volume that somebody sends elsewhere stays there.
+            // A cold volume that a user moves to another pool does not return to its warm pool.
             policy.settled_pool = policy.tier.warm_pool.take().or(policy.settled_pool.take());
         }
         if let Some(home) = change.home {
@@ -50,7 +51,8 @@ pub(super) fn set_labels(policy: &mut VolumePolicy, labels: &BTreeMap<String, St
     Ok(())
 }
 
-/// Refuses only growth. Entries from before version 11 of the rules, when any excess was refused, replay alike: no volume had one.
+/// Refuses a number of labels that exceeds the limit and has grown. Before version 11 of the rules any excess was
+/// refused; those entries replay unchanged, because no volume then had an excess.
 pub(super) fn check_count(before: usize, after: usize, most: usize) -> Result<(), Refusal> {
     if after > most.max(before) {
         let rule = format!("a volume has at most {most}: remove some by giving them an empty value");
@@ -63,7 +65,7 @@ pub(super) fn check_count(before: usize, after: usize, most: usize) -> Result<()
 pub(crate) fn end_pool_move(catalogue: &Catalogue, group: GroupId, pool: &str) -> Decision {
     let mut volume: VolumeRecord = living(catalogue, group)?.clone();
     let ended: Option<String> = volume.policy.pool.take_if(|own| own == pool);
-    // A record without a pool stays so: stored entries must replay as they were first decided.
+    // A record without a stored pool does not get one here: old log entries must replay with the same result.
     if ended.is_some() && volume.policy.settled_pool.is_some() {
         volume.policy.settled_pool.clone_from(&ended);
         volume.policy.tier.warm_pool.take_if(|warm| warm == pool);

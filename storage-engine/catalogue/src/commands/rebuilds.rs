@@ -9,7 +9,7 @@ use crate::change::{Change, Decision, Outcome, founded, invalid};
 use crate::rebuilds::RebuildSettings;
 use crate::records::Cluster;
 
-/// A lower rate would be a pause of which nothing warns.
+/// The lowest rebuild limit. A lower one would in effect pause rebuilds without any warning.
 const BYTES_PER_S_MIN: u64 = 1 << 20;
 
 /// Decides on [`crate::MaintenanceCommand::SetRebuilds`].

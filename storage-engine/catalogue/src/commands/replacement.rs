@@ -16,7 +16,7 @@ use crate::commands::{clones, deletion, replicas};
 use crate::member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
 use crate::records::{Cluster, NodeRecord, ReplicaRecord, VolumeRecord};
 
-/// Disks that were ever replaced: what every engine keeps in memory for good.
+/// The most replacement records, since every engine keeps them in memory permanently.
 const REPLACEMENTS_MAX: usize = 100_000;
 
 /// Decides on [`crate::Command::ReplaceDisk`].
@@ -38,7 +38,7 @@ pub(crate) fn replace(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Decisi
     for volume in catalogue.volumes.values() {
         plan.volume(volume)?;
     }
-    // Some may be on their way to other disks since it was given up by itself.
+    // If the disk was declared lost earlier, some of its replicas may already be moving to other disks.
     let leaves = |replica_move: &ReplicaMove| replica_move.leaving.iter().any(|member| member.disk == old);
     if catalogue
         .moves()
@@ -68,7 +68,7 @@ pub(crate) fn replace(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Decisi
     Ok((Outcome::Done, changes))
 }
 
-/// Whether the same was asked before; a refusal if something else was.
+/// Whether this replacement was already requested. Refuses it if another disk was named.
 fn is_repeated(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<bool, Refusal> {
     if old == new {
         let rule = "a disk cannot replace itself; reformat it to give it a new id";
@@ -77,7 +77,7 @@ fn is_repeated(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<bool, 
     match catalogue.replacements.get(&old) {
         None => Ok(false),
         Some(known) if known.new == new => Ok(true),
-        // It was given up by itself: what has no other place yet may go to this one, if anything is left.
+        // The disk was declared lost. Any replicas that have no destination yet may still go to the new disk.
         Some(known) if known.is_spread() => Ok(known.is_done()),
         Some(known) if known.is_taken_out() => Err(Refusal::Exists(format!(
             "disk {old} was removed already, and nothing is left on it"
@@ -120,7 +120,7 @@ pub(crate) fn unknown_disk(disk: DiskId) -> Refusal {
     ))
 }
 
-/// Whether the catalogue takes one more disk that is given up.
+/// Refuses another replacement record if the catalogue has reached [`REPLACEMENTS_MAX`].
 pub(crate) fn check_room_for_another(catalogue: &Catalogue) -> Result<(), Refusal> {
     if catalogue.replacements.len() >= REPLACEMENTS_MAX {
         return Err(Refusal::Precondition(format!(
@@ -130,7 +130,7 @@ pub(crate) fn check_room_for_another(catalogue: &Catalogue) -> Result<(), Refusa
     Ok(())
 }
 
-/// A plan in the making.
+/// The moves of a disk replacement, while they are being planned.
 struct ReplacementPlan<'a> {
     catalogue: &'a Catalogue,
     old: DiskId,
@@ -291,7 +291,7 @@ pub(crate) fn advance(
     Ok((Outcome::Done, done.changes(catalogue, Change::Volume(volume))))
 }
 
-/// What a report of progress did.
+/// The effect of a progress report on a move.
 enum Moved {
     Nothing,
     On,
@@ -321,7 +321,7 @@ fn move_on(
     revision: LogIndex,
 ) -> Result<Moved, Refusal> {
     if member_changes.move_of(joining).is_none() {
-        // It was settled, and this report comes late or twice.
+        // The move has already ended, and this report is late or a duplicate.
         return if members.iter().any(|member| member.replica == joining) {
             Ok(Moved::Nothing)
         } else {
@@ -342,7 +342,7 @@ fn move_on(
     Ok(if is_news { Moved::On } else { Moved::Nothing })
 }
 
-/// Puts the new replica where the one stands whose place it takes.
+/// Puts the new replica at the position of the one that it replaces, or else at the end.
 fn put<T>(present: &mut Vec<T>, id: impl Fn(&T) -> ReplicaId, replica_move: &ReplicaMove, new_replica: T) {
     let is_leaving = |item: &T| replica_move.leaving.iter().any(|member| member.replica == id(item));
     match present.iter().position(is_leaving) {

@@ -16,7 +16,7 @@ use crate::limits::{META_MEMBERS, check_members, check_replicas};
 use crate::records::{Cluster, VolumePhase, VolumeRecord};
 use crate::shape::{Shape, WITNESS_COUNT};
 
-/// Three data replicas and a witness, between the counts 2 and 3.
+/// The most members during a change between two and three replicas: three data replicas and a witness.
 const WITNESS_STEP_MEMBERS_MAX: usize = 4;
 
 /// Decides on [`crate::Command::SetReplicas`].
@@ -24,7 +24,8 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, Disk
     change(catalogue, group, (coming, going), None, clones::refuse_to_move)
 }
 
-/// Decides on [`crate::PlacementCommand::Regrow`]. New replicas take nothing away from the clones that read from the present ones.
+/// Decides on [`crate::PlacementCommand::Regrow`]. Adding replicas does not affect the clones that read from the
+/// existing ones.
 pub(crate) fn regrow(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, DiskId)]) -> Decision {
     let count: usize = living(catalogue, group)?.replicas_wanted();
     change(catalogue, group, (coming, &[]), Some(count), |catalogue, volume| {
@@ -38,7 +39,7 @@ pub(crate) fn regrow(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, D
     })
 }
 
-/// Checks the members that a step towards the count `to` leaves.
+/// Checks the membership that results from one step towards the replica count `to`.
 fn check_step(before: &[Member], (coming, going): (usize, &[ReplicaId]), to: Option<usize>) -> Result<(), Refusal> {
     let count: usize = (before.len() + coming).saturating_sub(going.len());
     let shape: Shape = Shape::of(before);
@@ -47,7 +48,7 @@ fn check_step(before: &[Member], (coming, going): (usize, &[ReplicaId]), to: Opt
         .filter(|member| !member.is_witness() && !going.contains(&member.replica))
         .count();
     match to {
-        // A late copy of an earlier plan must not take the second data replica.
+        // A delayed duplicate of an earlier command must not remove the second data replica.
         Some(to) if shape.involves_witness(to) => {
             if count > WITNESS_STEP_MEMBERS_MAX || data_left < shape.data.min(to).min(WITNESS_COUNT) {
                 let rule: &str =
@@ -58,13 +59,13 @@ fn check_step(before: &[Member], (coming, going): (usize, &[ReplicaId]), to: Opt
         }
         // Only a replica that has lost its data is removed like this, to be rebuilt on its own disk.
         None if shape.witnesses > 0 && (coming, going.len()) == (0, 1) && data_left > 0 => Ok(()),
-        // A replica that is rebuilt on its own disk goes before its successor comes.
+        // A replica that is rebuilt on its own disk is removed before its successor is added.
         Some(to) if to > 1 && going.len() == 1 && count == to - 1 => Ok(()),
         _ => check_members(count),
     }
 }
 
-/// `to` is the count that the step leads towards, if it is stored.
+/// Adds or removes replicas. `to` is the stored replica count that this step leads towards, if there is one.
 fn change(
     catalogue: &Catalogue,
     group: GroupId,
@@ -124,7 +125,8 @@ fn change(
     ))
 }
 
-/// Decides on [`crate::PlacementCommand::SetCount`]. Count and step are one entry, so that the planner never sees one without the other.
+/// Decides on [`crate::PlacementCommand::SetCount`]. Count and step are one entry, so that the planner never sees one
+/// without the other.
 pub(crate) fn set_count(
     catalogue: &Catalogue,
     group: GroupId,
@@ -134,7 +136,7 @@ pub(crate) fn set_count(
 ) -> Decision {
     let volume: &VolumeRecord = living(catalogue, group)?;
     check_replicas(to as usize)?;
-    // A count that was only recorded meanwhile is nobody's newer wish.
+    // `from` is `None` if no count was stored. One that was only recorded since is no conflicting request.
     if from.is_some() && volume.policy.replicas != from {
         return Err(Refusal::Precondition(format!(
             "the replica count of volume '{}' was changed meanwhile: ask again",
@@ -161,7 +163,7 @@ pub(crate) fn set_count(
     Ok((Outcome::Volume(group), changes))
 }
 
-/// A replica that was to go is no member any more, and a majority knows it. `None` if it is none of those.
+/// Ends a replica's departure, once a quorum knows that it has left. `None` if the replica was not departing.
 pub(crate) fn depart(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
@@ -170,7 +172,7 @@ pub(crate) fn depart(
 ) -> Option<Decision> {
     let mut volume = volume.clone();
     if !volume.member_changes.depart(replica, revision) {
-        // Told twice.
+        // Accept a duplicate report.
         let mut removed = volume.member_changes.removed.iter();
         return removed
             .any(|member| member.replica == replica)

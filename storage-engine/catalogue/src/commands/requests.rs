@@ -13,7 +13,7 @@ use crate::change::{Change, Decision, Outcome, Refusal};
 use crate::command::{Command, SnapshotCommand};
 use crate::records::SnapshotPhase;
 
-/// Refuses the name of a volume that another request has created. One that is being deleted is left to the creation's own refusal.
+/// Refuses a volume name that another request has created. If that volume is being deleted, the creation refuses it.
 pub fn check_volume(catalogue: &Catalogue, name: &str, id: RequestId) -> Result<(), Refusal> {
     match catalogue.volume_by_name(name) {
         Some(own) if !own.deleting && own.request != Some(id) => {
@@ -23,7 +23,7 @@ pub fn check_volume(catalogue: &Catalogue, name: &str, id: RequestId) -> Result<
     }
 }
 
-/// The same for a snapshot.
+/// Refuses a snapshot name that another request has created, unless that snapshot is being deleted.
 pub fn check_snapshot(catalogue: &Catalogue, group: GroupId, name: &str, id: RequestId) -> Result<(), Refusal> {
     match catalogue.snapshot_by_name(group, name) {
         Some(own) if own.phase != SnapshotPhase::Deleting && own.request != Some(id) => Err(Refusal::Exists(format!(
@@ -34,7 +34,7 @@ pub fn check_snapshot(catalogue: &Catalogue, group: GroupId, name: &str, id: Req
     }
 }
 
-/// Adds the id to the decision on a creation.
+/// Stores the request's id in the records that a creation makes, or refuses a name that another request created.
 pub(crate) fn identify(catalogue: &Catalogue, id: RequestId, command: &Command, decision: Decision) -> Decision {
     let (outcome, mut changes): (Outcome, Vec<Change>) = decision?;
     match (command, &outcome) {

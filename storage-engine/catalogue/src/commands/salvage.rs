@@ -90,7 +90,7 @@ pub(crate) fn complete(
     volume.member_changes.set_aside.clear();
     volume.member_changes.versions_snapshot = None;
     let mut changes: Vec<Change> = deletion::with_fewer_replicas(catalogue, volume);
-    // One that a clone needs is left to `lose`, a separate command, so that stored entries replay as they were first decided.
+    // A snapshot that a clone needs is left to `lose`, so that old log entries replay with the same result.
     let lost = lost_snapshots(catalogue, group, snapshots)
         .filter(|snapshot| !deletion::is_needed(catalogue, group, snapshot.id))
         .cloned();
@@ -100,7 +100,7 @@ pub(crate) fn complete(
             ..snapshot
         })
     }));
-    // The survivor may have missed their deletion.
+    // The survivor may have snapshots whose deletion it has missed.
     let deleted = snapshots
         .iter()
         .filter(|id| !catalogue.snapshots.contains_key(&(group, **id)));
@@ -134,7 +134,7 @@ pub(crate) fn lose(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Vec
     deletion::with_released(catalogue, changes)
 }
 
-/// The ready snapshots of a volume that are not among those of its survivor.
+/// The volume's ready snapshots that the salvage's survivor does not have.
 pub fn lost_snapshots<'a>(
     catalogue: &'a Catalogue,
     group: GroupId,
@@ -166,7 +166,7 @@ pub(crate) fn found_snapshot(group: GroupId, id: SnapshotId) -> SnapshotRecord {
     }
 }
 
-/// Counts again what is left on the disks that others replace: groups have left them without a move.
+/// Recounts the groups on disks that are being replaced, because a salvage removes replicas without a move.
 fn recount(catalogue: &Catalogue) -> Vec<Change> {
     let replaced = catalogue
         .replacements

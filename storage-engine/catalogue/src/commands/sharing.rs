@@ -12,9 +12,9 @@ use crate::sharing::{Sharer, Sharing, SharingChange};
 use crate::wire::{FenceStage, MountFence};
 
 const INITIATORS_MAX: usize = 64;
-/// A volume with more fences forgets those of nodes that have left the cluster, the oldest first.
+/// Beyond this many mount fences, a volume forgets those of nodes that have left the cluster, oldest first.
 const FENCES_MAX: usize = 64;
-/// Every change of a volume carries all of its readers, or all nodes that mount it.
+/// The most readers or mounts of a volume, because every change of its record carries all of them.
 const READERS_MAX: usize = 4096;
 
 /// Decides on [`crate::Command::Share`].
@@ -98,7 +98,8 @@ fn advance(catalogue: &Catalogue, sharing: &mut Sharing, fence: &MountFence) -> 
     Ok(())
 }
 
-/// A late removal leaves the record of a newer mount. A late addition costs at most one needless fence.
+/// Adds or removes a node's writable mount. A late removal keeps the record of a newer mount, and a late addition costs
+/// at most one needless fence.
 fn record_mount(mounts: &mut Vec<Sharer>, node: &Sharer, is_writable: bool) -> Result<(), Refusal> {
     ClientId::new(&node.name, node.generation).map_err(|error| Refusal::Precondition(error.to_string()))?;
     if is_writable {

@@ -14,7 +14,7 @@ use crate::limits::check_snapshot_name;
 use crate::records::{Cluster, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::undo::SnapshotKind;
 
-/// Whether a volume may have one more.
+/// Checks that the volume may have another snapshot.
 pub(crate) fn check_new(catalogue: &Catalogue, group: GroupId) -> Result<(), Refusal> {
     check_place(catalogue, group, SNAPSHOTS_MAX)
 }
@@ -57,7 +57,7 @@ pub(crate) fn create(
     request(catalogue, group, name, created_unix_s, kind)
 }
 
-/// The snapshot that keeps the versions of replicas that differ, under a free name. It has a place beyond the limit.
+/// Requests the snapshot that preserves the versions of replicas that differ. It may exceed the limit by one.
 pub(crate) fn create_for_difference(
     catalogue: &Catalogue,
     group: GroupId,
@@ -80,7 +80,7 @@ fn request(catalogue: &Catalogue, group: GroupId, name: &str, created_unix_s: u6
     Ok((Outcome::Snapshot(id), changes))
 }
 
-/// The same name again is the same snapshot.
+/// Decides on a repeated request for a snapshot name, which returns the existing snapshot.
 fn asked_again(catalogue: &Catalogue, known: &SnapshotRecord) -> Decision {
     let (name, volume) = (&known.name, catalogue.group_name(known.group));
     if known.phase == SnapshotPhase::Deleting {
@@ -114,7 +114,7 @@ pub(crate) fn delete(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> D
         snapshot.phase = SnapshotPhase::Deleting;
     }
     let changes = vec![Change::Snapshot(snapshot)];
-    // It may have been the last thing for which a deleted volume was kept.
+    // A deleted volume may have been retained only for this snapshot.
     let is_kept = catalogue.volumes.get(&group).is_some_and(|volume| volume.hidden);
     let changes = if is_kept {
         deletion::with_released(catalogue, changes)
@@ -124,15 +124,15 @@ pub(crate) fn delete(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> D
     Ok((Outcome::Done, changes))
 }
 
-/// A leader's engine has made a snapshot, by the entry at `made.0` of a volume of `made.1` bytes, or deleted it.
+/// Decides on [`crate::SnapshotCommand::Report`].
 pub(crate) fn report(catalogue: &Catalogue, group: GroupId, id: SnapshotId, made: Option<(LogIndex, u64)>) -> Decision {
     let Some(known) = catalogue.snapshots.get(&(group, id)) else {
-        // Told twice.
+        // A duplicate report of the deletion.
         return Ok((Outcome::Done, Vec::new()));
     };
     let change = match made {
         None if known.phase == SnapshotPhase::Deleting => Change::ForgetSnapshot(group, id),
-        // The point was gone, or the revert could not begin.
+        // The recovery point was gone, or the revert could not begin.
         None if known.phase == SnapshotPhase::Creating && known.kind != SnapshotKind::Plain => {
             return Ok((
                 Outcome::Done,
@@ -144,7 +144,7 @@ pub(crate) fn report(catalogue: &Catalogue, group: GroupId, id: SnapshotId, made
                 "snapshot {id} of volume {group} is not being deleted"
             )));
         }
-        // Those that are made with others are complete together, or not at all.
+        // The snapshots of a group snapshot become ready together, by another command.
         Some((index, size_bytes)) if known.phase == SnapshotPhase::Creating && known.together.is_none() => {
             Change::Snapshot(SnapshotRecord {
                 phase: SnapshotPhase::Ready,

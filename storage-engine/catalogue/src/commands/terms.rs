@@ -1,4 +1,4 @@
-//! A volume's terms, and a tenant's quota.
+//! Commands for a volume's terms (its tenant, zones, locality and tiering), and for a tenant's quota.
 
 use cairn_api::ids::GroupId;
 use cairn_api::limits::VolumeLimits;
@@ -33,7 +33,7 @@ pub fn check_tenant(name: &str) -> Result<(), Refusal> {
     })
 }
 
-/// Checks what does not depend on the catalogue.
+/// Validates a volume's tenant, zones and tiering settings.
 pub fn check(terms: &Terms) -> Result<(), Refusal> {
     if !terms.tenant.is_empty() {
         check_tenant(&terms.tenant)?;
@@ -73,14 +73,14 @@ pub fn check(terms: &Terms) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Gives the volume of a creation its policy, unless it existed.
+/// Gives a newly created volume its policy. An existing volume is left as it is.
 pub(crate) fn create(creation: Decision, policy: &VolumePolicy) -> Decision {
     check(&policy.terms)?;
     let (outcome, mut changes) = creation?;
     for change in &mut changes {
         if let Change::Volume(volume) = change {
             volume.policy.clone_from(policy);
-            // A clone's replicas have the kinds of its source's.
+            // A clone has already taken its replicas' kinds from its source.
             if policy.replicas.map(|count| count as usize) == Some(WITNESS_COUNT)
                 && volume.reads_from().is_none()
                 && let [_, _, last] = &mut volume.replicas[..]

@@ -64,7 +64,7 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
         members.iter().map(|member| (member.node, member.disk)).collect()
     };
     let (_, mut changes) = deletion::delete(catalogue, group, true, false)?;
-    // Until its replicas are dropped it would be listed twice under one name.
+    // Rename the old volume, or the name would be listed twice until its replicas are dropped.
     for change in &mut changes {
         if let Change::Volume(volume) = change
             && volume.group == group

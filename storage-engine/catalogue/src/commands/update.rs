@@ -12,11 +12,13 @@ use crate::command::{Command, LimitChange, Update};
 use crate::policy::VolumePolicy;
 use crate::wire::Terms;
 
-/// Cairn's own labels on one volume. They have a separate limit, so that a user's labels never block a copy or a backup.
+/// The most labels of Cairn's own on one volume. The limit is separate, so that a user's labels never block replication
+/// or a backup.
 const OWN_LABELS_MAX: usize = 32;
 
 impl Update {
-    /// For a volume that has these terms. Settings that cannot change in place are left out.
+    /// The update that applies `spec` to a volume with the terms `present`. Settings that cannot change in place are
+    /// left out.
     pub fn new(group: GroupId, present: &Terms, spec: &VolumeSpec) -> Self {
         let was: Terms = present.clone();
         let terms: Terms = Terms {
@@ -44,7 +46,7 @@ impl Update {
         }
     }
 
-    /// Applies all but the terms and the limits, which a creation has already.
+    /// Applies all settings but the terms and the QoS limits, which a creation has already set.
     pub fn apply_to(&self, policy: &mut VolumePolicy) -> Result<(), Refusal> {
         history::check_retention(self.bin_s.flatten())?;
         policy.protection.bin_s = self.bin_s.unwrap_or(policy.protection.bin_s);
@@ -70,7 +72,7 @@ impl From<Update> for Command {
 
 pub(crate) fn decide(catalogue: &Catalogue, update: &Update) -> Decision {
     settings::edit(catalogue, update.group, |volume| {
-        // Before the limits, since a change of tenant lifts those that were its defaults.
+        // Change the tenant before the limits, since that lifts the limits that came from the old tenant's defaults.
         if let Some((from, to)) = &update.terms {
             terms::check(to)?;
             terms::set_terms(catalogue, volume, from, to)?;

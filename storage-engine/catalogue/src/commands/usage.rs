@@ -18,14 +18,15 @@ use crate::change::{Change, Decision, Outcome, Refusal};
 use crate::records::VolumeRecord;
 use crate::wire::{BackupReport, Backups, Counter, Meter, Meters, Month, Reading, Sample, UsageRow};
 
-/// The current one and 13 before it.
+/// The months of usage that are kept: the current one and the 13 before it.
 const MONTHS_MAX: usize = 14;
-/// Of a month. Further volumes are summed up by tenant and pool.
+/// The most usage rows in a month. Further volumes are summed by tenant and pool.
 const ROWS_MAX: usize = 20_000;
-/// Of one volume in a month, so that its labels cannot use up the rows of others. Further ones are summed up like further volumes.
+/// The most rows of one volume in a month, so that changing labels cannot use up the rows of others. Further ones are
+/// summed by tenant and pool.
 const LABEL_SETS_MAX: usize = 32;
 
-/// The row for a volume, or with `None` for the backups of a deleted one, which have `recorded` labels.
+/// The usage row for a volume with the labels `recorded`. `volume` is `None` for the backups of a deleted one.
 fn row<'a>(
     month: &'a mut Month,
     sample: &Sample,
@@ -49,7 +50,7 @@ fn row<'a>(
         return month.rows.entry(format!("{tenant}/{pool}/")).or_default();
     };
     let row: &mut UsageRow = month.rows.entry(key).or_default();
-    // Samples without `by_labels` are in the log, and keep their effect.
+    // Old log entries have samples without `by_labels`, and must replay with the same result.
     if volume.is_some() || (has_space && *row == UsageRow::default()) {
         row.labels = labels;
     }
@@ -61,7 +62,7 @@ const fn accrue(block_s: &mut u64, bytes: u64, seconds: u64) {
 }
 
 impl Meter {
-    /// The requests and bytes that were served since its reading.
+    /// The requests and bytes that were served since the meter's last reading.
     pub fn served(&self, counters: &BTreeMap<String, Counter>) -> (u64, u64) {
         counters.iter().fold((0, 0), |(requests, bytes), (node, now)| {
             let known: Option<&Counter> = self.reading.as_ref().and_then(|last| last.counters.get(node));
@@ -79,7 +80,7 @@ impl Meter {
     fn advance(&mut self, sample: &Sample, reading: &Reading) -> &Reading {
         let is_idle: bool = self.reading.is_some() && self.served(&reading.counters).0 == 0;
         let last: &mut Reading = self.reading.get_or_insert_default();
-        // A silent engine may be serving it.
+        // Idle time counts only if all engines answered, since an unreachable one may be serving the volume.
         let seconds: u64 = if sample.has_all_engines { sample.seconds } else { 0 };
         let is_unused: bool = is_idle && !reading.is_open && !last.is_open && reading.epoch <= last.epoch;
         self.idle_s = if is_idle { self.idle_s + seconds } else { 0 };
@@ -109,7 +110,7 @@ fn charge(
     served: (u64, u64),
     seconds: u64,
 ) {
-    // The bin is free, since its space is.
+    // Volumes in the bin are not billed, since their space counts as free.
     let is_kept: bool = !volume.deleting && (!volume.hidden || catalogue.has_visible_snapshots(volume.group));
     if !is_kept && served.0 == 0 {
         return;
@@ -154,7 +155,7 @@ pub(crate) fn sample(catalogue: &Catalogue, sample: &Sample) -> Decision {
             .get(&GroupId(*group))
             .filter(|_| meter.unix_s != sample.unix_s)
         {
-            // Less if it was in a part of a sample that was never completed.
+            // Charge less time if an incomplete sample has already charged this volume.
             let seconds: u64 = sample.seconds.min(sample.unix_s.saturating_sub(meter.unix_s));
             let served: (u64, u64) = meter.served(&reading.counters);
             charge(

@@ -13,7 +13,7 @@ use crate::commands::{clones, deletion, drains, encryption};
 use crate::limits::{VOLUMES_MAX, check_limits, check_members, check_volume};
 use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
 
-/// Whether a volume of that name stands already: its number if it is the same, a refusal if it differs.
+/// The id of an existing volume with this name and these settings. Refuses one whose settings differ.
 pub fn existing_volume(
     catalogue: &Catalogue,
     name: &str,
@@ -46,7 +46,7 @@ pub fn existing_volume(
     if volume.replicas.len() != replicas && volume.policy.replicas.is_none_or(|count| count as usize != replicas) {
         differences.push(format!("it has {} replicas, not {replicas}", volume.shape().data));
     }
-    // Limits are changed later on; only who asks for some wants them as they are.
+    // Limits can change after creation, so they are compared only if the request names some.
     if limits != VolumeLimits::default() && volume.limits != limits {
         differences.push("it has other limits (`cairn volume limit` changes them)".to_owned());
     }
@@ -59,7 +59,7 @@ pub fn existing_volume(
     )))
 }
 
-/// The replicas of a new volume on these disks, with numbers of their own.
+/// Plans a new replica on each of these disks, and assigns its id.
 pub(crate) fn planned_replicas(
     catalogue: &Catalogue,
     cluster: &mut Cluster,
@@ -90,7 +90,7 @@ pub(crate) fn planned_replicas(
     Ok(replicas)
 }
 
-/// A volume that is asked for.
+/// The name, size and QoS limits of a volume to create.
 pub(crate) struct RequestedVolume<'a> {
     pub(crate) name: &'a str,
     pub(crate) size_bytes: u64,

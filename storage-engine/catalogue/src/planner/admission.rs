@@ -23,8 +23,8 @@ use crate::policy::{DrainRequest, PolicyChange};
 use crate::records::VolumeRecord;
 use crate::shape::{Shape, WITNESS_COUNT, WITNESS_POOL};
 
-/// Admits a clone if each disk of its source has room for what it inherits. Of a disk that does not answer nothing is known.
-/// What a snapshot holds is estimated from above, unless it was `measured`.
+/// Admits a clone if each disk of its source has the free space to flatten it. Unreachable disks are not checked. The
+/// snapshot's data is overestimated unless it was `measured`.
 pub fn clone(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -68,14 +68,15 @@ pub fn clone(
     Ok(())
 }
 
-/// Admits a revert that writes so many bytes. What they replace stays in a snapshot.
+/// Admits a revert that writes `bytes`. The data that they replace stays in a snapshot.
 pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, bytes: u64) -> Result<(), Rejection> {
     reverts(catalogue, seen, &[(volume, bytes)])
 }
 
-/// Admits several together.
+/// Admits the reverts of several volumes, which must all fit at once.
 pub fn reverts(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeRecord, u64)]) -> Result<(), Rejection> {
-    // A revert is a recovery, and writes only where the volume's clients do. So a failing disk is no reason to refuse it.
+    // A revert is a recovery, and writes only where the volume's clients do. So a failing disk is no reason to refuse
+    // it.
     let as_if_sound: Observation = Observation {
         failing: [].into(),
         ..seen.clone()
@@ -83,7 +84,7 @@ pub fn reverts(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeReco
     room_for_writes(catalogue, &as_if_sound, writes)
 }
 
-/// Whether each replica's disk can take so much more.
+/// Checks that the disk of each of the volume's replicas has `bytes` of free space.
 pub fn room_on_own_disks(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -123,7 +124,7 @@ fn room_for_writes(
     Ok(())
 }
 
-/// The disks that have no room for so much data, and so can take only the witness of a restore.
+/// The disks that lack the free space for `bytes` of data, and so can take only the witness of a restore.
 pub fn without_room_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -> Vec<DiskId> {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let is_full = |own: &&Candidate<'_>| targets.spare_bytes(own, targets.owed.all(own.disk.id)) < bytes;
@@ -145,7 +146,7 @@ pub fn pool_move(catalogue: &Catalogue, seen: &Observation, id: GroupId, pool: &
     )
 }
 
-/// The same for any command that sends a volume to this pool.
+/// Admits a command that sends a volume to `pool`, if every replica finds a disk there.
 pub fn can_arrive(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -193,12 +194,12 @@ pub(super) fn with_drain(catalogue: &Catalogue, node: NodeId, retires: bool) -> 
     Ok(drained)
 }
 
-/// Whether it is a volume in the bin that needs no other place for a replica, since it has more than one.
+/// Whether the group is a volume in the bin with several replicas, so that one can be dropped instead of moved.
 fn can_shed(catalogue: &Catalogue, group: &Group<'_>) -> bool {
     catalogue.is_only_binned(group.id) && Shape::of(&group.members).data > 1
 }
 
-/// What would become of each replica that has to leave a drained node first.
+/// The destination of each replica that must move before the node is drained, or why it has none.
 pub(super) fn evacuation(
     drained: &Catalogue,
     seen: &Observation,
@@ -240,7 +241,7 @@ pub fn retirement(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> Re
     Ok(results.try_for_each(|(_, successor)| successor.map(drop))?)
 }
 
-/// Whether each replica that has to leave the disk in this catalogue finds another place. All regions are meant.
+/// Checks that each replica that must leave the disk, in any of its regions, finds another disk.
 fn can_leave(changed: &Catalogue, seen: &Observation, disk: DiskId) -> Result<(), Rejection> {
     let is_there = |member: &Member| member.disk.whole() == disk.whole();
     let mut targets: Targets<'_> = forecast::promised(changed, seen, |group| group.all().any(is_there));
@@ -271,7 +272,7 @@ pub fn disk_removal(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId
     regions.first().map_or(Ok(()), |disk| can_leave(&leaving, seen, *disk))
 }
 
-/// Admits another pool for a disk if every replica on it finds another place in its own pool.
+/// Admits moving a disk to another pool if every replica on it finds another disk in its own pool.
 pub fn pool_change(catalogue: &Catalogue, seen: &Observation, disk: DiskId, pool: &str) -> Result<(), Rejection> {
     let mut changed: Catalogue = catalogue.clone();
     changed.nodes.update_all(|node| {
@@ -282,7 +283,8 @@ pub fn pool_change(catalogue: &Catalogue, seen: &Observation, disk: DiskId, pool
     can_leave(&changed, seen, disk)
 }
 
-/// The first step of a change of the replica count. It is empty if it only waits for removed replicas to be deleted: the planner takes it then.
+/// The first step of a change of the replica count. It is empty if it only waits for removed replicas to be dropped;
+/// the planner then takes the step later.
 fn first_step<Step: Default>(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -308,7 +310,8 @@ fn first_step<Step: Default>(
     })
 }
 
-/// Places for so many more replicas than the group will have when its moves are done. None, while they still hold removed replicas.
+/// Disks for `more` replicas beyond those that the group has once its moves are done. Empty while those disks still
+/// have removed replicas.
 pub fn more_replicas(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -353,7 +356,8 @@ pub fn count_with_witness(
     .into())
 }
 
-/// Admits a disk replacement as far as pools and spread go. Gives the bytes that the new disk needs beyond what the old one holds.
+/// Checks a disk replacement against pools, zones and spread. Returns the bytes that the new disk needs beyond the old
+/// disk's used space.
 pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: DiskId) -> Result<u64, Rejection> {
     let is_concerned = |group: &Group<'_>| group.changes.is_on(&group.members, old);
     let targets: Targets<'_> = forecast::promised(catalogue, seen, is_concerned);
@@ -396,14 +400,14 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
             continue;
         }
         bytes += room::unfilled_bytes(catalogue, seen, &group);
-        // The old disk reports these as free.
+        // The old disk reports the space of volumes in the bin as free.
         bytes += seen.stored_bytes(&group) * u64::from(catalogue.is_only_binned(group.id));
     }
     Ok(bytes)
 }
 
-/// A node holds one member of the meta group. If the new disk's has one, the member on the old disk goes without a successor, provided
-/// that the group can spare it. Gives the command for that, and the catalogue after it.
+/// If the new disk's node already has a meta group member, removes the member on the old disk without a successor,
+/// provided that the group can spare it. Returns the command for that, and the catalogue after it.
 pub fn meta_departure(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -441,7 +445,7 @@ fn check_pool(
     })
 }
 
-/// The move that somebody asks for: of the group's replica on `from`, to the node `to` or to the best other one.
+/// The command for a user's move of the group's replica on `from`, to the node `to` or to the best other one.
 pub fn requested_move(
     catalogue: &Catalogue,
     seen: &Observation,

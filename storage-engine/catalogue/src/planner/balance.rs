@@ -36,14 +36,14 @@ use crate::layout::Candidate;
 use crate::mutation::mutated;
 use crate::observation::Observation;
 
-/// A full disk's fill.
+/// The fill of a full disk, in fixed point.
 const FULL: i128 = 1_000_000;
-/// Disks whose fills differ by less are even.
+/// Disks whose fills differ by less than this count as balanced.
 const GAP: i128 = FULL / 20;
-/// So much of its size a volume weighs at least, as a divisor.
+/// A volume weighs at least its size divided by this.
 const EMPTY_WEIGHT: u64 = 10;
 
-/// The load of each disk.
+/// The total weight of the replicas on each disk.
 struct Loads<'a> {
     seen: &'a Observation,
     bytes: BTreeMap<DiskId, i128>,
@@ -74,7 +74,7 @@ impl<'a> Loads<'a> {
         *self.bytes.entry(disk).or_default() += weight;
     }
 
-    /// The disk's fill with so much more on it.
+    /// The disk's fill if `more` bytes of weight were added.
     fn fill(&self, disk: DiskId, more: i128) -> i128 {
         let capacity: u64 = self.seen.capacities.get(&disk).copied().unwrap_or(0);
         (self.bytes.get(&disk).unwrap_or(&0) + more) * FULL / i128::from(capacity.max(1))
@@ -87,7 +87,7 @@ impl<'a> Loads<'a> {
 }
 
 impl Planner {
-    /// Plans the moves of the balance that can begin now.
+    /// Plans the rebalancing moves that can begin now.
     pub(super) fn plan_balance(&mut self, targets: &mut Targets<'_>, now: Duration) -> Vec<Proposal> {
         let is_free = |group: &Group<'_>| {
             group.members.len() > 1 && targets.seen.is_whole(group) && needs::of_group(targets, group).is_empty()
@@ -128,7 +128,7 @@ impl Planner {
     }
 }
 
-/// The members that may move.
+/// The members that rebalancing may move.
 pub(super) fn movable(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>) -> Vec<Member> {
     let followed: Option<NodeId> = super::follow::user(catalogue, seen, group);
     let near: Option<Member> = seen
@@ -144,10 +144,10 @@ pub(super) fn movable(catalogue: &Catalogue, seen: &Observation, group: &Group<'
         .collect()
 }
 
-/// Moves replicas to where fewer of their group are.
+/// Moves replicas to zones and racks that have fewer replicas of their group.
 pub(super) fn spread<'a>(targets: &mut Targets<'a>, groups: &[Group<'a>]) -> Vec<Proposal> {
     let (catalogue, seen): (&Catalogue, &Observation) = (targets.catalogue, targets.seen);
-    // One disk stands for its rack, so that a group that is well placed costs no look at every disk.
+    // One disk stands for its rack and pool, so that a well-placed group needs no scan of all disks.
     let mut racks: BTreeSet<(&str, &str, &str)> = BTreeSet::new();
     let samples = targets.layout.candidates(&[]).into_iter();
     let samples = samples.filter(|own| racks.insert((&own.disk.pool, own.node.zone(), own.node.rack())));

@@ -19,11 +19,11 @@ use crate::decide::decide;
 use crate::group::Group;
 use crate::member_changes::{MemberChanges, ReplicaMove};
 
-/// How long a newcomer's disk may be missing before its move is called off: a restart of its engine takes less.
+/// How long a new replica's disk may be missing before its move is cancelled. An engine restarts in less time.
 const NEWCOMER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Planner {
-    /// The cancellation that is due for the group, if the catalogue takes it.
+    /// The command that cancels one of the group's moves, if one should be and the catalogue would accept that.
     pub(super) fn cancellation(&self, targets: &Targets<'_>, group: &Group<'_>, now: Duration) -> Option<Proposal> {
         let (catalogue, seen) = (targets.catalogue, targets.seen);
         group.changes.moves.iter().find_map(|own| {
@@ -31,11 +31,11 @@ impl Planner {
             let stuck: Option<&'static str> = self.why_stuck(targets, group, &own.joining, now);
             let blocking = || blocks_rebuild(targets, group, own).then_some("a rebuild has priority");
             let (command, why): (Command, &'static str) = if let Some(old) = catalogue.replaced_disk(own) {
-                // Somebody has chosen this disk, and other groups are on their way to it.
+                // A user chose the new disk, and other groups are moving to it too, so cancel only if it is stuck.
                 stuck?;
                 (PlacementCommand::cancel_replacement(catalogue, old).into(), blocking()?)
             } else if group.is_addition(own) {
-                // Without a stored count, nobody would add them again.
+                // Without a stored replica count, nothing would add the cancelled replicas again.
                 let count: Option<u32> = group.volume.map_or(Some(u32::MAX), |volume| volume.policy.replicas);
                 let unwanted = (!Shape::of(&group.members).lacks(own.joining.kind, count? as usize))
                     .then_some("the replica count was lowered");

@@ -23,16 +23,16 @@ use crate::quorum;
 use crate::records::VolumeRecord;
 use crate::shape::{Shape, WITNESS_COUNT};
 
-/// Records that one plan completes: each costs a commit, behind which rebuilds wait.
+/// The most records that one plan completes. Each costs a commit, which delays rebuilds.
 const RECORDS_MAX: usize = 64;
 
-/// Whether the member is a witness beside a single data replica, with no other on its way. A successor could never catch up, because
-/// only a second data replica lets a witness do without what the present one has stored.
+/// Whether the member is a witness beside a single data replica, with no other one joining. A successor could never
+/// catch up, because the witness's stored blocks can be discarded only once there is a second data replica.
 pub(super) fn holds_second_copy(group: &Group<'_>, member: &Member) -> bool {
     member.is_witness() && group.all().filter(|own| !own.is_witness()).count() < WITNESS_COUNT
 }
 
-/// Gives each record without a pool the one that its replicas are in. Catalogues stored before version 6 of the rules have such records.
+/// Stores the present pool of each volume that has none, as in catalogues from before version 6 of the rules.
 pub(super) fn complete_records(catalogue: &Catalogue) -> Vec<Proposal> {
     let volumes = catalogue
         .volumes
@@ -54,7 +54,7 @@ pub fn record_of(catalogue: &Catalogue, volume: &VolumeRecord) -> Command {
     .into()
 }
 
-/// The stored count, if the group has another number of members.
+/// The volume's stored replica count, if its members do not match it.
 pub(super) fn unmet(group: &Group<'_>) -> Option<u32> {
     group
         .volume?
@@ -63,7 +63,7 @@ pub(super) fn unmet(group: &Group<'_>) -> Option<u32> {
         .filter(|count| Shape::wanted(*count as usize) != Shape::of(&group.members))
 }
 
-/// How a group differs from its count, for people.
+/// Describes for users how a group differs from its replica count.
 pub(super) fn difference(shape: Shape, count: u32) -> String {
     match shape.witnesses {
         0 if shape.data == WITNESS_COUNT && count as usize == WITNESS_COUNT => "has no witness".to_owned(),
@@ -71,7 +71,8 @@ pub(super) fn difference(shape: Shape, count: u32) -> String {
     }
 }
 
-/// The members that a group is to get next; none if some have to go first. Without a witness they make its number odd, or three.
+/// The kinds of the members to add next; none if some must be removed first. Without a witness, they bring the group to
+/// three or five members.
 pub(super) fn next_kinds(members: &[Member], count: u32) -> Vec<MemberKind> {
     let (shape, count): (Shape, usize) = (Shape::of(members), count as usize);
     let more: usize = match shape.data {
@@ -84,7 +85,7 @@ pub(super) fn next_kinds(members: &[Member], count: u32) -> Vec<MemberKind> {
     shape.next_kinds(count, more).collect()
 }
 
-/// The members that go if none is to be added.
+/// How many members of each kind to remove when none is to be added.
 pub(super) fn excess(shape: Shape, count: usize) -> Shape {
     // A witness joins at most three data replicas.
     let kept: usize = if count == WITNESS_COUNT && shape.data > 3 {
@@ -98,7 +99,7 @@ pub(super) fn excess(shape: Shape, count: usize) -> Shape {
     }
 }
 
-/// The next step towards `count`; `None` while it waits for its turn.
+/// The command for the next step towards the replica count; `None` while too many other moves are running.
 pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> Result<Option<Command>, Blocked> {
     if targets.seen.leader(group).is_none() {
         return Err(Blocked::NoQuorum);
@@ -110,7 +111,7 @@ pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> 
     command(targets, group, count, coming, going).map(Some)
 }
 
-/// The places of the members that come, and the members that go.
+/// The nodes and disks of the members to add, and the members to remove.
 pub(super) type Step = (Vec<(NodeId, DiskId)>, Vec<ReplicaId>);
 
 pub(super) fn step(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> Result<Step, Blocked> {
@@ -145,7 +146,8 @@ pub(super) fn can_grow(targets: &Targets<'_>, group: &Group<'_>) -> bool {
     })
 }
 
-/// The command for a step, if the catalogue takes it. A salvaged volume does not wait for its clones, which may never be flattened.
+/// The command for a step, if the catalogue would accept it. A salvaged volume does not wait for its clones, which may
+/// never be flattened.
 fn command(
     targets: &Targets<'_>,
     group: &Group<'_>,
@@ -168,7 +170,8 @@ fn command(
     }
 }
 
-/// Removes a member whose disk serves but has lost the replica, so that a new one can be made there: a disk holds one replica of a group.
+/// Removes a member whose disk is in service but has lost the replica, so that it can be rebuilt there. A disk has at
+/// most one replica of a group.
 pub(super) fn vacate(targets: &Targets<'_>, group: &Group<'_>, member: &Member) -> Option<Command> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let count: u32 = group.volume?.policy.replicas?;
@@ -195,7 +198,7 @@ pub(super) fn vacate(targets: &Targets<'_>, group: &Group<'_>, member: &Member) 
     (is_due && decide(catalogue, &command).is_ok()).then_some(command)
 }
 
-/// So many members that can go: first those that are in trouble or drained, then those that share a zone, last the leader.
+/// Chooses `excess` members to remove: first unhealthy or drained ones, then those that share a zone, last the leader.
 pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, mut excess: Shape) -> Result<Vec<ReplicaId>, Blocked> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let leader: Option<Member> = seen.leader(group).map(|(leader, _)| leader);
@@ -226,7 +229,7 @@ pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, mut excess: Shap
             changes: &settled,
             ..group.clone()
         };
-        // The leader may be among those that go: the others are judged in the group as it is.
+        // The leader may be among the removed members, so the others' health is judged in the present group.
         let lacking = after
             .members
             .iter()

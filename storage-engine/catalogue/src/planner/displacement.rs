@@ -1,9 +1,10 @@
-//! Which snapshot in the bin yields its place to a new one, or to recovery points.
+//! Which snapshot in the bin is purged to free a snapshot slot for a new one, or to recovery points.
 //!
-//! A deletion into the bin takes no new place, so it is never refused for lack of one. The command that needs a place is tried first, so
-//! that nothing is purged for one that is refused for another reason.
+//! A deletion into the bin takes no new slot, so it is never refused for lack of one. The command that needs a slot is
+//! tried first, so that nothing is purged for one that is refused for another reason.
 //!
-//! A volume's leader takes points without the catalogue, so they cannot ask for a place. The bin leaves theirs free instead.
+//! A volume's leader takes recovery points without the catalogue, so they cannot ask for a slot. The bin leaves their
+//! slots free instead.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ use crate::records::{SnapshotPhase, SnapshotRecord};
 use crate::undo::{Binned, Item};
 use crate::{Command, decide};
 
-/// The snapshots that have to be gone before a command can take new ones. There are none if it would be refused all the same.
+/// The snapshots that must be gone before `command` fits within the snapshot limit. Empty if it would be refused
+/// anyway.
 pub fn displaced<'a>(catalogue: &'a Catalogue, command: &Command) -> Vec<&'a SnapshotRecord> {
     if !matches!(decide(catalogue, command), Err(Refusal::Precondition(_))) {
         return Vec::new();
@@ -43,7 +45,7 @@ pub fn displaced<'a>(catalogue: &'a Catalogue, command: &Command) -> Vec<&'a Sna
     leaving
 }
 
-/// A snapshot that is being deleted already, or else the oldest in the bin whose place no clone keeps.
+/// A snapshot that is already being deleted, or else the oldest one in the bin that no clone needs.
 fn next_to_leave(catalogue: &Catalogue, group: GroupId) -> Option<&SnapshotRecord> {
     let is_leaving = |own: &SnapshotRecord| own.phase == SnapshotPhase::Deleting;
     catalogue
@@ -52,7 +54,7 @@ fn next_to_leave(catalogue: &Catalogue, group: GroupId) -> Option<&SnapshotRecor
         .min_by_key(|own| (!is_leaving(own), own.binned))
 }
 
-/// The snapshots in the bin that take places of their volumes' recovery points: the oldest whose places no clone keeps.
+/// The snapshots in the bin that use slots needed for recovery points: the oldest ones that no clone needs.
 pub fn crowding_points(catalogue: &Catalogue) -> Vec<(Binned, Item)> {
     let mut excess: BTreeMap<GroupId, usize> = BTreeMap::new();
     let mut entries: Vec<(Binned, Item)> = catalogue.bin();
@@ -68,7 +70,8 @@ pub fn crowding_points(catalogue: &Catalogue) -> Vec<(Binned, Item)> {
     entries
 }
 
-/// How many of its points' places a volume's snapshots take, apart from those that are being deleted. A deleted volume needs none.
+/// How many slots for recovery points a volume's snapshots use, not counting those being deleted. A deleted volume
+/// needs no slots.
 fn excess_beside_points(catalogue: &Catalogue, group: GroupId) -> usize {
     let volume = catalogue.volumes.get(&group);
     if volume.is_none_or(|own| own.hidden || own.policy.protection.points != Some(true)) {

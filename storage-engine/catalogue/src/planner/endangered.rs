@@ -1,4 +1,5 @@
-//! What a node would take with it for good. The quorum check misses that, since it counts on the node's return and looks only at members.
+//! Finds the data that could be permanently lost if a node stopped. The quorum check misses that, since it counts on
+//! the node's return and looks only at members.
 
 use cairn_api::ids::GroupId;
 
@@ -8,7 +9,7 @@ use crate::donors;
 use crate::observation::Observation;
 use crate::records::NodeRecord;
 
-/// The groups that could lose a replica for good if the node stopped, each with the reason.
+/// The groups that could permanently lose a replica if the node stopped, each with the reason.
 pub(super) fn endangered(
     catalogue: &Catalogue,
     seen: &Observation,
@@ -21,7 +22,7 @@ pub(super) fn endangered(
         .iter()
         .filter(|disk| retires || seen.fragile.contains(&disk.id))
     {
-        // To export a fenced replica, its engine must stop. So only a retirement waits for one.
+        // Exporting a fenced replica requires stopping its engine, so only a retirement waits for one.
         found.extend(if retires {
             donors::last_copies(catalogue, seen, disk.id)
         } else {

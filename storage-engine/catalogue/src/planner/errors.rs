@@ -9,7 +9,8 @@ use crate::change::Refusal;
 pub(super) const SINGLE_REPLICA: &str =
     "the volume needs its second replica first: until then the witness holds the second copy";
 
-/// Why a group cannot gain, lose or move a member now. `in_pool` is a phrase such as " in pool 'fast'", or empty for any pool.
+/// Why a group cannot gain, lose or move a member now. `in_pool` is a phrase such as " in pool 'fast'", or empty for
+/// any pool.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "each message describes its case and its fields")]
 pub enum Blocked {

@@ -20,14 +20,14 @@ use crate::rebuilds::RebuildProgress;
 use crate::records::VolumeRecord;
 use crate::shape::Shape;
 
-/// Why a group is as it is.
+/// The explanation of a group's state for users.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Explanation {
-    /// For each replica: where it is, how it is, and the best other place.
+    /// For each replica: its location, its health, and the best other disk.
     pub replicas: Vec<String>,
-    /// What the cluster does about it, or why it cannot.
+    /// What the planner is doing about the group, or why it cannot act.
     pub plan: String,
-    /// What a write waits for.
+    /// Which replicas a write needs.
     pub writes: String,
 }
 
@@ -71,14 +71,14 @@ impl Explanation {
     }
 }
 
-/// What would be without some nodes.
+/// The predicted effects of losing or draining some nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WhatIf {
-    /// Groups without a majority.
+    /// Groups that would lose their quorum.
     pub stopped: BTreeMap<GroupId, String>,
-    /// Groups that serve with fewer replicas.
+    /// Groups that would serve with fewer replicas.
     pub degraded: BTreeMap<GroupId, String>,
-    /// Those of them for whose new replicas there is no place.
+    /// Degraded groups that could not be rebuilt, because no disk could take the new replica.
     pub unrestorable: BTreeMap<GroupId, String>,
     /// Groups that a drain moves off the node first.
     pub moved: BTreeMap<GroupId, String>,
@@ -87,7 +87,7 @@ pub struct WhatIf {
 }
 
 impl Planner {
-    /// Explains a group.
+    /// Explains a group's state to users.
     pub fn explain<'a>(&self, catalogue: &'a Catalogue, seen: &'a Observation, group: &Group<'a>) -> Explanation {
         let targets = Targets::new(catalogue, seen);
         let leader: Option<Member> = seen.leader(group).map(|(leader, _)| leader);
@@ -219,7 +219,7 @@ impl Planner {
     }
 }
 
-/// Why nothing happens to a volume whose replicas differ, and the way out.
+/// Explains why a volume whose replicas differ is not moved or rebuilt, and how to resolve that.
 pub(super) fn about_difference(catalogue: &Catalogue, group: &Group<'_>) -> Option<String> {
     let volume: &VolumeRecord = group.volume.filter(|volume| volume.difference().is_some())?;
     let nodes = |members: Vec<Member>| {
@@ -238,7 +238,7 @@ pub(super) fn about_difference(catalogue: &Catalogue, group: &Group<'_>) -> Opti
     ))
 }
 
-/// A disk by what decides its rank.
+/// Describes a disk by the properties that decide its rank for placement.
 fn describe<'a>(own: &Candidate<'a>, beside: &[&Candidate<'a>]) -> String {
     let (in_zone, in_rack) = own.shared(beside);
     let mut facts: Vec<String> = vec![format!("pool {}", own.disk.pool)];
@@ -253,7 +253,7 @@ fn describe<'a>(own: &Candidate<'a>, beside: &[&Candidate<'a>]) -> String {
     format!("{} ({})", own.node.name, facts.join(", "))
 }
 
-/// With how many replicas a group would serve, and for how much its witness would stand in.
+/// Describes how many replicas a group would have left, and how much changed data its witness could store.
 fn served_without(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>, without: &BTreeSet<NodeId>) -> String {
     let (witnesses, data): (Vec<&Member>, Vec<&Member>) = group.planned().partition(|member| member.is_witness());
     let left: usize = data.iter().filter(|member| !without.contains(&member.node)).count();
@@ -269,7 +269,7 @@ fn served_without(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>, 
     }
 }
 
-/// What would stop without these nodes, and whether the others could take what they hold.
+/// Predicts which groups would stop without these nodes, and whether the other nodes could rebuild the rest.
 pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<NodeId>) -> WhatIf {
     let mut lost: Catalogue = catalogue.clone();
     for node in catalogue.nodes.values().filter(|node| without.contains(&node.id)) {
@@ -295,7 +295,7 @@ pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<Nod
             result.stopped.insert(group.id, loss);
             continue;
         }
-        // Rebuilds that are due anyway take room, too.
+        // Rebuilds that are already due take free space too.
         let fates: Vec<forecast::Fate> = forecast::play(&mut targets, &group, |need| need == needs::Need::Lost);
         if !is_hit {
             continue;
@@ -317,7 +317,7 @@ pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<Nod
     result
 }
 
-/// What a drain of the node would move first, and how the rest would fare while it is away.
+/// Predicts what a drain of the node would move first, and how the other groups would fare while it is offline.
 pub fn what_if_drained(
     catalogue: &Catalogue,
     seen: &Observation,

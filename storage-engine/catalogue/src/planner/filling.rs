@@ -24,16 +24,16 @@ use crate::indices::VolumeKey;
 use crate::layout::Candidate;
 use crate::observation::Observation;
 
-/// How far growth is extrapolated.
+/// How far into the future a disk's growth is extrapolated.
 const HORIZON: Duration = Duration::from_secs(3600);
 /// Growth is averaged over one to two such periods, so that a short burst moves nothing.
 const PERIOD: Duration = Duration::from_secs(300);
-/// A move gains at least so much of the filling disk's capacity in free space, as a divisor.
+/// A move's destination must have more free space than the filling disk, by its capacity divided by this.
 const GAIN: u64 = 20;
-/// A replica below this part of the disk's average one frees too little for a move, as a divisor.
+/// A replica smaller than the disk's average one divided by this frees too little to be worth moving.
 const NEGLIGIBLE: u64 = 10;
 
-/// When a disk had so many bytes in use.
+/// A time, and the bytes that a disk had in use then.
 type Sample = (Duration, u64);
 
 /// How full a disk is, and will be.
@@ -41,7 +41,7 @@ type Sample = (Duration, u64);
 struct Fill {
     capacity_bytes: u64,
     used_bytes: u64,
-    /// Expected within [`HORIZON`].
+    /// The growth that is expected within [`HORIZON`].
     growth_bytes: u64,
 }
 
@@ -64,19 +64,19 @@ struct Resident<'a> {
     group: Group<'a>,
     member: Member,
     stored_bytes: u64,
-    /// What it can still grow by: all but the blocks that it overwrites in place.
+    /// How much the replica can still grow: its size, minus the blocks that it overwrites in place.
     growth_bytes_max: u64,
 }
 
-/// The disks' growth, and those that are filling.
+/// Tracks each disk's growth, and which disks are filling up.
 #[derive(Debug, Default)]
 pub(super) struct FillingDisks {
-    /// The older one first.
+    /// Two usage samples of each disk, the older one first.
     samples: BTreeMap<DiskId, [Sample; 2]>,
     filling: BTreeMap<DiskId, Fill>,
     /// The replicas for which the last plan found no better disk.
     stranded: BTreeSet<ReplicaId>,
-    /// The last plan has left a replica in place only because its volume could not move just then.
+    /// Whether the last plan left a replica in place only because its volume could not move just then.
     pub(super) is_postponed: bool,
 }
 
@@ -84,7 +84,7 @@ impl FillingDisks {
     /// Notes how full the disks are. Returns whether one has begun to fill, or has gained another percent.
     pub(super) fn watch(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> bool {
         let before: BTreeMap<DiskId, Fill> = std::mem::take(&mut self.filling);
-        // What a move brings is not growth.
+        // Data that arrives by a move does not count as growth.
         let receiving: BTreeSet<DiskId> = catalogue.moves().map(|(_, own)| own.joining.disk).collect();
         for &(disk, free_bytes) in seen.nodes.iter().flat_map(|node| &node.disks).flatten() {
             let capacity_bytes: u64 = seen.capacities.get(&disk).copied().unwrap_or(0);
@@ -167,7 +167,7 @@ impl FillingDisks {
                 continue;
             }
             let pool: Option<&str> = targets.pool(&own.group);
-            // One that waits for its turn counts as gone, or a larger one would move in its place.
+            // A replica whose move is queued counts as gone, or a larger one would move in its place.
             if let Ok(begun) = targets.begin(&own.group, &own.member, pool, |to| places.contains(&to.disk.id)) {
                 commands.extend(begun.map(|(command, _)| command));
                 fill.used_bytes = fill.used_bytes.saturating_sub(own.stored_bytes);
@@ -178,7 +178,7 @@ impl FillingDisks {
     }
 }
 
-/// The cheapest to move first: those that no client relies on for locality, then the smallest.
+/// The disk's replicas, cheapest to move first: those that no client needs for locality, then the smallest.
 fn residents<'a>(targets: &Targets<'a>, disk: DiskId) -> Vec<Resident<'a>> {
     let (catalogue, seen): (&'a Catalogue, &Observation) = (targets.catalogue, targets.seen);
     let resident = |group: Group<'a>| {
@@ -209,7 +209,7 @@ fn residents<'a>(targets: &Targets<'a>, disk: DiskId) -> Vec<Resident<'a>> {
     all
 }
 
-/// Those of `disks` that are still better off than the filling one with so many more bytes.
+/// The `disks` that, after taking `bytes`, would still have more free space than the filling disk.
 fn roomier<'d>(targets: &Targets<'_>, disks: impl Iterator<Item = &'d DiskId>, fill: Fill, bytes: u64) -> Vec<DiskId> {
     let wanted_bytes: u64 = fill.free_bytes() + fill.capacity_bytes / GAIN + bytes;
     disks
@@ -218,7 +218,8 @@ fn roomier<'d>(targets: &Targets<'_>, disks: impl Iterator<Item = &'d DiskId>, f
         .collect()
 }
 
-/// Those of the sorted `disks` that can take the replica without a worse spread; only those of its own node if there are any.
+/// The `disks`, which are sorted, that can take the replica without worsening the spread. If some are on its own node,
+/// only those.
 fn best_places<'a>(targets: &Targets<'a>, own: &Resident<'a>, disks: &[DiskId]) -> Option<BTreeSet<DiskId>> {
     if disks.is_empty() {
         return None;

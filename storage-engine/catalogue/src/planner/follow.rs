@@ -21,13 +21,13 @@ use crate::observation::Observation;
 
 #[derive(Debug, Default)]
 pub(super) struct Followers {
-    /// Since when each volume is used on a node without a replica.
+    /// Since when each volume has been attached on a node that has no replica of it.
     remote: BTreeMap<(GroupId, NodeId), Duration>,
-    /// When each last followed.
+    /// When each volume last moved to its client's node.
     moved: BTreeMap<GroupId, Duration>,
 }
 
-/// The node that uses the volume, if the volume follows it.
+/// The node that has the volume attached, if the volume's data locality is on.
 pub(super) fn user(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>) -> Option<NodeId> {
     let volume = group
         .volume
@@ -38,7 +38,8 @@ pub(super) fn user(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>)
     })
 }
 
-/// The disks on these nodes that a member could move to, without filling them, crowding the bin or worsening the spread.
+/// The disks on these nodes that a member could move to, without filling them, crowding the bin or worsening the
+/// spread.
 fn disks_for(
     targets: &Targets<'_>,
     group: &Group<'_>,
@@ -101,7 +102,7 @@ impl Followers {
             };
             let since: Option<Duration> = before.get(&(group.id, node)).copied();
             if group.all().any(|member| member.node == node && !member.is_witness()) {
-                // Only now, since a proposal may be lost.
+                // Start the cool-down only once the move is in the catalogue, since a proposal may be lost.
                 self.moved.extend(since.map(|_| (group.id, now)));
                 continue;
             }

@@ -27,7 +27,7 @@ use crate::observation::Observation;
 pub(super) struct Fate {
     pub(super) need: Need,
     pub(super) member: Member,
-    /// The node of its successor, `None` if the meta group shrinks instead, or why it has to stay.
+    /// The node of the new replica, `None` if the meta group shrinks instead, or why the replica has to stay.
     pub(super) successor: Result<Option<NodeId>, Blocked>,
 }
 
@@ -37,7 +37,7 @@ pub(super) fn after(catalogue: &Catalogue, command: &Command) -> Result<Catalogu
     Ok(preview(catalogue, &changes))
 }
 
-/// The cluster once all is done that is asked of it already, but for the groups that `is_apart` picks.
+/// The cluster as it will be once all pending moves are done, except those of the groups that `is_apart` selects.
 pub(super) fn promised<'a>(
     catalogue: &'a Catalogue,
     seen: &'a Observation,
@@ -53,7 +53,7 @@ pub(super) fn promised<'a>(
     targets
 }
 
-/// Plays the group's moves for the needs that `is_meant` picks, and its growth.
+/// Simulates the group's moves for the needs that `is_meant` selects, and the addition of its missing replicas.
 pub(super) fn play(targets: &mut Targets<'_>, group: &Group<'_>, is_meant: impl Fn(Need) -> bool) -> Vec<Fate> {
     let settled = MemberChanges::default();
     let mut after = Group {

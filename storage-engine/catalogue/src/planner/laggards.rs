@@ -8,18 +8,18 @@ use cairn_api::ids::ReplicaId;
 use crate::catalogue::Catalogue;
 use crate::observation::{CATCHING_UP, Observation};
 
-/// A shorter time is not worth telling.
+/// A shorter lag is not reported.
 const TOLD_FROM: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 struct Laggard {
     since: Duration,
-    /// The furthest that it has come: a transfer that starts over is no progress.
+    /// The highest progress seen, so that a transfer that starts over does not count as progress.
     progress: u128,
     progressed: Duration,
 }
 
-/// The replicas that were catching up at the last look.
+/// The replicas that were catching up at the last poll.
 #[derive(Debug, Default)]
 pub(super) struct Laggards {
     looked: Duration,
@@ -49,7 +49,7 @@ impl Laggards {
         }
     }
 
-    /// How the replica fares, if it has been behind for a while.
+    /// Describes the replica's progress, if it has been lagging for a while.
     pub(super) fn describe(&self, replica: ReplicaId) -> Option<String> {
         let laggard: &Laggard = self.all.get(&replica)?;
         let (behind, stuck) = (

@@ -20,18 +20,18 @@ use crate::names::some_of;
 use crate::observation::Observation;
 use crate::records::{DiskRecord, NodeRecord};
 
-/// For a disk that has failed: an engine that is restarted for that opens it again.
+/// How soon a failed disk is declared lost. It leaves time for an engine that restarts to open the disk again.
 const FAILED_AFTER: Duration = Duration::from_secs(10);
-/// For a disk that nobody expects: another one is in its place, or its node has retired. After a start, disks are opened one after the other,
-/// and some by new names.
+/// How soon a disk is declared lost if another one has its path, or its node has retired. It leaves time for a starting
+/// engine, which opens disks one after the other, some under new paths.
 const UNEXPECTED_AFTER: Duration = Duration::from_secs(30);
-/// An outage that lasts longer is a loss.
+/// After an outage this long, the unreachable nodes are declared lost.
 const OUTAGE_MAX: Duration = Duration::from_secs(3600);
-/// Nodes come back from an outage one by one, and the last of them have been silent for long.
+/// Extra time after an outage ends: nodes return one by one, and the last ones have long been unreachable.
 const AFTER_OUTAGE: Duration = Duration::from_secs(300);
 
 impl Planner {
-    /// Keeps the disks that are back, and gives up those that are lost.
+    /// Reinstates the lost disks that have returned, and declares those lost that have been missing for too long.
     pub(super) fn watch_disks(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
         let mut proposals: Vec<Proposal> = self.review_given_up(catalogue, seen);
         proposals.extend(emptied(catalogue, seen));
@@ -51,19 +51,19 @@ impl Planner {
                 .verdicts
                 .get(&node.id)
                 .filter(|_| is_silent && !mutated!(LostWithoutVote));
-            // A node that retires is forgotten as a whole, also with what only serves the volumes of others.
+            // A retiring node is forgotten entirely, including disks that only serve as gateways.
             let disks = node
                 .disks
                 .iter()
                 .filter(|disk| disk.takes_replicas() || node.drain.retires());
-            // If all its disks were removed before, none is left to give up. It is waited for in the same way.
+            // A retiring node whose disks were all removed has none to declare lost, but gets the same timeout.
             let is_bare: bool =
                 is_silent && node.drain.retires() && node.disks.iter().all(|disk| catalogue.is_taken_out(disk.id));
             for disk in disks.filter(|disk| !seen.serves(disk.id) && (is_bare || !catalogue.is_given_up(disk.id))) {
                 let is_heard = verdict.is_some_and(|verdict| verdict.silent.is_zero());
                 let since: Duration = before.get(&disk.id).copied().filter(|_| !is_heard).unwrap_or(now);
                 self.missing.insert(disk.id, since);
-                // Watchers have counted from before this leader was elected.
+                // The watchers may have been counting since before this leader was elected.
                 let missing_for: Duration = now
                     .saturating_sub(since)
                     .max(verdict.map(|verdict| verdict.silent).unwrap_or_default());
@@ -84,7 +84,7 @@ impl Planner {
         proposals
     }
 
-    /// Disks that were given up and are back, or have nothing left on them.
+    /// Reinstates lost disks that have returned, and marks those as done that have no replicas left.
     fn review_given_up(&mut self, catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
         let mut proposals: Vec<Proposal> = Vec::new();
         for known in catalogue.replacements.values().filter(|known| known.is_spread()) {
@@ -101,7 +101,7 @@ impl Planner {
         proposals
     }
 
-    /// How long the disks of a silent node are waited for.
+    /// How long the disks of an unreachable node are waited for; `None` for indefinitely.
     fn patience_with_node(&self, catalogue: &Catalogue, node: &NodeRecord, now: Duration) -> Option<Duration> {
         if node.drain.retires() && catalogue.groups().all(|group| !group.is_on(node.id)) {
             return Some(self.settings.lost_after.unwrap_or(Duration::MAX).min(UNEXPECTED_AFTER));
@@ -114,7 +114,7 @@ impl Planner {
         Some(usual.max(outage).max(permitted_for(node)))
     }
 
-    /// How long a disk is waited for whose engine answers.
+    /// How long a missing disk is waited for if its engine answers; `None` for indefinitely.
     fn patience_with_disk(&self, seen: &Observation, node: &NodeRecord, disk: &DiskRecord) -> Option<Duration> {
         let usual: Duration = self.settings.lost_after?;
         Some(if seen.failed.contains(&disk.id) {
@@ -131,7 +131,7 @@ impl Planner {
     }
 }
 
-/// Takes out the leaving disks that are empty. One that is alive drops its old replicas first.
+/// Removes the disks that have been emptied. A working disk must first drop its former replicas.
 fn emptied(catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
     let is_empty = |disk: &&DiskId| {
         let drops: bool = seen.is_alive(**disk) && catalogue.removed().any(|(_, member)| member.disk == **disk);
@@ -144,7 +144,7 @@ fn emptied(catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
             "a disk was emptied for its removal",
         )
     };
-    // All regions at once, so that a cancellation finds the disk whole.
+    // Remove all regions of a disk at once, so that a cancellation never finds it partly removed.
     let is_due = |disk: &&DiskId| {
         leaving
             .clone()
@@ -154,7 +154,8 @@ fn emptied(catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
     leaving.clone().filter(is_due).map(removal).collect()
 }
 
-/// Forgets the nodes that registered again after their last disk was lost, and then went silent: no disk is left to be declared lost.
+/// Forgets the nodes that registered again after their last disk was lost, and then became unreachable. They have no
+/// disk left to declare lost.
 fn left_behind(catalogue: &Catalogue, seen: &Observation, silent: &BTreeSet<NodeId>) -> Vec<Proposal> {
     let is_left = |node: &&NodeRecord| {
         let is_heard: bool = seen
@@ -177,14 +178,15 @@ fn forget(node: NodeId, fate: Fate, reason: &'static str) -> Proposal {
     (PlacementCommand::SetFate { node, fate }.into(), reason)
 }
 
-/// For how long the node may be away. Renewals do not add up: a program that goes on asking for a dead node must not keep it from being replaced.
+/// How long the node's drain approval lets it be offline. Renewals do not add up, so that a program that keeps renewing
+/// for a dead node cannot prevent its rebuild.
 fn permitted_for(node: &NodeRecord) -> Duration {
     let requests = node.drain.requests.values().filter(|_| node.drain.is_permitted);
     Duration::from_secs(requests.map(|request| request.valid_s).max().unwrap_or(0).into())
 }
 
-/// Why the silence is rather the network's: of the nodes with disks that should be there, several are silent, and they are more than a
-/// quarter, a whole zone or a whole rack.
+/// Describes an outage, if there is one: several nodes that should be serving disks are unreachable, and they are more
+/// than a quarter of all, a whole zone or a whole rack.
 fn outage(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> Option<String> {
     let stores = |node: &&NodeRecord| {
         node.disks
@@ -219,7 +221,7 @@ fn outage(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> Option<String> {
     ))
 }
 
-/// What to do about silent nodes that will not return. Nobody is told to remove one that a volume cannot do without.
+/// Advice for unreachable nodes that will not return. It never suggests removing one that a quorum needs.
 fn advice(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> String {
     let is_stopped = |group: &Group<'_>| {
         group

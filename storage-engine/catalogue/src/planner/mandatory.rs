@@ -36,7 +36,7 @@ enum CountProblem {
     Volume(String, String, Blocked),
 }
 
-/// Whether the catalogue alone shows that something moves, or may have to.
+/// Whether the catalogue alone shows that a replica is moving, or may have to move.
 pub(super) fn is_any(catalogue: &Catalogue) -> bool {
     let is_staying = |disk: DiskId| {
         !catalogue.is_given_up(disk)
@@ -69,7 +69,7 @@ pub(super) fn is_any(catalogue: &Catalogue) -> bool {
 }
 
 impl Planner {
-    /// Plans what has to be, and notes what cannot.
+    /// Plans the mandatory moves, and records the groups whose moves are blocked.
     pub(super) fn plan_needs(&mut self, targets: &mut Targets<'_>, now: Duration) -> Vec<Proposal> {
         let (catalogue, seen) = (targets.catalogue, targets.seen);
         self.contested = catalogue
@@ -127,7 +127,7 @@ impl Planner {
         let catalogue: &Catalogue = targets.catalogue;
         for (need, member) in needs {
             match meet(targets, group, need, &member) {
-                // The group may have a replica on the disk whose turn it is, too.
+                // This failing disk waits for its turn, but the group may also be on the one that is being evacuated.
                 Ok(commands) if commands.is_empty() && need == Need::Failing => {}
                 Ok(commands) => {
                     self.findings.waiting.remove(&group.id);
@@ -149,7 +149,8 @@ impl Planner {
         Vec::new()
     }
 
-    /// The step towards the right number of members, unless a rebuild comes first. For the meta group, also towards its spread.
+    /// The next step towards a group's target size, unless a rebuild comes first. For the meta group, also towards its
+    /// spread.
     fn plan_count<'a>(
         &mut self,
         targets: &mut Targets<'a>,
@@ -212,7 +213,7 @@ impl Planner {
     }
 }
 
-/// The commands that meet a need; none while it waits for its turn.
+/// The commands that meet a need; none while the move is queued behind others.
 fn meet<'a>(
     targets: &mut Targets<'a>,
     group: &Group<'a>,
@@ -241,9 +242,9 @@ fn meet<'a>(
             Ok(vec![set_home(group.id, member.node), command])
         }
         Ok(Some((command, _))) => Ok(vec![command]),
-        // A member that still serves is better than none.
+        // Keep a member on a failing disk if it has no destination: it is better than none.
         Err(why) if need == Need::Failing => Err(why),
-        // Its place was taken meanwhile; it serves as well where it is.
+        // The replica's former node cannot take it back, and it serves as well where it is.
         Err(_)
             if matches!(need, Need::Home(_))
                 && group.changes.removed.iter().all(|old| !targets.seen.serves(old.disk)) =>
@@ -270,8 +271,8 @@ fn lacks_place<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member:
         && place_for(targets, group, need, member).is_err()
 }
 
-/// The command that sheds a replica of a volume in the bin, if that is all that keeps a disk from being taken out. While volumes in use
-/// wait there too, another node is still to come.
+/// The command that sheds a replica of a volume in the bin, if only such volumes block the disk's removal. While live
+/// volumes wait there too, another node has to be added anyway.
 fn shedding(catalogue: &Catalogue, group: GroupId, member: &Member) -> Option<Proposal> {
     let is_last: bool = catalogue
         .groups_on(member.disk)
@@ -291,7 +292,7 @@ fn set_home(group: GroupId, home: NodeId) -> Command {
     MaintenanceCommand::SetPolicy { group, change }.into()
 }
 
-/// Forgets where a volume was to go, now that none of its replicas has to move.
+/// Clears a volume's target pool or home node, once none of its replicas has to move.
 fn arrival(catalogue: &Catalogue, group: &Group<'_>) -> Option<Proposal> {
     let policy = &group.volume.filter(|_| !group.changes.is_under_way())?.policy;
     let is_over = |home: &NodeId| group.is_on(*home) || group.members.len() > 1 || !catalogue.nodes.contains_key(home);

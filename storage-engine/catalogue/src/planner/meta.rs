@@ -35,7 +35,7 @@ pub(super) enum MetaProblem {
     Zone { zone: String, there: usize, members: usize },
 }
 
-/// The nodes that can hold a member for good.
+/// The nodes that can have a member of the meta group permanently.
 fn eligible(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
     let stores = |node: &&NodeRecord| node.disks.iter().any(|disk| catalogue.is_usable(disk));
     catalogue
@@ -45,7 +45,7 @@ fn eligible(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
         .filter(|node| !node.drain.retires())
 }
 
-/// How many members the meta group should have, if it has another number.
+/// The meta group's target size, if its present size differs.
 pub(super) fn unmet(catalogue: &Catalogue) -> Option<usize> {
     let members: usize = catalogue.cluster.as_ref()?.members.len();
     match (eligible(catalogue).count(), members) {
@@ -55,7 +55,7 @@ pub(super) fn unmet(catalogue: &Catalogue) -> Option<usize> {
     }
 }
 
-/// The next step towards the right size and spread, or what is wrong and why it stays so.
+/// The next step towards the meta group's target size and spread, or why that cannot be reached.
 pub(super) fn plan<'a>(targets: &mut Targets<'a>, group: &Group<'a>) -> Result<Option<Proposal>, MetaProblem> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let is_drained: bool = catalogue

@@ -3,19 +3,19 @@
 //! | file | decides |
 //! |---|---|
 //! | `losses` | which disks are lost, and when unreachable nodes indicate an outage instead |
-//! | `room` | how much space unfinished work still needs |
+//! | `space` | how much space unfinished work still needs |
 //! | `targets` | where a replica can move, and how many moves run concurrently |
 //! | `needs` | which replicas must move, and why |
 //! | `mandatory` | which of those moves begin now, the most urgent first |
 //! | `counts`, `meta` | when a volume, or the meta group, gets more members or fewer |
-//! | `obstacles` | which former replicas must make way for a rebuild |
+//! | `obstacles` | which former replicas must be dropped for a rebuild |
 //! | `cancel`, `optional` | which moves are cancelled |
 //! | `filling` | which replicas leave a disk that is filling up |
 //! | `follow` | when a replica moves to the node that uses its volume |
 //! | `balance` | which replicas should move for balance, once none must |
 //! | `permits` | whether a node may go offline (drain approval) |
 //! | `forecast`, [`admission`] | whether requested work can end |
-//! | `displacement` | which snapshot in the bin yields its place to a new one, or to recovery points |
+//! | `displacement` | which snapshot in the bin yields its slot to a new one, or to recovery points |
 //! | `explain`, `laggards`, `errors` | nothing: they describe these decisions to users |
 //!
 //! Each pass takes the catalogue, an [`Observation`] and the time, and returns commands. Everything that must survive a change of
@@ -60,51 +60,51 @@ use crate::command::Command;
 use crate::observation::Observation;
 use crate::records::NodeRecord;
 
-/// The pause between two plans when the last one found nothing to do: each needs a word on every replica.
+/// The pause after a plan that found nothing to do. It is long because each plan polls every replica.
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
-/// The pause while a member of the meta group is behind or silent: its spread is checked only when none is. Also while a move off a
-/// filling disk is postponed.
+/// The pause between plans while a move off a filling disk is postponed, or a member of the meta group is lagging or
+/// unreachable. The meta group's spread is checked only while all members are healthy.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Why no replica arrives anywhere.
+/// The explanation for moves that make no progress because rebuilds are paused.
 const PAUSED: &str = "rebuilds are paused until you run `cairn cluster rebuilds --resume`";
 
-/// How patient the planner is.
+/// The planner's timeouts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Settings {
-    /// How long a disk is missing before it is lost; `None` if that is for somebody to say.
+    /// How long a disk may be missing before it is declared lost; `None` if only a user declares that.
     pub lost_after: Option<Duration>,
-    /// How long the same disks must have served before they are balanced; `None` for never.
+    /// How long the set of disks must have been stable before rebalancing begins; `None` for never.
     pub balance_after: Option<Duration>,
-    /// How long the balance leaves a volume alone that has moved.
+    /// The cool-down: how long rebalancing leaves a volume alone after it has moved.
     pub move_pause: Duration,
-    /// How long a volume that follows its user is used on a node before a replica moves there; `None` for never.
+    /// How long a volume with data locality is attached on a node before a replica moves there; `None` for never.
     pub follow_after: Option<Duration>,
 }
 
 /// A command, with its reason for the log.
 pub type Proposal = (Command, &'static str);
 
-/// What the planner found at its last look.
+/// What the planner found in its last pass.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
-    /// Why nothing is replaced although nodes are silent.
+    /// The description of an outage, during which unreachable nodes are not declared lost.
     pub outage: Option<String>,
-    /// Groups that are not as they should be and cannot be helped now, with the reason.
+    /// Groups that need a membership change which is blocked, with the reason.
     pub waiting: BTreeMap<GroupId, String>,
-    /// For each node, the replicas that are lost there or have to leave it, and that no disk can take.
+    /// For each node, how many of its replicas are lost or must leave, and have no disk to go to.
     pub unplaced: BTreeMap<NodeId, u32>,
     /// Former replicas whose disks are needed for one of the waiting groups.
     pub obstacles: BTreeSet<ReplicaId>,
-    /// Moves that were begun for the balance.
+    /// The number of rebalancing moves that were begun.
     pub balance_moves: u64,
-    /// Nothing moves, and the balance has found nothing to move.
+    /// Whether no move is in progress, and rebalancing has found nothing to move.
     pub is_at_rest: bool,
-    /// When the balance goes on, if it would move a volume that has moved too recently.
+    /// When rebalancing resumes, if it waits for a volume's cool-down.
     pub balance_resumes_at: Option<Duration>,
 }
 
-/// The memory of one meta leader. Times are those of its own clock.
+/// The planner's state on one meta leader. Times are by that leader's monotonic clock.
 #[derive(Debug, Default)]
 pub struct Planner {
     settings: Settings,
@@ -113,13 +113,13 @@ pub struct Planner {
     missing: BTreeMap<DiskId, Duration>,
     /// Since when there has been no outage.
     connected_since: Option<Duration>,
-    /// The disks that serve, and since when none was missing, drained or new.
+    /// The disks in service, and since when none has been missing, drained or new.
     steady: (BTreeSet<DiskId>, Duration),
-    /// Newcomers for replicas that were lost and are back.
+    /// New replicas whose lost predecessors have returned. Whichever is up to date first stays.
     contested: BTreeSet<ReplicaId>,
-    /// When each request for a drain was made last.
+    /// When each drain request was last renewed.
     requested: BTreeMap<(NodeId, String), Duration>,
-    /// Since when each node with a permit has been handing its leaderships over.
+    /// Since when each node with a drain approval has been transferring its leaderships.
     handing_over: BTreeMap<NodeId, Duration>,
     /// When each volume was last seen moving.
     moved: BTreeMap<GroupId, Duration>,
@@ -127,18 +127,18 @@ pub struct Planner {
     laggards: laggards::Laggards,
     /// When the next plan is due if nothing has to move.
     next_plan: Duration,
-    /// The nodes at the last plan. Another zone, pool or disk may break a promise, or allow one to be kept.
+    /// The nodes at the last plan. A changed zone, pool or disk may violate a placement rule, or allow one to be met.
     nodes: crate::table::Table<NodeRecord>,
-    /// Volumes that follow their users.
+    /// The state of moves for data locality.
     followers: follow::Followers,
     filling: filling::FillingDisks,
-    /// The disks that were failing at the last look.
+    /// The disks that were failing at the last poll.
     failing: BTreeSet<DiskId>,
     optional: optional::OptionalMoves,
 }
 
 impl Planner {
-    /// That of a leader who knows nothing yet.
+    /// The planner of a new meta leader, with no timers running.
     pub fn new(settings: Settings) -> Self {
         Self {
             settings,
@@ -146,12 +146,12 @@ impl Planner {
         }
     }
 
-    /// What it found last.
+    /// What the planner found in its last pass.
     pub const fn findings(&self) -> &Findings {
         &self.findings
     }
 
-    /// Looks at nodes and disks; `seen` need not have replicas.
+    /// Checks nodes, disks and drain requests. `seen` need not include replicas.
     pub fn watch(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
         let mut proposals: Vec<Proposal> = self.watch_disks(catalogue, seen, now);
         proposals.extend(self.expire_requests(catalogue, now));
@@ -174,17 +174,17 @@ impl Planner {
         now >= self.next_plan || self.nodes != catalogue.nodes || mandatory::is_any(catalogue)
     }
 
-    /// Notes how far the replicas are that catch up, for [`Self::explain`].
+    /// Records the progress of the replicas that are catching up, for [`Self::explain`].
     pub fn note_progress(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) {
         self.laggards.note(catalogue, seen, now);
     }
 
-    /// Makes a plan due: something is asked of a volume that it may not meet.
+    /// Makes the next plan due at once, for instance because a volume has a new placement requirement.
     pub const fn plan_soon(&mut self) {
         self.next_plan = Duration::ZERO;
     }
 
-    /// Plans the moves that can begin now, and calls off those that have lost their point.
+    /// Plans the moves that can begin now, and cancels those that are not needed any more.
     pub fn plan(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
         self.note_progress(catalogue, seen, now);
         self.optional.observe(catalogue, seen, now);
@@ -196,7 +196,7 @@ impl Planner {
         let mut proposals: Vec<Proposal> = counts::complete_records(catalogue);
         proposals.extend(self.plan_needs(&mut targets, now));
         proposals.extend(self.filling.plan(&mut targets));
-        // An optional move that stands still would only keep its volume from being cloned.
+        // While rebuilds are paused, an optional move would only keep its volume from being cloned.
         let is_paused: bool = catalogue.rebuilds().is_paused;
         if !is_paused {
             let following: Vec<Proposal> = self.followers.plan(&mut targets, self.settings, now);

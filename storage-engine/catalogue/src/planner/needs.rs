@@ -63,12 +63,12 @@ impl Need {
     }
 }
 
-/// What the catalogue alone says of a replica's disk and node.
+/// Why a replica must leave its disk or node, judging by the catalogue alone.
 pub(super) fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) -> Option<Need> {
     if catalogue.is_lost(member.disk) {
         return Some(Need::Lost);
     }
-    // A salvaged catalogue can learn of members on disks that it has never heard of, or that it is done with.
+    // A salvaged catalogue can learn of members on disks that it does not know, or has removed.
     let node = catalogue
         .nodes
         .get(&member.node)
@@ -151,7 +151,7 @@ pub(super) fn is_awaited(catalogue: &Catalogue, member: &Member) -> bool {
     node.is_some_and(|node| node.drain.is_awaited())
 }
 
-/// Whether the replica shares its node, which a disk replacement allows for want of others, or breaks a strict spread.
+/// Whether the replica violates a strict spread, or shares its node with another, as a disk replacement may allow.
 fn is_crowded(targets: &Targets<'_>, group: &Group<'_>, member: &Member, is_strict: bool) -> bool {
     let is_spread = |own: &Candidate<'_>| {
         targets
@@ -165,7 +165,8 @@ fn is_crowded(targets: &Targets<'_>, group: &Group<'_>, member: &Member, is_stri
         || is_strict && !targets.layout.disks.get(&member.disk).is_none_or(is_spread)
 }
 
-/// The pool to look in. What is urgent does not wait for room in the pool that the volume is moving to, nor in one that its disks have left.
+/// The pool in which to place a replica. An urgent move does not wait for free space in the pool that the volume is
+/// moving to, nor in one that its disks have left.
 pub(super) fn pool_for<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member: &Member) -> Option<&'a str> {
     let wanted: &str = targets.pool(group)?;
     let pools = [
@@ -184,7 +185,7 @@ pub(super) fn pool_for<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need,
     pools.into_iter().flatten().find(has_place).or(Some(wanted))
 }
 
-/// Where the replica would go when it is its turn.
+/// Where the replica would move, ignoring the limit on concurrent moves.
 pub(super) fn place_for<'a>(
     targets: &Targets<'a>,
     group: &Group<'a>,
@@ -197,7 +198,7 @@ pub(super) fn place_for<'a>(
         .map(Candidate::place)
 }
 
-/// Says that a need cannot be met.
+/// The error for a replica that has to move and cannot.
 pub(super) fn unmet(catalogue: &Catalogue, group: GroupId, need: Need, member: &Member, why: Blocked) -> Unmet {
     let purge: Option<String> = (catalogue.volumes.get(&group))
         .filter(|_| catalogue.is_only_binned(group))
@@ -216,7 +217,7 @@ pub(super) fn unmet(catalogue: &Catalogue, group: GroupId, need: Need, member: &
     }
 }
 
-/// Whether this is the meta group, and it can do without a member for whom there is no other node: a cluster may become smaller.
+/// Whether this is the meta group, and it can drop a member for which there is no other node, as a cluster shrinks.
 pub(super) fn can_shrink(targets: &Targets<'_>, group: &Group<'_>, member: &Member) -> bool {
     let changes = MemberChanges {
         departing: vec![*member],

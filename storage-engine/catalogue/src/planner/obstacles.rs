@@ -13,11 +13,11 @@ use super::{counts, needs};
 use crate::group::Group;
 use crate::member_changes::MemberChanges;
 
-/// The obstacles of these groups, for which the plan has found no place.
+/// The former replicas that block the rebuild of these groups, for which the plan has found no disk.
 pub(super) fn find(targets: &mut Targets<'_>, waiting: impl Iterator<Item = GroupId>) -> BTreeSet<ReplicaId> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);
     let mut found: BTreeSet<ReplicaId> = BTreeSet::new();
-    // A pause gives people the time to export a fenced replica.
+    // Pausing rebuilds gives users time to export a fenced replica.
     let waiting = waiting.filter(|_| !catalogue.rebuilds().is_paused);
     for group in waiting.filter_map(|id| catalogue.group(id)) {
         let former = group.changes.removed.iter().filter(|member| seen.serves(member.disk));

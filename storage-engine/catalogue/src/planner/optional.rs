@@ -1,4 +1,4 @@
-//! Moves that only rebalance or improve locality. They are not worth any of the bin.
+//! Moves that only rebalance or improve locality. They never justify purging anything from the bin.
 //!
 //! None begins unless it fits beside the bin. The catalogue records that it is optional, so the disk that receives it purges nothing for
 //! it, and any leader cancels it once it no longer fits. If it has become a rebuild meanwhile and lacks space, it is cancelled as stuck,
@@ -18,12 +18,12 @@ use crate::catalogue::Catalogue;
 use crate::command::{Command, PlacementCommand};
 use crate::observation::Observation;
 
-/// For so long in all a move may slow writers: a burst should not waste what has been copied.
+/// The total time for which an optional move may slow writers. A short burst should not waste what was copied.
 const SLOWING_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct OptionalMoves {
-    /// For how long each has slowed writers, by its group and destination.
+    /// How long each optional move has slowed writers, by its group and destination.
     slowed: BTreeMap<(GroupId, DiskId), Duration>,
     observed_at: Duration,
 }
@@ -37,7 +37,7 @@ impl OptionalMoves {
         }
     }
 
-    /// Has the catalogue record which of the proposed moves are optional: those that were [added](Self::add), and all of the balance.
+    /// Turns proposed moves into optional ones: those that were [added](Self::add), and all rebalancing moves.
     pub(super) fn mark(&self, seen: &Observation, proposals: &mut [Proposal], are_for_balance: bool) {
         for (command, _) in proposals {
             if let Command::MoveReplica { group, replica, place } = *command

@@ -6,8 +6,8 @@
 //! therefore cannot combine to break a quorum, whoever asks and whoever leads. From then on, the catalogue does not place a quorum of
 //! new replicas on approved nodes (disk replacement does not check this).
 //!
-//! Nor is a node approved while a replica would go with it for good: one on a disk that may not open again, or a
-//! former one that may have the last copy of a block.
+//! Nor is a node approved while stopping it could permanently lose a replica: one on a disk that may not open again, or
+//! a former one that may have the last copy of a block.
 //!
 //! Every request is checked again as long as the node is online: if another node fails in the meantime, a caller that has not yet
 //! stopped this one is told to wait. A node that returns to service needs no special rule, because its replicas count only once they
@@ -30,22 +30,22 @@ use crate::observation::Observation;
 use crate::quorum;
 use crate::records::NodeRecord;
 
-/// How long a node may take to hand its leaderships over. What is left after that costs an election, and no data.
+/// How long a node may take to transfer its leaderships. Each one left after that costs an election, but no data.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 
-/// The answer to a request.
+/// The answer to a drain request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Permit {
-    /// Not yet, for this reason.
+    /// The node may not stop yet, for this reason.
     Withheld(String),
-    /// Commit this, and ask again.
+    /// The drain can be approved: commit this command, and ask again.
     Due(Box<Command>),
     /// The node may stop.
     Granted,
 }
 
 impl Planner {
-    /// Judges the request of `holder`, which is in the catalogue, and renews it.
+    /// Decides on the drain request of `holder`, which is in the catalogue, and renews it.
     pub fn permit(
         &mut self,
         catalogue: &Catalogue,
@@ -109,7 +109,7 @@ impl Planner {
         Permit::Granted
     }
 
-    /// Ends the requests that nobody has renewed in time. Retirement does not end by itself.
+    /// Withdraws the drain requests that were not renewed in time. A retirement does not expire.
     pub(super) fn expire_requests(&mut self, catalogue: &Catalogue, now: Duration) -> Vec<Proposal> {
         self.handing_over.retain(|node, _| catalogue.is_permitted(*node));
         let before: BTreeMap<(NodeId, String), Duration> = std::mem::take(&mut self.requested);
@@ -133,7 +133,8 @@ impl Planner {
     }
 }
 
-/// Why one of these groups cannot do without the node. A difference is named first, because no waiting ends it.
+/// Why one of these groups needs the node for its quorum. Differing replicas are named first, since waiting does not
+/// resolve them.
 fn quorum_obstacle(
     catalogue: &Catalogue,
     seen: &Observation,

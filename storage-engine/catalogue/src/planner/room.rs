@@ -50,12 +50,12 @@ impl Owed {
         *self.filling.entry(disk).or_default() += unfilled_bytes(catalogue, seen, group);
     }
 
-    /// What moves have yet to write to the disk.
+    /// The bytes that moves have yet to write to the disk.
     pub(super) fn copying(&self, disk: DiskId) -> u64 {
         self.copying.get(&disk).copied().unwrap_or(0)
     }
 
-    /// What all work has yet to write to the disk.
+    /// The bytes that moves, clones and restores have yet to write to the disk.
     pub(super) fn all(&self, disk: DiskId) -> u64 {
         self.copying(disk) + self.filling.get(&disk).copied().unwrap_or(0)
     }

@@ -1,9 +1,9 @@
 //! Choosing the target disk of a move, and limiting the number of concurrent moves.
 //!
-//! Moving a volume's replica never uses the last tenth of a disk: it is better for one volume to
-//! stay degraded than to fill the disks that other volumes depend on. The exception is a salvaged
-//! volume that is down to its last copy. Data that unfinished work has yet to write counts as
-//! written (`room`), but a rebuild does not yield to a clone or a restore.
+//! Moving a volume's replica never uses the last tenth of a disk: it is better for one volume to stay degraded than to
+//! fill the disks that other volumes depend on. The exception is a salvaged volume that is down to its last copy. Data
+//! that unfinished work has yet to write counts as written (`space`), but a rebuild does not yield to a clone or a
+//! restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +24,15 @@ use crate::observation::Observation;
 use crate::records::VolumeRecord;
 use crate::shape::WITNESS_POOL;
 
-/// So much of a disk's capacity stays free of moves, as a divisor.
+/// Moves leave free a disk's capacity divided by this.
 const RESERVE: u64 = 10;
-/// From so much of its capacity on, replicas move off a disk.
+/// Replicas are moved off a disk once this much of its capacity is used.
 pub(super) const FILLING_PERCENT: u64 = 80;
-/// Moves into a disk at a time, and out of one. More would only share what the disk can do.
+/// The most concurrent moves into a disk, and out of one. More would only share the disk's bandwidth.
 const MOVES_MAX: usize = 2;
-/// Small moves wait for round trips, not for the disk: so many run at a time,
+/// The most concurrent small moves. It is higher because they wait for round trips, not for the disk.
 const SMALL_MOVES_MAX: usize = 8;
-/// as long as they copy no more than this together.
+/// The most data that concurrent small moves may copy in total.
 const SMALL_BYTES_MAX: u64 = 256 << 20;
 
 /// The moves into a disk, or out of it.
@@ -62,7 +62,7 @@ fn in_pool(pool: Option<&str>, member: &Member) -> String {
     }
 }
 
-/// The cluster during one plan: each move that is planned counts for the next.
+/// The cluster's disks during one plan. Each planned move counts when the next one is placed.
 pub(super) struct Targets<'a> {
     pub(super) catalogue: &'a Catalogue,
     pub(super) seen: &'a Observation,
@@ -72,10 +72,10 @@ pub(super) struct Targets<'a> {
     pub(super) foreseen: BTreeMap<GroupId, Vec<DiskId>>,
     /// The groups that this plan gives a new replica.
     pub(super) moving: BTreeSet<GroupId>,
-    /// The failing disk whose turn it is: one that replicas are leaving.
+    /// The failing disk that is being evacuated. Only one is at a time.
     pub(super) evacuated: Option<DiskId>,
     incoming: BTreeMap<DiskId, Traffic>,
-    /// By the disks of leaders, from which newcomers are filled.
+    /// The moves out of each disk, counted at the group's leader, which supplies the data.
     outgoing: BTreeMap<DiskId, Traffic>,
 }
 
@@ -98,7 +98,7 @@ impl<'a> Targets<'a> {
             incoming: BTreeMap::new(),
             outgoing: BTreeMap::new(),
         };
-        // A move that stands still must not hold others up.
+        // A move that is stalled by differing replicas must not count against the limits of others.
         for group in catalogue.groups().filter(|group| group.changes.set_aside.is_empty()) {
             for member in group.coming().filter(|member| seen.serves(member.disk)) {
                 targets.count_traffic(&group, member, member.disk);
@@ -125,7 +125,8 @@ impl<'a> Targets<'a> {
         self.catalogue.volumes.get(&group.volume?.reads_from()?)
     }
 
-    /// Whether this is a replica of a clone whose source was rebuilt away from its disk. If the snapshot is lost, no other disk is better.
+    /// Whether this is a replica of a clone whose source was rebuilt away from its disk. If the snapshot is lost, no
+    /// other disk is better.
     pub(super) fn is_stranded(&self, group: &Group<'_>, member: &Member) -> bool {
         let is_lost = |volume: &VolumeRecord| volume.origin.as_ref().is_some_and(|origin| origin.is_lost);
         self.source(group)
@@ -133,7 +134,7 @@ impl<'a> Targets<'a> {
             .is_some_and(|source| source.data_replicas().all(|replica| replica.disk != member.disk))
     }
 
-    /// Whether the replica is of no use any more, so that to move it is a rebuild.
+    /// Whether the replica is unusable, so that moving it is a rebuild.
     pub(super) fn is_lost(&self, group: &Group<'_>, member: &Member) -> bool {
         self.catalogue.is_lost(member.disk) || self.seen.is_void(member) || self.is_stranded(group, member)
     }
@@ -143,7 +144,7 @@ impl<'a> Targets<'a> {
         self.layout.disks.get(&member.disk).map(|own| own.disk.pool.as_str())
     }
 
-    /// The disks of the group's other replicas, but for those that are lost: their zones are free for others.
+    /// The disks of the group's other replicas. Lost ones are left out, so that their zones can be used again.
     pub(super) fn beside(&self, group: &Group<'_>, member: &Member) -> Vec<&Candidate<'a>> {
         let others = group
             .planned()
@@ -202,7 +203,7 @@ impl<'a> Targets<'a> {
         Ok(found)
     }
 
-    /// While rebuilds are paused, no fenced replica makes way, so waiting does not help.
+    /// Why a disk with a former replica cannot be used. While rebuilds are paused, no fenced replica is dropped.
     fn why_occupied(&self, group: &Group<'_>) -> Blocked {
         let is_fenced = |member: &Member| group.volume.is_some_and(|volume| was_fenced(volume, member.replica));
         if self.catalogue.rebuilds().is_paused && group.changes.removed.iter().any(is_fenced) {
@@ -222,7 +223,8 @@ impl<'a> Targets<'a> {
         }
     }
 
-    /// A clone's data replica cannot read from a witness, and cannot follow its source to the node of its own witness.
+    /// Avoids nodes where a clone has a member of the other kind. A clone's data replica cannot read from a witness,
+    /// and cannot follow its source to the node of its own witness.
     fn avoid_other_kind_in_clones(&self, group: &Group<'_>, member: &Member, found: &mut Vec<&Candidate<'a>>) {
         let clones = clones_of(self.catalogue, group.id).filter(|(clone, _)| clone.reads_from().is_some());
         let members = clones.flat_map(|(clone, _)| clone.members());
@@ -284,7 +286,7 @@ impl<'a> Targets<'a> {
         )
     }
 
-    /// The bytes that a successor of `member` needs, and which work goes before it.
+    /// The bytes that a successor of `member` needs, and the pending writes that take priority over it.
     fn demand(&self, group: &Group<'_>, member: &Member) -> (u64, fn(&Owed, DiskId) -> u64) {
         let stored: u64 = self.seen.stored_bytes(group);
         if self.is_lost(group, member) {
@@ -305,7 +307,7 @@ impl<'a> Targets<'a> {
                 .is_some_and(|disks| disks.contains(&disk))
     }
 
-    /// What the disk can take beyond its reserve and `owed_bytes`.
+    /// The disk's free space beyond its reserve and `owed_bytes`.
     pub(super) fn spare_bytes(&self, own: &Candidate<'_>, owed_bytes: u64) -> u64 {
         let reserve: u64 = self
             .seen
@@ -323,20 +325,20 @@ impl<'a> Targets<'a> {
             .map_or(0, |own| own.free_bytes.saturating_sub(self.owed.all(disk)))
     }
 
-    /// Whether the disk reaches [`FILLING_PERCENT`] with that work and so many more bytes.
+    /// Whether the disk would reach [`FILLING_PERCENT`] with all unfinished work and `bytes` more.
     pub(super) fn would_fill(&self, disk: DiskId, bytes: u64) -> bool {
         let capacity_bytes: u64 = self.seen.capacities.get(&disk).copied().unwrap_or(0);
         self.free_bytes(disk).saturating_sub(bytes) <= capacity_bytes / 100 * (100 - FILLING_PERCENT)
     }
 
-    /// Whether that work and so many more bytes would take space from the bin, or leave less than the reserve beside it.
+    /// Whether unfinished work and `bytes` more would take space from the bin, or leave less than the reserve free.
     pub(super) fn would_crowd_bin(&self, disk: DiskId, bytes: u64) -> bool {
         let [bin_bytes, capacity_bytes]: [u64; 2] =
             [&self.seen.binned, &self.seen.capacities].map(|all| all.get(&disk).copied().unwrap_or(0));
         bin_bytes > 0 && self.free_bytes(disk) < bytes + bin_bytes + capacity_bytes / RESERVE
     }
 
-    /// The best of [`Self::candidates`], however busy it is.
+    /// The best of [`Self::candidates`], ignoring the limit on concurrent moves.
     pub(super) fn best(
         &self,
         group: &Group<'_>,
@@ -363,7 +365,7 @@ impl<'a> Targets<'a> {
         })
     }
 
-    /// Whether the group's leader can fill one more replica now.
+    /// Whether the leader's disk is below its limit on concurrent outgoing moves.
     pub(super) fn can_send(&self, group: &Group<'_>) -> bool {
         let traffic = self
             .seen
@@ -372,8 +374,8 @@ impl<'a> Targets<'a> {
         traffic.is_none_or(|traffic| traffic.takes(self.seen.stored_bytes(group)))
     }
 
-    /// Plans a move to the best disk that can take one now, and gives that disk; `None` if it has to wait for its turn. It rather waits than
-    /// go to a worse zone, from which it would have to move again.
+    /// Plans a move to the best disk that can take one now, and returns that disk; `None` if the move must wait for
+    /// others. It waits rather than choose a worse zone, from which it would have to move again.
     pub(super) fn begin(
         &mut self,
         group: &Group<'_>,
@@ -407,7 +409,7 @@ impl<'a> Targets<'a> {
         Ok(command)
     }
 
-    /// The command for a move, if the catalogue takes it.
+    /// The command for a move, if the catalogue would accept it.
     fn command(&self, group: &Group<'_>, member: &Member, place: (NodeId, DiskId)) -> Result<Command, Blocked> {
         let may_rebuild: bool = self.is_lost(group, member);
         let (group, replica): (GroupId, ReplicaId) = (group.id, member.replica);
@@ -417,7 +419,7 @@ impl<'a> Targets<'a> {
         }
     }
 
-    /// Places for more members of these kinds, all or none. They count for the rest of the plan.
+    /// Chooses disks for more members of these kinds, all or none. They count for the rest of the plan.
     pub(super) fn add(&mut self, group: &Group<'_>, more: &[MemberKind]) -> Result<Vec<(NodeId, DiskId)>, Blocked> {
         let larger: Group<'_> = self.places(group, more)?;
         let added: &[Member] = &larger.members[group.members.len()..];

@@ -109,7 +109,7 @@ fn every_group_on_the_disk_gets_a_new_replica_and_the_last_one_removes_the_disk(
     let meta: Vec<u64> = cluster.members.iter().map(|member| member.replica.get()).collect();
     assert_eq!(meta, [1, 2, 8]);
     assert_eq!(cluster.meta_spec().members.last().unwrap().disk, disk(3));
-    // Its node had no other disk. If its engine lives, it comes back by itself.
+    // Its node had no other disk. If its engine lives, it registers again automatically.
     assert!(!catalogue.nodes.contains_key(&node(3)));
     run(&mut catalogue, &Command::RegisterNode(record(3))).unwrap();
     assert_eq!(catalogue.nodes[&node(3)].disks[0].id, disk(3));
@@ -179,7 +179,7 @@ fn replicas_share_a_node_only_if_no_other_node_has_a_disk() {
     );
     // On the node that it leaves there is no question.
     assert!(decide(&catalogue, &replace_disk(5, 15)).is_ok());
-    // With the other nodes' disks given up there is no choice left.
+    // With the other nodes' disks lost there is no choice left.
     let mut small = sample(3);
     for number in [4, 5] {
         let mut other = with_two_disks(number);
@@ -233,7 +233,7 @@ fn steps_only_go_forward() {
     assert_eq!(catalogue.volumes[&group].member_changes.moves[0].step, MoveStep::Switch);
 }
 
-/// Nobody waits for a disk that is given up, and new replicas are dropped like everyone.
+/// Nobody waits for a disk that is being replaced, and new replicas are dropped like everyone.
 #[test]
 fn a_volume_is_deleted_in_the_middle_of_a_replacement() {
     for is_deleted_first in [false, true] {

@@ -105,7 +105,7 @@ fn change(members: &mut Membership, change: MemberChange) -> String {
     }
 }
 
-/// The steps until there is none, with everything that is asked for done at once. Disks 3 and 4 are given up.
+/// The steps until there is none, with everything that is asked for done at once. Disks 3 and 4 are declared lost.
 fn course(mut status: GroupStatus, mut changes: MemberChanges) -> String {
     let mut course: Vec<String> = Vec::new();
     let mut view = sample(5);

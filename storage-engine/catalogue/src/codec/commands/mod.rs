@@ -95,7 +95,7 @@ pub(super) fn command_to_wire(command: Command) -> Kind {
     }
 }
 
-/// Decodes a command of the log, with the name of its proposal.
+/// Decodes a command of the log, with the id that its proposer gave it.
 pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
     let message: wire::Command = decode("a command", data)?;
     Ok((message.request, message_from_wire(message)?))
@@ -235,7 +235,7 @@ fn limit_to_wire(group: GroupId, change: LimitChange) -> wire::LimitVolume {
     }
 }
 
-/// The id of a request stands beside the kind, where earlier releases pass over it.
+/// The client's request id is a field beside the command's kind, so that earlier releases can ignore it.
 fn message_to_wire(command: Command) -> wire::Command {
     wire::Command {
         request: 0,

@@ -83,7 +83,7 @@ fn a_disk_that_returns_is_kept_with_what_it_still_has() {
         [FIRST, GroupId::META].map(|group| scene.nodes_of(group)),
         [[1, 2, 3]; 2]
     );
-    // Also after everything was made anew elsewhere, and its node was forgotten.
+    // Also after everything was rebuilt elsewhere, and its node was forgotten.
     lose(&mut scene, &[3]);
     scene.settle();
     assert!(scene.catalogue.is_removed(disk(3)));

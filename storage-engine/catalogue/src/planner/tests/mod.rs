@@ -157,7 +157,7 @@ impl Scene {
         });
     }
 
-    /// The nodes never answer again, and their disks are given up.
+    /// The nodes never answer again, and their disks are declared lost.
     fn lose(&mut self, nodes: &[u8]) {
         self.silence(nodes);
         nodes
@@ -234,7 +234,7 @@ impl Scene {
         seen
     }
 
-    /// One look, so many seconds after the last.
+    /// One planning pass, `after_s` seconds after the last.
     fn look(&mut self, after_s: u64) {
         self.now += Duration::from_secs(after_s);
         let seen: Observation = self.seen();
@@ -271,7 +271,7 @@ impl Scene {
         }
     }
 
-    /// Looks and ends all moves, until the catalogue stays as it is.
+    /// Plans and ends all moves, until the catalogue stays as it is.
     fn settle(&mut self) {
         for _ in 0..500 {
             let before: LogIndex = self.catalogue.applied;

@@ -1,4 +1,4 @@
-//! Stored pools, spreads and counts, the meta group's size, and work that gives way to a rebuild.
+//! Stored pools, spreads and counts, the meta group's size, and work that yields to a rebuild.
 
 use cairn_api::ids::GroupId;
 
