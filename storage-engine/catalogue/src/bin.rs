@@ -138,7 +138,7 @@ pub(crate) fn evict(
     let mut shares: Vec<Share> = tenants.into_values().collect();
     let mut chosen: Vec<(Binned, Item)> = Vec::new();
     while wanted > 0
-        && let Some(share) = next_to_give(&mut shares, &amounts)
+        && let Some(share) = next_to_evict(&mut shares, &amounts)
         && let Some(position) = share.entries.0.pop_front()
     {
         let amount: u64 = std::mem::take(&mut amounts[position]);
@@ -160,7 +160,7 @@ fn is_busy(catalogue: &Catalogue, tenant: &str, entries: &[(Binned, Item)]) -> b
 }
 
 /// The share that loses the next entry. `amounts` has 0 for the entries that are already chosen.
-fn next_to_give<'a>(shares: &'a mut Vec<Share>, amounts: &[u64]) -> Option<&'a mut Share> {
+fn next_to_evict<'a>(shares: &'a mut Vec<Share>, amounts: &[u64]) -> Option<&'a mut Share> {
     shares.retain(|share| !share.entries.0.is_empty());
     let largest: &Share = shares.iter().max()?;
     let older: u64 = amounts[..largest.entries.0[0]].iter().sum();

@@ -132,7 +132,7 @@ impl Reader {
             return Step::Wait;
         };
         if let Some(whole) = self.collect(part) {
-            let behind: LogIndex = LogIndex(whole.as_of);
+            let behind = LogIndex(whole.as_of);
             self.point = self.point.max(Some(CompactionPoint {
                 behind,
                 complete: index,

@@ -86,7 +86,7 @@ fn dispatch(catalogue: &Catalogue, command: &Command) -> Decision {
         }
         Command::SetAside(report) => differences::set_aside(catalogue, report),
         Command::ReplaceDisk { old, new } => replacement::replace(catalogue, *old, *new),
-        Command::GiveUpDisk(disk) => lost_disks::give_up(catalogue, *disk),
+        Command::GiveUpDisk(disk) => lost_disks::declare_lost(catalogue, *disk),
         Command::KeepDisk(disk) => lost_disks::keep(catalogue, *disk),
         Command::MoveReplica { group, replica, place } => moves::relocate(catalogue, *group, *replica, *place),
         Command::AdvanceMove {

@@ -140,7 +140,7 @@ fn is_departing(view: &Catalogue, disk: DiskId) -> bool {
 }
 
 /// The disk's node, unless the disk can supply no blocks because it is dead or was removed.
-fn giving_node<'a>(view: &'a Catalogue, seen: &Observation, disk: DiskId) -> Option<&'a NodeRecord> {
+fn donor_node<'a>(view: &'a Catalogue, seen: &Observation, disk: DiskId) -> Option<&'a NodeRecord> {
     view.node_of(disk)
         .filter(|_| seen.is_alive(disk) && !view.is_taken_out(disk))
 }
@@ -151,7 +151,7 @@ fn giving_node<'a>(view: &'a Catalogue, seen: &Observation, disk: DiskId) -> Opt
 /// Only the donor's engine knows when a retention ends. So a fenced replica counts until that engine has dropped it.
 pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
     let mut found: Vec<(GroupId, String)> = last_blocks(view, seen, disk);
-    let Some(node) = giving_node(view, seen, disk) else {
+    let Some(node) = donor_node(view, seen, disk) else {
         return found;
     };
     for (group, member) in view.removed_from(disk).filter(|(_, own)| !own.is_witness()) {
@@ -163,7 +163,7 @@ pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(G
                 && volume.policy.protection.bin_s != Some(0)
         };
         if let Some(volume) = view.volumes.get(&group).filter(is_retained) {
-            let text: String = format!(
+            let text = format!(
                 "volume '{}' has a fenced replica on {}, which may have writes that its salvage has lost: export it (`cairn runbook \
                  FencedReplicasKept`), then wait for the end of its retention, or give it up with `cairn disk remove {} --force`",
                 volume.name,
@@ -178,7 +178,7 @@ pub fn last_copies(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(G
 
 /// The subset of [`last_copies`] whose donor may have the last intact copy of a block that the volume still uses.
 pub(crate) fn last_blocks(view: &Catalogue, seen: &Observation, disk: DiskId) -> Vec<(GroupId, String)> {
-    giving_node(view, seen, disk).map_or_else(Vec::new, |node| blocks_on(view, seen, disk, &node.name))
+    donor_node(view, seen, disk).map_or_else(Vec::new, |node| blocks_on(view, seen, disk, &node.name))
 }
 
 /// [`last_copies`] for a disk whose replacement is done. A node is forgotten with its last disk until its engine
@@ -212,7 +212,7 @@ fn blocks_on(view: &Catalogue, seen: &Observation, disk: DiskId, place: &str) ->
             }
             _ => return None,
         };
-        let text: String = format!(
+        let text = format!(
             "{} {why}, and its former replica on {place} may have the last intact copy of a block: {remedy}, or give that replica up with \
              `cairn disk remove {} --force`",
             view.group_name(group.id),

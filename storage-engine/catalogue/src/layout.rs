@@ -23,7 +23,7 @@ use crate::shape::WITNESS_POOL;
 /// The number of other disks that a disk may share volumes with before placement avoids adding more.
 pub(crate) const PARTNERS_MAX: usize = 24;
 /// Free space is compared in this many steps of a disk's size. With less than one step free, a disk is nearly full.
-const ROOM_STEPS: u64 = 20;
+const FREE_SPACE_STEPS: u64 = 20;
 
 /// A disk that may take a replica, with its load. Moves in progress count as done.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(crate) struct Candidate<'a> {
 impl Candidate<'_> {
     /// Bytes that are neither used nor provisioned. Negative on an overcommitted disk, which is still usable because
     /// volumes are thin.
-    pub(crate) fn room_bytes(&self) -> i128 {
+    pub(crate) fn unprovisioned_bytes(&self) -> i128 {
         i128::from(self.free_bytes).min(i128::from(self.capacity_bytes) - self.promised_bytes)
     }
 
@@ -89,7 +89,7 @@ impl<'a> Layout<'a> {
             .collect();
         let mut disks: BTreeMap<DiskId, Candidate<'a>> = BTreeMap::new();
         let mut zones: BTreeSet<&str> = BTreeSet::new();
-        let empty: DiskLoad = DiskLoad::default();
+        let empty = DiskLoad::default();
         for node in catalogue.nodes.values() {
             for disk in &node.disks {
                 let is_usable: bool =
@@ -181,8 +181,8 @@ pub(crate) fn prefer_witness_pool<'a>(candidates: &mut Vec<&Candidate<'a>>, besi
 
 /// The best candidate for a replica whose peers are on `beside`. Ids break ties, so equal input gives equal results.
 pub(crate) fn best<'l, 'a>(candidates: &[&'l Candidate<'a>], beside: &[&Candidate<'a>]) -> Option<&'l Candidate<'a>> {
-    let roomiest = candidates.iter().max_by_key(|own| own.room_bytes())?;
-    let step_bytes = i128::from(roomiest.disk.size_bytes / ROOM_STEPS).max(1);
+    let emptiest = candidates.iter().max_by_key(|own| own.unprovisioned_bytes())?;
+    let step_bytes = i128::from(emptiest.disk.size_bytes / FREE_SPACE_STEPS).max(1);
     candidates.iter().copied().min_by_key(|own| {
         let (beyond, known) = own.partnerships(beside);
         let drain = (
@@ -190,9 +190,9 @@ pub(crate) fn best<'l, 'a>(candidates: &[&'l Candidate<'a>], beside: &[&Candidat
             own.node.drain.is_permitted,
             own.node.drain.is_requested(),
         );
-        let is_nearly_full = own.free_bytes < own.disk.size_bytes / ROOM_STEPS;
-        let steps: i128 = (roomiest.room_bytes() - own.room_bytes()) / step_bytes;
-        let exactly = (Reverse(own.room_bytes()), own.replicas, own.place());
+        let is_nearly_full = own.free_bytes < own.disk.size_bytes / FREE_SPACE_STEPS;
+        let steps: i128 = (emptiest.unprovisioned_bytes() - own.unprovisioned_bytes()) / step_bytes;
+        let exactly = (Reverse(own.unprovisioned_bytes()), own.replicas, own.place());
         (drain, is_nearly_full, own.shared(beside), steps, beyond, known, exactly)
     })
 }

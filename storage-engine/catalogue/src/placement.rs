@@ -122,22 +122,22 @@ impl<'a> PlacementRequest<'a> {
 pub fn place(
     catalogue: &Catalogue,
     seen: &Observation,
-    wish: &PlacementRequest<'_>,
+    request: &PlacementRequest<'_>,
 ) -> Result<Vec<(NodeId, DiskId)>, NoPlace> {
     let layout = Layout::new(catalogue, seen);
-    let best = choose(&layout, wish);
-    if best.len() < wish.replicas {
-        let anywhere: PlacementRequest<'_> = PlacementRequest {
+    let best = choose(&layout, request);
+    if best.len() < request.replicas {
+        let anywhere = PlacementRequest {
             is_strict: false,
-            ..*wish
+            ..*request
         };
         let found: usize = choose(&layout, &anywhere).len();
         return Err(NoPlace {
-            replicas: wish.replicas,
-            has_witness: wish.has_witness,
-            pool: wish.pool.to_owned(),
+            replicas: request.replicas,
+            has_witness: request.has_witness,
+            pool: request.pool.to_owned(),
             found,
-            details: details(&layout, seen, wish),
+            details: details(&layout, seen, request),
         });
     }
     Ok(best.iter().map(|candidate| candidate.place()).collect())
@@ -145,43 +145,43 @@ pub fn place(
 
 /// The size in bytes of the largest volume that fits the request without overcommitting; 0 if there are too few nodes,
 /// or no preferred one.
-pub fn largest(catalogue: &Catalogue, seen: &Observation, wish: &PlacementRequest<'_>) -> u64 {
+pub fn largest(catalogue: &Catalogue, seen: &Observation, request: &PlacementRequest<'_>) -> u64 {
     let layout = Layout::new(catalogue, seen);
-    let best = choose(&layout, wish);
-    let data = best.iter().take(wish.data_replicas());
-    let is_near = wish.near.is_empty() || data.clone().any(|candidate| wish.near.contains(&candidate.node.id));
-    if best.len() < wish.replicas || !is_near {
+    let best = choose(&layout, request);
+    let data = best.iter().take(request.data_replicas());
+    let is_near = request.near.is_empty() || data.clone().any(|candidate| request.near.contains(&candidate.node.id));
+    if best.len() < request.replicas || !is_near {
         return 0;
     }
-    let least = data.map(|candidate| candidate.room_bytes()).min().unwrap_or(0);
+    let least = data.map(|candidate| candidate.unprovisioned_bytes()).min().unwrap_or(0);
     let bytes = u64::try_from(least.max(0)).unwrap_or(u64::MAX).min(VOLUME_BYTES_MAX);
     bytes - bytes % BLOCK_BYTES
 }
 
 /// Chooses disks for as many of the requested members as possible.
-pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>) -> Vec<&'l Candidate<'a>> {
-    let mut taken: Vec<&Candidate<'a>> = layout.get(wish.beside);
+pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, request: &PlacementRequest<'_>) -> Vec<&'l Candidate<'a>> {
+    let mut taken: Vec<&Candidate<'a>> = layout.get(request.beside);
     let before: usize = taken.len();
-    let all: usize = before + wish.replicas;
+    let all: usize = before + request.replicas;
     let mut is_near = false;
-    while taken.len() < before + wish.data_replicas() {
-        let candidates: Vec<&Candidate<'a>> = allowed(layout, wish, MemberKind::Data, &taken, all);
+    while taken.len() < before + request.data_replicas() {
+        let candidates: Vec<&Candidate<'a>> = allowed(layout, request, MemberKind::Data, &taken, all);
         let on = |node: &NodeId| {
             let there: Vec<&Candidate<'a>> = candidates.iter().copied().filter(|own| own.node.id == *node).collect();
             layout::best(&there, &taken)
-                .filter(|own| wish.size_bytes == 0 || own.room_bytes() >= i128::from(wish.size_bytes))
+                .filter(|own| request.size_bytes == 0 || own.unprovisioned_bytes() >= i128::from(request.size_bytes))
         };
-        let near = wish.near.iter().filter(|_| taken.len() == before).find_map(on);
+        let near = request.near.iter().filter(|_| taken.len() == before).find_map(on);
         is_near |= near.is_some();
         let Some(next) = near.or_else(|| layout::best(&candidates, &taken)) else {
             break;
         };
         taken.push(next);
     }
-    let witness: Option<&Candidate<'a>> = wish
+    let witness: Option<&Candidate<'a>> = request
         .has_witness
         .then(|| {
-            let mut candidates: Vec<&Candidate<'a>> = allowed(layout, wish, MemberKind::Witness, &taken, all);
+            let mut candidates: Vec<&Candidate<'a>> = allowed(layout, request, MemberKind::Witness, &taken, all);
             layout::prefer_witness_pool(&mut candidates, &taken);
             layout::best(&candidates, &taken)
         })
@@ -203,43 +203,45 @@ pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>
 /// The disks that may take a member of this kind, given those already `taken` for a group of `all` members.
 fn allowed<'l, 'a>(
     layout: &'l Layout<'a>,
-    wish: &PlacementRequest<'_>,
+    request: &PlacementRequest<'_>,
     kind: MemberKind,
     taken: &[&Candidate<'a>],
     all: usize,
 ) -> Vec<&'l Candidate<'a>> {
     let away: usize = taken.iter().filter(|own| own.node.drain.is_permitted).count();
     let mut candidates: Vec<&Candidate<'a>> = layout.candidates(taken);
-    candidates.retain(|own| wish.allows(own.node.zone()) && layout::is_in_pool(kind, &own.disk.pool, wish.pool));
-    candidates.retain(|own| kind == MemberKind::Witness || !wish.without_room.contains(&own.disk.id));
-    candidates.retain(|own| !wish.is_strict || layout.is_spread(own, taken, all));
+    candidates.retain(|own| request.allows(own.node.zone()) && layout::is_in_pool(kind, &own.disk.pool, request.pool));
+    candidates.retain(|own| kind == MemberKind::Witness || !request.without_room.contains(&own.disk.id));
+    candidates.retain(|own| !request.is_strict || layout.is_spread(own, taken, all));
     candidates.retain(|own| !own.node.drain.is_permitted || (away + 1) * 2 < all);
     candidates
 }
 
 /// Describes each node of the pool with its problem or its free space.
-fn details(layout: &Layout<'_>, seen: &Observation, wish: &PlacementRequest<'_>) -> String {
-    let beside = layout.get(wish.beside);
+fn details(layout: &Layout<'_>, seen: &Observation, request: &PlacementRequest<'_>) -> String {
+    let beside = layout.get(request.beside);
     let describe = |report: &NodeReport| {
         let disks = layout.disks.values().filter(|own| own.node.id == report.node);
         let disks: Vec<&Candidate<'_>> = disks
             .filter(|own| {
                 own.disk.takes_replicas()
-                    && (own.disk.pool == wish.pool || (wish.has_witness && own.disk.pool == WITNESS_POOL))
+                    && (own.disk.pool == request.pool || (request.has_witness && own.disk.pool == WITNESS_POOL))
             })
             .collect();
         let node = disks.first()?.node;
-        let roomy = disks
+        let with_space = disks
             .iter()
-            .filter(|own| own.disk.pool != wish.pool || !wish.without_room.contains(&own.disk.id));
-        let state: String = match (&report.disks, roomy.map(|own| own.free_bytes).sum()) {
-            _ if !wish.allows(node.zone()) => format!("in zone '{}', not in {}", node.zone(), wish.zones.join(" or ")),
+            .filter(|own| own.disk.pool != request.pool || !request.without_room.contains(&own.disk.id));
+        let state: String = match (&report.disks, with_space.map(|own| own.free_bytes).sum()) {
+            _ if !request.allows(node.zone()) => {
+                format!("in zone '{}', not in {}", node.zone(), request.zones.join(" or "))
+            }
             (Err(problem), _) => problem.clone(),
             _ if seen.isolated.contains(&node.id) => "is cut off from the replication network".to_owned(),
             _ if disks.iter().all(|own| seen.failing.contains(&own.disk.id)) => "its disk is failing".to_owned(),
             (Ok(_), 0) => "no healthy disk with free space".to_owned(),
             _ if node.drain.is_permitted => "is drained".to_owned(),
-            _ if wish.is_strict => format!("zone '{}', rack '{}'", node.zone(), node.rack()),
+            _ if request.is_strict => format!("zone '{}', rack '{}'", node.zone(), node.rack()),
             (Ok(_), free) => format!("{} free", ByteSize(free)),
         };
         Some(format!("{} ({state})", node.name))
@@ -311,11 +313,13 @@ mod tests {
     fn a_strict_spread_is_refused_for_what_is_lacking() {
         let refusal = |nodes: u8| {
             let free: Vec<(u8, u64)> = Vec::from_iter((1..=nodes).map(|number| (number, GIB)));
-            let wish: PlacementRequest<'_> = PlacementRequest {
+            let request = PlacementRequest {
                 is_strict: true,
                 ..PlacementRequest::new(3, DEFAULT_POOL)
             };
-            place(&sample(nodes), &reports(&free), &wish).unwrap_err().to_string()
+            place(&sample(nodes), &reports(&free), &request)
+                .unwrap_err()
+                .to_string()
         };
         assert!(refusal(2).starts_with("3 replicas need 3 nodes with a healthy disk; there are 2: n1"));
         assert!(refusal(3).starts_with("a strict spread needs healthy nodes in three zones"));
@@ -342,26 +346,26 @@ mod tests {
         add_volume(&mut catalogue, "empty", 3 * GIB, &[2]);
         let mut seen: Observation = reports(&[(1, 3 * GIB), (2, 4 * GIB)]);
         seen.capacities = [(disk(1), 4 * GIB), (disk(2), 4 * GIB)].into();
-        let wish = |replicas: usize| PlacementRequest::new(replicas, DEFAULT_POOL);
-        assert_eq!(place(&catalogue, &seen, &wish(1)).unwrap(), [(node(1), disk(1))]);
-        assert_eq!(largest(&catalogue, &seen, &wish(2)), GIB);
+        let request = |replicas: usize| PlacementRequest::new(replicas, DEFAULT_POOL);
+        assert_eq!(place(&catalogue, &seen, &request(1)).unwrap(), [(node(1), disk(1))]);
+        assert_eq!(largest(&catalogue, &seen, &request(2)), GIB);
     }
 
     #[test]
-    fn one_replica_goes_where_it_is_wished_if_there_is_room() {
+    fn one_replica_goes_to_a_preferred_node_that_has_the_space() {
         let catalogue = sample(4);
         let reports = reports(&[(1, GIB), (2, 4 * GIB), (3, 3 * GIB), (4, 2 * GIB)]);
         let places = |near: &[NodeId], size_bytes, beside: &[DiskId]| {
-            let wish = PlacementRequest {
+            let request = PlacementRequest {
                 near,
                 size_bytes,
                 beside,
                 ..PlacementRequest::new(2, DEFAULT_POOL)
             };
-            let places = place(&catalogue, &reports, &wish).unwrap();
+            let places = place(&catalogue, &reports, &request).unwrap();
             (
                 places.iter().map(|(node, _)| *node).collect::<Vec<_>>(),
-                largest(&catalogue, &reports, &wish),
+                largest(&catalogue, &reports, &request),
             )
         };
         assert_eq!(places(&[node(1)], GIB, &[]), (vec![node(1), node(2)], GIB));
@@ -398,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_stays_within_its_pool_and_is_promised_what_has_room() {
+    fn a_volume_stays_within_its_pool_and_is_promised_what_fits() {
         let mut catalogue = sample(4);
         for number in [2, 3] {
             let mut record = record(number);

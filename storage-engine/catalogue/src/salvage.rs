@@ -251,7 +251,7 @@ pub fn consequences(
     let node: String = catalogue.node_name(survivor.member.node);
     let mut others: Vec<Member> = volume.salvageable();
     others.retain(|member| *member != survivor.member);
-    let mut told: Vec<String> = vec![
+    let mut messages: Vec<String> = vec![
         format!(
             "Writes that the replica on {node} did not receive are lost, even if they were acknowledged. How many there are cannot be known."
         ),
@@ -263,12 +263,12 @@ pub fn consequences(
         "The volume's present clients are fenced. Restart them.".to_owned(),
     ];
     if !volume.member_changes.set_aside.is_empty() {
-        told.push(format!(
+        messages.push(format!(
             "The replicas differ. Every version but the one on {node} is deleted, so export the others first."
         ));
     }
     if volume.member_changes.set_aside.contains(&survivor.member.replica) {
-        told.extend(unflattened_clones(catalogue, volume).map(|clone| {
+        messages.extend(unflattened_clones(catalogue, volume).map(|clone| {
             format!(
                 "The clone '{}' reads the rest of its content from that version, too. Stop its clients first, and check its data.",
                 clone.name
@@ -276,7 +276,7 @@ pub fn consequences(
         }));
     }
     if !survivor.is_voter() {
-        told.push(format!(
+        messages.push(format!(
             "The replica on {node} was still being rebuilt, and may be far behind or empty."
         ));
     }
@@ -284,7 +284,7 @@ pub fn consequences(
         .origin
         .as_ref()
         .filter(|origin| survivor.has_base && origin.base().is_backup());
-    told.extend(restored.map(|origin| {
+    messages.extend(restored.map(|origin| {
         format!(
             "The replica on {node} was still being restored, and needs the backup '{}' again.",
             origin.name
@@ -293,7 +293,7 @@ pub fn consequences(
     let newer = found
         .iter()
         .filter(|one| others.contains(&one.member) && !one.is_discarded && one.recency() > survivor.recency());
-    told.extend(newer.map(|one| {
+    messages.extend(newer.map(|one| {
         let node: String = catalogue.node_name(one.member.node);
         match one.member.is_witness() {
             true => format!("The witness on {node} responds, and knows of later writes."),
@@ -303,40 +303,40 @@ pub fn consequences(
     let stopped = found
         .iter()
         .filter(|one| others.contains(&one.member) && one.is_stopped());
-    told.extend(stopped.map(|one| {
+    messages.extend(stopped.map(|one| {
         format!(
             "The replica on {} is corrupt, and may have later writes. Save it first with `cairn disk export`.",
             catalogue.node_name(one.member.node)
         )
     }));
-    told.extend(snapshot_losses(catalogue, survivor));
-    told
+    messages.extend(snapshot_losses(catalogue, survivor));
+    messages
 }
 
 /// Describes for users the snapshots that the survivor lacks, and the clones that need them.
 pub fn snapshot_losses(catalogue: &Catalogue, survivor: &Remains) -> Vec<String> {
     let node: String = catalogue.node_name(survivor.member.node);
     let present: Vec<SnapshotId> = survivor.snapshots.iter().map(|(id, ..)| *id).collect();
-    let mut told: Vec<String> = Vec::new();
+    let mut messages: Vec<String> = Vec::new();
     for snapshot in lost_snapshots(catalogue, survivor.spec.group, &present) {
         if !snapshot.hidden || snapshot.binned.is_some() {
             let group: &str = snapshot
                 .together
                 .map_or("", |_| " Its group snapshot is incomplete without it.");
-            told.push(format!(
+            messages.push(format!(
                 "Snapshot '{}' is not on {node}, and is lost.{group}",
                 snapshot.name
             ));
         }
         let clones = readers(catalogue, snapshot.group, snapshot.id).into_iter();
-        told.extend(clones.filter(|clone| !clone.hidden).map(|clone| {
+        messages.extend(clones.filter(|clone| !clone.hidden).map(|clone| {
             format!(
                 "Volume '{}' is a clone that still reads from a snapshot that is not on {node}, and is lost with it.",
                 clone.name
             )
         }));
     }
-    told
+    messages
 }
 
 /// The salvage request for the survivor's core, once the catalogue has begun the salvage.
@@ -373,7 +373,7 @@ pub fn refound(
     let known = metas.map(|one| generation::of_meta_group(&one.spec));
     let last: u64 = known.chain([best.generation()]).max()?;
     let first: LogIndex = generation::first_revision(generation::next(last, founder.node));
-    let (mut next, mut told): (Catalogue, Vec<String>) = without_plans(best);
+    let (mut next, mut messages): (Catalogue, Vec<String>) = without_plans(best);
     let mut latest: BTreeMap<GroupId, &Remains> = BTreeMap::new();
     for one in found
         .iter()
@@ -386,9 +386,9 @@ pub fn refound(
     // A source has a lower id than its clones, so it is adopted first.
     for (group, remains) in latest {
         if !next.volumes.contains_key(&group) {
-            told.push(adopt(&mut next, remains, !unencrypted.contains(&group)));
+            messages.push(adopt(&mut next, remains, !unencrypted.contains(&group)));
         }
-        learn(&mut next, old, remains, &mut told);
+        learn(&mut next, old, remains, &mut messages);
     }
     next.cluster = Some(Cluster {
         members: vec![Member {
@@ -407,7 +407,7 @@ pub fn refound(
         unaccounted: old.unaccounted.iter().copied().chain([old.next_group]).collect(),
         ..old.clone()
     });
-    Some((next, told))
+    Some((next, messages))
 }
 
 /// The member with which this node must start the new meta group, while a salvage has only planned that group.
@@ -431,7 +431,7 @@ fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
         .values()
         .filter(|known| !known.is_spread() && !known.is_done());
     let disks: BTreeSet<DiskId> = replaced.clone().map(|known| known.old.whole()).collect();
-    let told = disks
+    let messages = disks
         .iter()
         .map(|disk| format!("The replacement of disk {disk} is cancelled."));
     let cancelled: Vec<Change> = cancellation::of_replacements(best, replaced.map(|known| known.old));
@@ -451,7 +451,7 @@ fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
             .extend(moving.filter(|member| !members.contains(member)));
         volume.replicas = members.into_iter().map(ReplicaRecord::made).collect();
     });
-    (next, told.collect())
+    (next, messages.collect())
 }
 
 /// Adds a volume that is only on the disks, and returns a message about it. It gets a lost key if it may be encrypted
@@ -475,14 +475,14 @@ fn adopt(catalogue: &mut Catalogue, remains: &Remains, is_doubtful: bool) -> Str
         ),
     };
     catalogue.volumes.insert(group, volume);
-    let size: ByteSize = ByteSize(remains.size_blocks * BLOCK_BYTES);
+    let size = ByteSize(remains.size_blocks * BLOCK_BYTES);
     format!(
         "Volume {group} ({size}) is on the disks but not in the catalogue. It is named 'salvaged-{group}'.{warning}"
     )
 }
 
 /// Updates the catalogue with the members, size and snapshots that a replica reports.
-fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, told: &mut Vec<String>) {
+fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, messages: &mut Vec<String>) {
     let group: GroupId = remains.spec.group;
     let volume: &VolumeRecord = &catalogue.volumes[&group];
     if volume.deleting {
@@ -497,7 +497,7 @@ fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, told: &mut
             size_bytes: size_blocks * BLOCK_BYTES,
             ..found_snapshot(group, *id)
         };
-        told.push(format!(
+        messages.push(format!(
             "A snapshot of volume '{name}' is on the disks but not in the catalogue. It is named '{}'.",
             snapshot.name
         ));
@@ -509,7 +509,7 @@ fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, told: &mut
 /// A record for a volume that is only known from a disk.
 fn found_volume(remains: &Remains) -> VolumeRecord {
     let spec = &remains.spec;
-    let policy: VolumePolicy = VolumePolicy {
+    let policy = VolumePolicy {
         replicas: remains.voters.iter().any(Member::is_witness).then_some(2),
         ..VolumePolicy::default()
     };

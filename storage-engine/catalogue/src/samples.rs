@@ -358,7 +358,7 @@ pub fn undo_commands() -> impl Strategy<Value = Command> {
         any::<Option<bool>>(),
     )
         .prop_map(|(kind, group, snapshot, unix_s, name, flag)| {
-            let item: Item = Item {
+            let item = Item {
                 group: GroupId(group),
                 snapshot: snapshot.map(SnapshotId),
             };
@@ -408,8 +408,8 @@ pub fn undo_commands() -> impl Strategy<Value = Command> {
 
 fn tenancy_commands() -> impl Strategy<Value = Command> {
     (0_u8..8, 2_u64..6, 0_u64..3).prop_map(|(kind, number, small)| {
-        let group: GroupId = GroupId(number);
-        let reading: Reading = Reading {
+        let group = GroupId(number);
+        let reading = Reading {
             stored_bytes: Some(4096),
             counters: [(
                 "n".to_owned(),

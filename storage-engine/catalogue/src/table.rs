@@ -52,7 +52,7 @@ impl<R: Record> Deref for Table<R> {
 
 impl<R: Record> FromIterator<(R::Id, R)> for Table<R> {
     fn from_iter<I: IntoIterator<Item = (R::Id, R)>>(records: I) -> Self {
-        let mut table: Self = Self::default();
+        let mut table = Self::default();
         records.into_iter().for_each(|(id, record)| table.insert(id, record));
         table
     }

@@ -32,7 +32,7 @@ fn account_from_wire(message: wire::Account) -> Result<Account, CodecError> {
 }
 
 pub(super) fn accounts_from_wire(messages: Vec<wire::Account>) -> Result<Accounts, CodecError> {
-    let mut accounts: Accounts = Accounts::default();
+    let mut accounts = Accounts::default();
     for message in messages {
         accounts.set(account_from_wire(message)?);
     }

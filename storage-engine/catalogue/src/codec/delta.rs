@@ -14,11 +14,11 @@ use crate::wire;
 
 /// Encodes the delta from revision `base` to `catalogue`, which may differ only in the records `ids`.
 pub fn encode_delta(catalogue: &Catalogue, base: LogIndex, ids: &BTreeSet<RecordId>) -> Vec<u8> {
-    let mut changed: Catalogue = Catalogue {
+    let mut changed = Catalogue {
         applied: catalogue.applied,
         ..Catalogue::default()
     };
-    let mut delta: wire::Delta = wire::Delta {
+    let mut delta = wire::Delta {
         base: base.get(),
         ..wire::Delta::default()
     };

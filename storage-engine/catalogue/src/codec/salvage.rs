@@ -37,7 +37,7 @@ pub(super) fn command_to_wire(command: SalvageCommand) -> wire::Salvage {
 }
 
 pub(super) fn command_from_wire(message: wire::Salvage) -> Result<SalvageCommand, CodecError> {
-    let group: GroupId = GroupId(message.group);
+    let group = GroupId(message.group);
     Ok(match &message.survivor {
         None if !message.witness.is_empty() => SalvageCommand::Correct(Box::new(decode_remains(&message.witness)?)),
         Some(survivor) => SalvageCommand::Begin {

@@ -103,7 +103,7 @@ pub(super) fn command_to_wire(command: UndoCommand) -> wire::Undo {
 }
 
 pub(super) fn command_from_wire(message: wire::Undo) -> Result<UndoCommand, CodecError> {
-    let item: Item = Item {
+    let item = Item {
         group: GroupId(message.group),
         snapshot: message.snapshot.map(SnapshotId),
     };

@@ -51,7 +51,7 @@ pub fn check_same(volume: &VolumeRecord, source: Option<&Source>) -> Result<(), 
             .is_some_and(|origin| origin.base().is_backup() && origin.name == *name),
         // The caller may wait for the clone to be flattened, so a volume that is being restored does not match.
         Some(source) => {
-            let asked: Provenance = Provenance {
+            let asked = Provenance {
                 group: source.group.get(),
                 snapshot: source.snapshot.map(SnapshotId::get),
             };

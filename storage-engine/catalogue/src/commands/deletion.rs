@@ -122,8 +122,8 @@ fn drop_for_good(catalogue: &Catalogue, group: GroupId) -> Decision {
 
 /// The change that stores the volume's record, or that removes it once the volume is being deleted and no disk in
 /// service has a replica. `excluded` is a disk that the same command takes out of service.
-pub(crate) fn kept_or_forgotten(catalogue: &Catalogue, volume: VolumeRecord, given_up: Option<DiskId>) -> Change {
-    let is_waited_for = |disk: DiskId| Some(disk) != given_up && !catalogue.is_given_up(disk);
+pub(crate) fn kept_or_forgotten(catalogue: &Catalogue, volume: VolumeRecord, excluded: Option<DiskId>) -> Change {
+    let is_waited_for = |disk: DiskId| Some(disk) != excluded && !catalogue.is_given_up(disk);
     let is_gone = volume.replicas.iter().all(|replica| replica.dropped)
         && !volume
             .member_changes

@@ -84,7 +84,7 @@ fn owner(catalogue: &Catalogue, disk: DiskId) -> Result<NodeId, Refusal> {
         ))),
         Some(known) => Ok(known.old_node),
         None => {
-            replacement::check_room_for_another(catalogue)?;
+            replacement::check_replacement_limit(catalogue)?;
             catalogue
                 .node_of(disk)
                 .map(|node| node.id)

@@ -95,7 +95,7 @@ fn existing(catalogue: &Catalogue, groups: &[GroupId], name: &str) -> Result<Opt
 
 pub(crate) fn complete(catalogue: &Catalogue, token: u64, made: &[Made]) -> Decision {
     if made.is_empty() {
-        return Err(given_up());
+        return Err(abandoned());
     }
     let mut changes: Vec<Change> = Vec::new();
     for one in made {
@@ -103,12 +103,12 @@ pub(crate) fn complete(catalogue: &Catalogue, token: u64, made: &[Made]) -> Deci
         let together = known.and_then(|known| known.together);
         let whole = together.filter(|together| together.token == token && together.parts as usize == made.len());
         let (Some(known), Some(_)) = (known, whole) else {
-            return Err(given_up());
+            return Err(abandoned());
         };
         match known.phase {
             SnapshotPhase::Creating => {}
             SnapshotPhase::Ready => continue,
-            SnapshotPhase::Deleting => return Err(given_up()),
+            SnapshotPhase::Deleting => return Err(abandoned()),
         }
         changes.push(Change::Snapshot(SnapshotRecord {
             phase: SnapshotPhase::Ready,
@@ -120,10 +120,10 @@ pub(crate) fn complete(catalogue: &Catalogue, token: u64, made: &[Made]) -> Deci
     if changes.is_empty() || changes.len() == made.len() {
         return Ok((Outcome::Done, changes));
     }
-    Err(given_up())
+    Err(abandoned())
 }
 
-fn given_up() -> Refusal {
+fn abandoned() -> Refusal {
     Refusal::Precondition(
         "the attempt was abandoned, or one of the volumes or snapshots was deleted meanwhile".to_owned(),
     )

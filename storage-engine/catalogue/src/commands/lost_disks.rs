@@ -23,7 +23,7 @@ use crate::member_changes::Replacement;
 use crate::records::NodeRecord;
 
 /// Decides on [`crate::Command::GiveUpDisk`].
-pub(crate) fn give_up(catalogue: &Catalogue, disk: DiskId) -> Decision {
+pub(crate) fn declare_lost(catalogue: &Catalogue, disk: DiskId) -> Decision {
     founded(catalogue)?;
     let known = catalogue.replacements.get(&disk);
     if let Some(known) = known.filter(|known| !known.is_spread()) {
@@ -38,7 +38,7 @@ pub(crate) fn give_up(catalogue: &Catalogue, disk: DiskId) -> Decision {
         (None, None) => return Err(replacement::unknown_disk(disk)),
     };
     if known.is_none() {
-        replacement::check_room_for_another(catalogue)?;
+        replacement::check_replacement_limit(catalogue)?;
     }
     let left = u32::try_from(catalogue.groups_on(disk).count()).unwrap_or(u32::MAX);
     let replacement = Replacement {

@@ -18,7 +18,7 @@ pub(crate) fn set(catalogue: &Catalogue, bytes_per_s: Option<u64>, is_paused: Op
     if let Some(rate @ 1..BYTES_PER_S_MIN) = bytes_per_s {
         return Err(invalid("rate", ByteSize(rate), "it must be at least 1 MiB a second"));
     }
-    let rebuilds: RebuildSettings = RebuildSettings {
+    let rebuilds = RebuildSettings {
         bytes_per_s: bytes_per_s.map_or(cluster.rebuilds.bytes_per_s, NonZeroU64::new),
         is_paused: is_paused.unwrap_or(cluster.rebuilds.is_paused),
     };

@@ -110,7 +110,7 @@ fn check_disks(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(&Node
             "disk {new} is itself {fate}: choose another one, or reformat it"
         )));
     }
-    check_room_for_another(catalogue)?;
+    check_replacement_limit(catalogue)?;
     Ok((old_node, new_node))
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn unknown_disk(disk: DiskId) -> Refusal {
 }
 
 /// Refuses another replacement record if the catalogue has reached [`REPLACEMENTS_MAX`].
-pub(crate) fn check_room_for_another(catalogue: &Catalogue) -> Result<(), Refusal> {
+pub(crate) fn check_replacement_limit(catalogue: &Catalogue) -> Result<(), Refusal> {
     if catalogue.replacements.len() >= REPLACEMENTS_MAX {
         return Err(Refusal::Precondition(format!(
             "{REPLACEMENTS_MAX} disks were replaced, the most the catalogue keeps"

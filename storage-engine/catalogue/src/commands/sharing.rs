@@ -148,7 +148,7 @@ fn enlist(list: &mut Vec<Sharer>, client: &Sharer, what: &'static str) -> Result
     } else if list.len() < READERS_MAX {
         list.push(client.clone());
     } else {
-        let rule: String = format!("a volume has at most {READERS_MAX}: clone it for the others");
+        let rule = format!("a volume has at most {READERS_MAX}: clone it for the others");
         return Err(invalid(what, list.len() + 1, rule));
     }
     Ok(())
@@ -185,7 +185,7 @@ fn take_over(sharing: &mut Sharing, volume: &str, client: &Sharer) -> Result<(),
 
 fn check(export: &Export) -> Result<(), Refusal> {
     if export.initiators.len() > INITIATORS_MAX {
-        let rule: String = format!("an export names at most {INITIATORS_MAX}: name none, and rely on CHAP");
+        let rule = format!("an export names at most {INITIATORS_MAX}: name none, and rely on CHAP");
         return Err(invalid("the number of initiators", export.initiators.len(), rule));
     }
     let is_word = |text: &str| {
@@ -205,7 +205,7 @@ fn check(export: &Export) -> Result<(), Refusal> {
     }
     for credential in export.chap.iter().chain(&export.mutual_chap) {
         if !is_word(&credential.user) {
-            let shown: String = format!("{:.NAME_BYTES_MAX$}", credential.user);
+            let shown = format!("{:.NAME_BYTES_MAX$}", credential.user);
             return Err(invalid(
                 "a CHAP user",
                 shown.escape_debug(),

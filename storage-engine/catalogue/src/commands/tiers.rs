@@ -32,7 +32,11 @@ pub(crate) fn set_cold(catalogue: &Catalogue, group: GroupId, is_cold: bool) -> 
     })
 }
 
-fn sleepy(catalogue: &Catalogue, group: GroupId, is_current: impl Fn(&Tier) -> bool) -> Result<&VolumeRecord, Refusal> {
+fn check_can_sleep(
+    catalogue: &Catalogue,
+    group: GroupId,
+    is_current: impl Fn(&Tier) -> bool,
+) -> Result<&VolumeRecord, Refusal> {
     let volume: &VolumeRecord = living(catalogue, group)?;
     match obstacle(catalogue, volume).or((!is_current(&volume.policy.tier)).then_some("it was used meanwhile")) {
         Some(why) => Err(Refusal::Precondition(format!(
@@ -44,7 +48,7 @@ fn sleepy(catalogue: &Catalogue, group: GroupId, is_current: impl Fn(&Tier) -> b
 }
 
 pub(crate) fn begin_sleep(catalogue: &Catalogue, group: GroupId, attempt: u64) -> Decision {
-    sleepy(catalogue, group, |tier| tier.attempts + 1 == attempt)?;
+    check_can_sleep(catalogue, group, |tier| tier.attempts + 1 == attempt)?;
     change(catalogue, group, |policy| {
         (policy.tier.attempts, policy.tier.is_falling_asleep) = (attempt, true);
     })
@@ -56,7 +60,7 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
     let places: Vec<(NodeId, DiskId)> = if old.policy.tier.is_asleep && !sleep.places.is_empty() {
         sleep.places.clone()
     } else {
-        sleepy(catalogue, group, |tier| {
+        check_can_sleep(catalogue, group, |tier| {
             tier.is_falling_asleep && tier.attempts == sleep.attempt
         })?;
         let mut members: Vec<Member> = old.members();
@@ -74,17 +78,17 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
         }
     }
     let after: Catalogue = preview(catalogue, &changes);
-    let asked: RequestedVolume<'_> = RequestedVolume {
+    let asked = RequestedVolume {
         name: &old.name,
         size_bytes: old.size_bytes,
         limits: old.limits,
     };
 
-    let source: Source = Source {
+    let source = Source {
         backup: Some(sleep.backup.clone()),
         ..Source::default()
     };
-    let policy: VolumePolicy = VolumePolicy {
+    let policy = VolumePolicy {
         restore_bytes: sleep.restore_bytes,
         tier: Tier {
             warm_pool: old.policy.tier.warm_pool.clone(),

@@ -21,7 +21,7 @@ impl Update {
     /// left out.
     pub fn new(group: GroupId, present: &Terms, spec: &VolumeSpec) -> Self {
         let was: Terms = present.clone();
-        let terms: Terms = Terms {
+        let terms = Terms {
             tenant: spec.tenant.clone().unwrap_or(was.tenant),
             zones: spec.zones.clone().unwrap_or(was.zones),
             follows: spec.locality.unwrap_or(was.follows),

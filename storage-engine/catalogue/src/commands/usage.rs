@@ -38,7 +38,7 @@ fn row<'a>(
     let mut labels: BTreeMap<String, String> = recorded.clone();
     labels.retain(|key, _| volume.is_none() || is_for_reports(key));
     let has_space: bool = month.rows.len() < ROWS_MAX;
-    let first: String = format!("{tenant}/{pool}/{name}");
+    let first = format!("{tenant}/{pool}/{name}");
     let further = (1..LABEL_SETS_MAX).map(|number| format!("{first}/{number}"));
     let fits = |key: &String| {
         month

@@ -12,7 +12,7 @@ use cairn_core::event::{Member, MemberKind};
 pub use super::errors::{Blocked, Rejection, Unmet};
 use super::needs::{self, Need};
 use super::targets::Targets;
-use super::{counts, forecast, room};
+use super::{counts, forecast, space};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand, PlacementCommand, Source};
 use crate::group::Group;
@@ -39,7 +39,7 @@ pub fn clone(
         .and_then(|id| catalogue.snapshots.get(&(source.group, id)));
     let size_bytes: u64 = snapshot.map_or(volume.size_bytes, |snapshot| snapshot.size_bytes);
     let bytes: u64 =
-        measured.unwrap_or_else(|| room::inherited_bytes(catalogue, seen, volume, snapshot.is_some()).min(size_bytes));
+        measured.unwrap_or_else(|| space::inherited_bytes(catalogue, seen, volume, snapshot.is_some()).min(size_bytes));
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let disks: Vec<DiskId> = volume
         .data_replicas()
@@ -77,11 +77,11 @@ pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, 
 pub fn reverts(catalogue: &Catalogue, seen: &Observation, writes: &[(&VolumeRecord, u64)]) -> Result<(), Rejection> {
     // A revert is a recovery, and writes only where the volume's clients do. So a failing disk is no reason to refuse
     // it.
-    let as_if_sound: Observation = Observation {
+    let as_if_sound = Observation {
         failing: [].into(),
         ..seen.clone()
     };
-    room_for_writes(catalogue, &as_if_sound, writes)
+    check_space_for_writes(catalogue, &as_if_sound, writes)
 }
 
 /// Checks that the disk of each of the volume's replicas has `bytes` of free space.
@@ -91,10 +91,10 @@ pub fn room_on_own_disks(
     volume: &VolumeRecord,
     bytes: u64,
 ) -> Result<(), Rejection> {
-    room_for_writes(catalogue, seen, &[(volume, bytes)])
+    check_space_for_writes(catalogue, seen, &[(volume, bytes)])
 }
 
-fn room_for_writes(
+fn check_space_for_writes(
     catalogue: &Catalogue,
     seen: &Observation,
     writes: &[(&VolumeRecord, u64)],
@@ -298,11 +298,11 @@ fn first_step<Step: Default>(
         )
     };
     attempt(group).or_else(|_| {
-        let changes: MemberChanges = MemberChanges {
+        let changes = MemberChanges {
             removed: Vec::new(),
             ..group.changes.clone()
         };
-        let later: Group<'_> = Group {
+        let later = Group {
             changes: &changes,
             ..group.clone()
         };
@@ -399,7 +399,7 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
         if member.is_witness() {
             continue;
         }
-        bytes += room::unfilled_bytes(catalogue, seen, &group);
+        bytes += space::unfilled_bytes(catalogue, seen, &group);
         // The old disk reports the space of volumes in the bin as free.
         bytes += seen.stored_bytes(&group) * u64::from(catalogue.is_only_binned(group.id));
     }

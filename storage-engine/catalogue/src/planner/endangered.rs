@@ -33,7 +33,7 @@ pub(super) fn endangered(
             .groups_on(disk.id)
             .filter(|group| !retires && spare_replica(catalogue, *group, disk.id).is_none());
         found.extend(members.map(|group| {
-            let why: String = format!(
+            let why = format!(
                 "disk {} of {} may not open again after a restart, and has a replica of {}: wait until it is evacuated, or add a \
                  disk and run `cairn disk replace {} NEW`",
                 disk.path,

@@ -124,7 +124,7 @@ impl Planner {
                 .is_some_and(|it| it.role == ReplicaRole::Learner)
         };
         let is_alone: bool = seen.leader(group).is_some() && witnesses.iter().any(is_demoted);
-        let mut explanation: Explanation = Explanation {
+        let mut explanation = Explanation {
             replicas: group.members.iter().map(replica).collect(),
             plan: self.intention(&targets, group),
             writes: match counting.len().checked_sub(needed) {
@@ -257,7 +257,7 @@ fn describe<'a>(own: &Candidate<'a>, beside: &[&Candidate<'a>]) -> String {
 fn served_without(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>, without: &BTreeSet<NodeId>) -> String {
     let (witnesses, data): (Vec<&Member>, Vec<&Member>) = group.planned().partition(|member| member.is_witness());
     let left: usize = data.iter().filter(|member| !without.contains(&member.node)).count();
-    let replicas: String = format!("with {left} of {} replicas", data.len());
+    let replicas = format!("with {left} of {} replicas", data.len());
     match witnesses.first() {
         None => replicas,
         Some(witness) if without.contains(&witness.node) => format!("{replicas} and no witness"),
@@ -274,7 +274,7 @@ pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<Nod
     let mut lost: Catalogue = catalogue.clone();
     for node in catalogue.nodes.values().filter(|node| without.contains(&node.id)) {
         for old in node.disks.iter().map(|disk| disk.id) {
-            let given_up = Replacement {
+            let declared_lost = Replacement {
                 old,
                 old_node: node.id,
                 new: DiskId::NIL,
@@ -283,7 +283,7 @@ pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<Nod
                 left: 1,
                 was_lost: false,
             };
-            lost.replacements.insert(old, given_up);
+            lost.replacements.insert(old, declared_lost);
         }
     }
     let mut targets = Targets::new(&lost, seen);

@@ -95,7 +95,7 @@ impl FillingDisks {
             }
             let span_s: u64 = now.saturating_sub(older.0).max(PERIOD).as_secs();
             let growth_bytes: u64 = (used_bytes.saturating_sub(older.1) / span_s).saturating_mul(HORIZON.as_secs());
-            let fill: Fill = Fill {
+            let fill = Fill {
                 capacity_bytes,
                 used_bytes,
                 growth_bytes,
@@ -150,14 +150,14 @@ impl FillingDisks {
             .iter()
             .fold(0, |sum, own| sum.saturating_add(own.growth_bytes_max));
         let negligible_bytes: u64 = fill.used_bytes / (residents.len() as u64).max(1) / NEGLIGIBLE;
-        let roomy: Vec<DiskId> = roomier(targets, targets.layout.disks.keys(), fill, negligible_bytes);
+        let with_space: Vec<DiskId> = with_more_space(targets, targets.layout.disks.keys(), fill, negligible_bytes);
         let mut commands: Vec<Command> = Vec::new();
         for own in residents.iter().filter(|own| own.stored_bytes > negligible_bytes) {
             fill.growth_bytes = fill.growth_bytes.min(growth_bytes_max);
             if !fill.is_filling() {
                 break;
             }
-            let places: Vec<DiskId> = roomier(targets, roomy.iter(), fill, own.stored_bytes);
+            let places: Vec<DiskId> = with_more_space(targets, with_space.iter(), fill, own.stored_bytes);
             let Some(places) = best_places(targets, own, &places) else {
                 self.stranded.insert(own.member.replica);
                 continue;
@@ -210,7 +210,12 @@ fn residents<'a>(targets: &Targets<'a>, disk: DiskId) -> Vec<Resident<'a>> {
 }
 
 /// The `disks` that, after taking `bytes`, would still have more free space than the filling disk.
-fn roomier<'d>(targets: &Targets<'_>, disks: impl Iterator<Item = &'d DiskId>, fill: Fill, bytes: u64) -> Vec<DiskId> {
+fn with_more_space<'d>(
+    targets: &Targets<'_>,
+    disks: impl Iterator<Item = &'d DiskId>,
+    fill: Fill,
+    bytes: u64,
+) -> Vec<DiskId> {
     let wanted_bytes: u64 = fill.free_bytes() + fill.capacity_bytes / GAIN + bytes;
     disks
         .copied()

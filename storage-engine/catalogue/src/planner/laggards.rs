@@ -9,7 +9,7 @@ use crate::catalogue::Catalogue;
 use crate::observation::{CATCHING_UP, Observation};
 
 /// A shorter lag is not reported.
-const TOLD_FROM: Duration = Duration::from_secs(5);
+const REPORTED_FROM: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 struct Laggard {
@@ -22,14 +22,14 @@ struct Laggard {
 /// The replicas that were catching up at the last poll.
 #[derive(Debug, Default)]
 pub(super) struct Laggards {
-    looked: Duration,
+    polled_at: Duration,
     all: BTreeMap<ReplicaId, Laggard>,
 }
 
 impl Laggards {
     pub(super) fn note(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) {
         let before: BTreeMap<ReplicaId, Laggard> = std::mem::take(&mut self.all);
-        self.looked = now;
+        self.polled_at = now;
         for group in catalogue.groups() {
             for member in group
                 .all()
@@ -53,15 +53,15 @@ impl Laggards {
     pub(super) fn describe(&self, replica: ReplicaId) -> Option<String> {
         let laggard: &Laggard = self.all.get(&replica)?;
         let (behind, stuck) = (
-            self.looked.saturating_sub(laggard.since),
-            self.looked.saturating_sub(laggard.progressed),
+            self.polled_at.saturating_sub(laggard.since),
+            self.polled_at.saturating_sub(laggard.progressed),
         );
-        if stuck >= TOLD_FROM {
+        if stuck >= REPORTED_FROM {
             return Some(format!(
                 "is behind, and has made no progress for at least {} s",
                 stuck.as_secs()
             ));
         }
-        (behind >= TOLD_FROM).then(|| format!("has been catching up for at least {} s", behind.as_secs()))
+        (behind >= REPORTED_FROM).then(|| format!("has been catching up for at least {} s", behind.as_secs()))
     }
 }

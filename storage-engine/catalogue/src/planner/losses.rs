@@ -33,7 +33,7 @@ const AFTER_OUTAGE: Duration = Duration::from_secs(300);
 impl Planner {
     /// Reinstates the lost disks that have returned, and declares those lost that have been missing for too long.
     pub(super) fn watch_disks(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
-        let mut proposals: Vec<Proposal> = self.review_given_up(catalogue, seen);
+        let mut proposals: Vec<Proposal> = self.review_lost_disks(catalogue, seen);
         proposals.extend(emptied(catalogue, seen));
         let silent = seen.nodes.iter().filter(|report| report.disks.is_err());
         let silent: BTreeSet<NodeId> = silent.map(|report| report.node).collect();
@@ -67,12 +67,12 @@ impl Planner {
                 let missing_for: Duration = now
                     .saturating_sub(since)
                     .max(verdict.map(|verdict| verdict.silent).unwrap_or_default());
-                let patience = if is_silent {
-                    self.patience_with_node(catalogue, node, now)
+                let timeout = if is_silent {
+                    self.node_timeout(catalogue, node, now)
                 } else {
-                    self.patience_with_disk(seen, node, disk)
+                    self.disk_timeout(seen, node, disk)
                 };
-                if patience.is_some_and(|patience| missing_for >= patience) {
+                if timeout.is_some_and(|timeout| missing_for >= timeout) {
                     proposals.push(if is_bare {
                         forget(node.id, Fate::Retired, "a retired node without disks is unreachable")
                     } else {
@@ -85,7 +85,7 @@ impl Planner {
     }
 
     /// Reinstates lost disks that have returned, and marks those as done that have no replicas left.
-    fn review_given_up(&mut self, catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
+    fn review_lost_disks(&mut self, catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
         let mut proposals: Vec<Proposal> = Vec::new();
         for known in catalogue.replacements.values().filter(|known| known.is_spread()) {
             if seen.serves(known.old) && catalogue.node_of(known.old).is_some() && !mutated!(ReturnIgnored) {
@@ -102,7 +102,7 @@ impl Planner {
     }
 
     /// How long the disks of an unreachable node are waited for; `None` for indefinitely.
-    fn patience_with_node(&self, catalogue: &Catalogue, node: &NodeRecord, now: Duration) -> Option<Duration> {
+    fn node_timeout(&self, catalogue: &Catalogue, node: &NodeRecord, now: Duration) -> Option<Duration> {
         if node.drain.retires() && catalogue.groups().all(|group| !group.is_on(node.id)) {
             return Some(self.settings.lost_after.unwrap_or(Duration::MAX).min(UNEXPECTED_AFTER));
         }
@@ -115,7 +115,7 @@ impl Planner {
     }
 
     /// How long a missing disk is waited for if its engine answers; `None` for indefinitely.
-    fn patience_with_disk(&self, seen: &Observation, node: &NodeRecord, disk: &DiskRecord) -> Option<Duration> {
+    fn disk_timeout(&self, seen: &Observation, node: &NodeRecord, disk: &DiskRecord) -> Option<Duration> {
         let usual: Duration = self.settings.lost_after?;
         Some(if seen.failed.contains(&disk.id) {
             usual.min(FAILED_AFTER)

@@ -41,7 +41,7 @@ mod needs;
 mod obstacles;
 mod optional;
 mod permits;
-mod room;
+mod space;
 mod targets;
 #[cfg(test)]
 mod tests;

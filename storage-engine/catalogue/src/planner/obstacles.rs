@@ -40,7 +40,7 @@ pub(super) fn find(targets: &mut Targets<'_>, waiting: impl Iterator<Item = Grou
 fn fits_without(targets: &mut Targets<'_>, group: &Group<'_>, gone: &[Member]) -> bool {
     let mut changes: MemberChanges = group.changes.clone();
     changes.removed.retain(|member| !gone.contains(member));
-    let vacated: Group<'_> = Group {
+    let vacated = Group {
         changes: &changes,
         ..group.clone()
     };

@@ -12,7 +12,7 @@ use cairn_api::units::ByteSize;
 use cairn_core::event::{Member, MemberKind};
 
 use super::errors::Blocked;
-use super::room::{self, Owed};
+use super::space::{self, Owed};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, PlacementCommand};
 use crate::commands::deletion::clones_of;
@@ -293,7 +293,7 @@ impl<'a> Targets<'a> {
             (stored, Owed::copying)
         } else {
             (
-                stored + room::unfilled_bytes(self.catalogue, self.seen, group),
+                stored + space::unfilled_bytes(self.catalogue, self.seen, group),
                 Owed::all,
             )
         }

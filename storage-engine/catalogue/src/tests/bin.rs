@@ -76,7 +76,7 @@ fn many_snapshots_stay_until_they_have_looked_expired_for_a_while() {
         let command = put_in_bin(group, Some(snapshot), deleted_unix_s, deleted_unix_s + 2400);
         run(&mut catalogue, &command).unwrap();
     }
-    let mut expiry: Expiry = Expiry::default();
+    let mut expiry = Expiry::default();
     for (unix_s, now_s, count) in [(u64::MAX, 0, 0), (200, 99, 0), (2402, 200, 0), (2500, 300, 3)] {
         let due: BTreeSet<(Binned, Item)> = expiry
             .due(&catalogue, unix_s, Duration::from_secs(now_s))
@@ -92,7 +92,7 @@ fn a_snapshot_in_the_bin_gives_its_place_only_to_a_new_one_that_has_no_other() {
     let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
     let other: GroupId = add_volume(&mut catalogue, "b", 4096, &[1]);
 
-    let gives_way = |catalogue: &Catalogue, group: GroupId, name: &str| -> Vec<SnapshotId> {
+    let yielding = |catalogue: &Catalogue, group: GroupId, name: &str| -> Vec<SnapshotId> {
         displaced(catalogue, &create_snapshot(group, name))
             .iter()
             .map(|own| own.id)
@@ -109,14 +109,14 @@ fn a_snapshot_in_the_bin_gives_its_place_only_to_a_new_one_that_has_no_other() {
         let command = put_in_bin(group, Some(ids[index]), deleted_unix_s, 2400);
         run(&mut catalogue, &command).unwrap();
     }
-    assert_eq!(gives_way(&catalogue, group, "last"), []);
+    assert_eq!(yielding(&catalogue, group, "last"), []);
     add_snapshot(&mut catalogue, group, "last");
     assert_eq!(Expiry::default().due(&catalogue, 0, Duration::ZERO), []);
-    assert_eq!(gives_way(&catalogue, group, "last"), [], "it is there already");
-    assert_eq!(gives_way(&catalogue, other, "new"), []);
-    assert_eq!(gives_way(&catalogue, group, "new"), [ids[7]]);
+    assert_eq!(yielding(&catalogue, group, "last"), [], "it is there already");
+    assert_eq!(yielding(&catalogue, other, "new"), []);
+    assert_eq!(yielding(&catalogue, group, "new"), [ids[7]]);
     run(&mut catalogue, &Command::Undo(UndoCommand::Purge(item(7), 1))).unwrap();
-    assert_eq!(gives_way(&catalogue, group, "new"), [ids[7]], "it pushes no other out");
+    assert_eq!(yielding(&catalogue, group, "new"), [ids[7]], "it pushes no other out");
     run(&mut catalogue, &snapshot_gone(group, ids[7])).unwrap();
     add_snapshot(&mut catalogue, group, "new");
     assert_eq!(catalogue.bin().len(), 1);
@@ -140,7 +140,7 @@ fn the_oldest_snapshots_in_the_bin_leave_the_places_of_recovery_points() {
     let leaving =
         |catalogue: &Catalogue| -> Vec<Item> { crowding_points(catalogue).into_iter().map(|(_, own)| own).collect() };
     assert_eq!(leaving(&catalogue), [], "it has no points");
-    let protection: Protection = Protection {
+    let protection = Protection {
         points: Some(true),
         ..Protection::default()
     };
@@ -164,7 +164,7 @@ fn bin_of_tenants(tenants: &[&str]) -> Catalogue {
     let first: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
     let template: VolumeRecord = catalogue.volumes.get(&first).unwrap().clone();
     for (deleted_unix_s, tenant) in (0..).zip(tenants) {
-        let mut volume: VolumeRecord = VolumeRecord {
+        let mut volume = VolumeRecord {
             group: GroupId(first.0 + deleted_unix_s),
             hidden: true,
             binned: Some(Binned {
@@ -233,13 +233,13 @@ fn a_large_deletion_is_spared_unless_its_tenant_goes_on() {
     let bin: Vec<_> = catalogue.bin();
     let first = |catalogue: &Catalogue, held: u64| evict(catalogue, bin.iter().copied().zip([10, 10, 10, held]), 1);
     assert_eq!([first(&catalogue, 24), first(&catalogue, 30)], [[bin[0]], [bin[3]]]);
-    let next: VolumeRecord = VolumeRecord {
+    let next = VolumeRecord {
         group: GroupId(bin[3].1.group.0 + 1),
         hidden: false,
         binned: None,
         ..catalogue.volumes[&bin[3].1.group].clone()
     };
-    let elsewhere: VolumeRecord = VolumeRecord {
+    let elsewhere = VolumeRecord {
         binned: Some(bin[3].0),
         ..next.clone()
     };
@@ -302,7 +302,7 @@ fn one_revert_at_a_time_reserves_a_volume_however_many_are_recorded() {
             stage: stage.into(),
             ..RevertRecord::default()
         }];
-        let change: Protection = Protection {
+        let change = Protection {
             reverts,
             ..Protection::default()
         };

@@ -80,7 +80,7 @@ fn all_are_ready_at_once_and_asking_again_is_the_same() {
 }
 
 #[test]
-fn what_was_given_up_is_never_complete() {
+fn an_abandoned_attempt_is_never_complete() {
     let (mut catalogue, groups) = volumes(2);
     create(&mut catalogue, &groups, "all", 5).unwrap();
     abort(&mut catalogue, &groups, 6);

@@ -8,7 +8,7 @@ use crate::samples::{commands, disk, run, sample};
 use crate::{Catalogue, Change, DiskLoad, Group, carry_out, codec, decide};
 
 fn walked_load(catalogue: &Catalogue, disk: DiskId) -> DiskLoad {
-    let mut load: DiskLoad = DiskLoad::default();
+    let mut load = DiskLoad::default();
     for group in catalogue.groups() {
         let Some(volume) = group.volume else { continue };
         load.leaving += group
@@ -119,7 +119,7 @@ proptest! {
 
 #[test]
 fn a_journal_knows_nothing_across_a_gap_or_of_a_plan() {
-    let mut journal: Journal = Journal::default();
+    let mut journal = Journal::default();
     journal.note(LogIndex(0), LogIndex(5), &[]);
     assert_eq!(journal.between(LogIndex(0), LogIndex(5)), None);
     journal.note(LogIndex(9), LogIndex(10), &[]);

@@ -187,8 +187,8 @@ fn replicas_share_a_node_only_if_no_other_node_has_a_disk() {
         run(&mut small, &Command::RegisterNode(other)).unwrap();
     }
     add_volume(&mut small, "one", 4096, &[1, 4, 5]);
-    let given_up = small.nodes.keys().copied().filter(|id| [node(2), node(3)].contains(id));
-    for id in given_up.collect::<Vec<_>>() {
+    let declared_lost = small.nodes.keys().copied().filter(|id| [node(2), node(3)].contains(id));
+    for id in declared_lost.collect::<Vec<_>>() {
         small.nodes.update(id, |node| node.disks.clear()).unwrap();
     }
     assert!(decide(&small, &replace_disk(5, 14)).is_ok());

@@ -39,7 +39,7 @@ fn mount(node: &str, generation: u64, stage: FenceStage) -> SharingChange {
 }
 
 fn recorded(node: &str, generation: u64, is_writable: bool) -> SharingChange {
-    let node: Sharer = Sharer {
+    let node = Sharer {
         name: node.to_owned(),
         generation,
     };
@@ -71,7 +71,7 @@ fn a_mount_is_recorded_until_it_is_unmounted_or_fenced() {
 
 fn change() -> impl Strategy<Value = SharingChange> {
     (0..18, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
-        let client: Sharer = Sharer { name, generation };
+        let client = Sharer { name, generation };
         match kind {
             0..4 => SharingChange::Attach {
                 client,
@@ -169,7 +169,7 @@ fn bad_names_and_weak_secrets_are_refused_without_showing_a_secret() {
         (export("iqn.a", "hidden", "hidden value 2"), "'6 bytes'"),
         (export("iqn.a", "hidden value 1", "hidden value 1"), "a different one"),
     ] {
-        let refusal: String = format!("{change:?}")
+        let refusal = format!("{change:?}")
             + &run(&mut catalogue, &Command::Share(group, change))
                 .unwrap_err()
                 .to_string();

@@ -13,13 +13,13 @@ fn for_shop(command: Command) -> Command {
     let Command::CreateVolume { places, .. } = &command else {
         return command;
     };
-    let terms: Terms = Terms {
+    let terms = Terms {
         tenant: "shop".to_owned(),
         cold_pool: "cold".to_owned(),
         cold_after_s: 1,
         ..Terms::default()
     };
-    let policy: VolumePolicy = VolumePolicy {
+    let policy = VolumePolicy {
         settled_pool: Some("default".to_owned()),
         replicas: places.len().try_into().ok(),
         terms,
@@ -30,7 +30,7 @@ fn for_shop(command: Command) -> Command {
 
 /// The defaults are so many times 100 IOPS and 1 MiB/s.
 fn set_quota(limits: &[(&str, u64)], times: u64) -> Command {
-    let quota: Quota = Quota {
+    let quota = Quota {
         limits: limits
             .iter()
             .map(|(name, limit)| ((*name).to_owned(), *limit))
@@ -75,14 +75,14 @@ fn walk(catalogue: &Catalogue) -> [u64; 6] {
 
 proptest! {
     #[test]
-    fn no_order_of_commands_passes_a_limit(logs in prop::collection::vec(commands(), 6), room in [0_u64..3, 0..3, 0..9, 0..2, 0..7, 0..9]) {
+    fn no_order_of_commands_passes_a_limit(logs in prop::collection::vec(commands(), 6), slack in [0_u64..3, 0..3, 0..9, 0..2, 0..7, 0..9]) {
         let limits: [(&str, u64); 6] = [
-            ("volumes", 1 + room[0]),
-            ("snapshots", room[1]),
-            ("capacity", (1 + room[2]) * 4096),
-            ("capacity/fast", room[3] * 4096),
-            ("iops", (1 + room[4]) * 100),
-            ("bandwidth", (1 + room[5]) << 20),
+            ("volumes", 1 + slack[0]),
+            ("snapshots", slack[1]),
+            ("capacity", (1 + slack[2]) * 4096),
+            ("capacity/fast", slack[3] * 4096),
+            ("iops", (1 + slack[4]) * 100),
+            ("bandwidth", (1 + slack[5]) << 20),
         ];
         let mut catalogue: Catalogue = shop(&limits);
         let defaults = [2, 1, 3, 1, 5, 1].map(|times| set_quota(&limits, times));
@@ -109,7 +109,7 @@ fn repeated_and_abandoned_samples_count_each_second_and_request_once() {
         (20, 30, true, 1, 9),
         (30, 40, true, 2, 4),
     ] {
-        let reading: Reading = Reading {
+        let reading = Reading {
             stored_bytes: (unix_s != 30).then_some(4096),
             counters: [(
                 "a".to_owned(),
@@ -154,11 +154,11 @@ fn usage_stays_with_the_labels_of_its_time() {
         for (after_unix_s, team) in (0..).zip(teams) {
             let label = |own: &mut crate::VolumeRecord| _ = own.policy.labels.insert("team".to_owned(), team.clone());
             catalogue.volumes.update(FIRST, label).unwrap();
-            let reading: Reading = Reading {
+            let reading = Reading {
                 stored_bytes: Some(4096),
                 ..Reading::default()
             };
-            let sample: Sample = Sample {
+            let sample = Sample {
                 after_unix_s,
                 unix_s: after_unix_s + 1,
                 seconds: 1,
@@ -191,7 +191,7 @@ fn only_the_open_attempt_puts_a_volume_to_sleep_and_no_quota_refuses_it() {
     let mut catalogue: Catalogue = shop(&[("volumes", 1), ("capacity/cold", 0)]);
     let name: String = tiering::backup_name(&catalogue, &catalogue.volumes[&FIRST], 7);
     assert_eq!(tiering::parse_backup_name(&catalogue, &name), Some((FIRST, 7)));
-    let fence: MountFence = MountFence {
+    let fence = MountFence {
         node: "n1".to_owned(),
         generation: 1,
         stage: FenceStage::Complete.into(),

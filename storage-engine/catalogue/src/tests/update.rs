@@ -32,12 +32,12 @@ fn an_update_does_what_the_commands_for_single_settings_do() {
         "tenant=lab iops=100 burst=1s bin=7d points=on spread=strict label:a=1",
     );
     let (from, to): (Terms, Terms) = change.terms.clone().unwrap();
-    let policy: PolicyChange = PolicyChange {
+    let policy = PolicyChange {
         is_strict: Some(true),
         labels: change.labels.clone(),
         ..PolicyChange::default()
     };
-    let protection: Protection = Protection {
+    let protection = Protection {
         bin_s: Some(7 * 86_400),
         points: Some(true),
         ..Protection::default()
@@ -79,7 +79,7 @@ fn a_users_labels_refuse_a_whole_update_but_none_of_cairns_labels() {
     assert!(matches!(apply(&mut catalogue, more), Err(Refusal::Invalid { .. })));
     assert_eq!(catalogue.volumes[&FIRST], before);
     // `SetPolicy` counts all labels against one limit, and must not fail for labels that it does not touch.
-    let strict: PolicyChange = PolicyChange {
+    let strict = PolicyChange {
         is_strict: Some(true),
         ..PolicyChange::default()
     };

@@ -18,7 +18,7 @@ use crate::records::WrappedKey;
 
 /// Encodes a command for the log.
 pub fn encode_command(request: u64, command: &Command) -> Vec<u8> {
-    let message: wire::Command = wire::Command {
+    let message = wire::Command {
         request,
         ..message_to_wire(command.clone())
     };

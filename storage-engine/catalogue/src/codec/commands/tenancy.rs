@@ -57,7 +57,7 @@ fn sleep_to_wire(sleep: Sleep) -> wire::Sleep {
 }
 
 pub(super) fn command_from_wire(message: wire::Tenancy) -> Result<TenancyCommand, CodecError> {
-    let group: GroupId = GroupId(message.group);
+    let group = GroupId(message.group);
     Ok(match message.kind.ok_or(CodecError::UnknownKind)? {
         Kind::Create(create) => TenancyCommand::Create(
             create_from_wire(create.volume.ok_or(CodecError::Field("volume"))?)?,

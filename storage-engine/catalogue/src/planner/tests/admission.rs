@@ -22,11 +22,11 @@ fn clones_and_restores_count_each_other() {
     };
     let admit = |scene: &Scene| admission::clone(&scene.catalogue, &scene.seen(), &source, None);
     let can_restore = |scene: &Scene, bytes: u64| {
-        let wish: PlacementRequest<'_> = PlacementRequest {
+        let request = PlacementRequest {
             without_room: &admission::without_room_for(&scene.catalogue, &scene.seen(), bytes),
             ..PlacementRequest::new(3, "default")
         };
-        placement::place(&scene.catalogue, &scene.seen(), &wish).is_ok()
+        placement::place(&scene.catalogue, &scene.seen(), &request).is_ok()
     };
     scene.clone_of(FIRST, "one");
     admit(&scene).unwrap();
@@ -120,14 +120,14 @@ fn the_balance_says_when_volumes_that_have_just_moved_may_move_again() {
     scene.lose(&[3]);
     scene.settle();
     scene.run(Command::RegisterNode(record(5)));
-    scene.look(0);
+    scene.poll(0);
     scene.planner.moved = scene
         .catalogue
         .volumes
         .keys()
         .map(|group| (*group, scene.now))
         .collect();
-    scene.look(1800);
+    scene.poll(1800);
     assert_eq!(
         scene.planner.findings().balance_resumes_at,
         Some(Duration::from_secs(86_400))

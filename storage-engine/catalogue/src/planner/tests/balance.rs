@@ -15,14 +15,14 @@ use crate::tests::fixtures::{FIRST, with_two_disks};
 
 fn balance(scene: &mut Scene) -> u64 {
     let before: u64 = scene.planner.findings().balance_moves;
-    scene.look(0);
-    scene.look(1799);
+    scene.poll(0);
+    scene.poll(1799);
     assert_eq!(
         scene.planner.findings().balance_moves,
         before,
         "it waits for more nodes"
     );
-    scene.look(1);
+    scene.poll(1);
     scene.settle();
     assert!(scene.planner.findings().is_at_rest);
     scene.planner.findings().balance_moves - before
@@ -129,8 +129,8 @@ fn disks_of_a_large_cluster_have_few_partners_and_fill_evenly() {
         partners.iter().all(|count| (8..=PARTNERS_MAX + 6).contains(count)),
         "{partners:?}"
     );
-    let rooms = layout.disks.values().map(|own| own.room_bytes());
-    assert!(rooms.clone().max().unwrap() - rooms.min().unwrap() < i128::from(8 * GIB / 10));
+    let free = layout.disks.values().map(|own| own.unprovisioned_bytes());
+    assert!(free.clone().max().unwrap() - free.min().unwrap() < i128::from(8 * GIB / 10));
 }
 
 #[test]

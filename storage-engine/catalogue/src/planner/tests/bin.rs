@@ -23,7 +23,7 @@ fn binned(nodes: u8, volumes: &[&[u8]]) -> Scene {
 
 fn settle(scene: &mut Scene) {
     for _ in 0..3 {
-        scene.look(5);
+        scene.poll(5);
         scene.end_moves();
         scene.drop_removed();
     }
@@ -58,7 +58,7 @@ fn a_removed_node_returns_with_the_last_replicas_of_live_and_deleted_volumes() {
     assert!(scene.catalogue.is_given_up(disk(4)));
     assert_eq!(replicas(&scene), before);
     scene.silence(&[]);
-    scene.look(1);
+    scene.poll(1);
     assert!(!scene.catalogue.is_given_up(disk(4)));
     assert_eq!((replicas(&scene), scene.catalogue.bin().len()), (before, 1));
 }
@@ -186,15 +186,15 @@ fn an_optional_move_runs_only_while_it_fits_beside_the_bin() {
             ..Terms::default()
         };
         // Terms need the pool and the count that the planner records.
-        scene.look(0);
+        scene.poll(0);
         scene.run(TenancyCommand::SetTerms(FIRST, Terms::default(), terms));
         let full = scene.seen().capacities[&disk(4)];
-        scene.look(0);
+        scene.poll(0);
         for (bin_bytes, moves) in [(full, false), (1, true), (full, false)] {
             scene.binned.insert(disk(4), bin_bytes);
             // A volume follows its user before the balance begins.
             for _ in 0..2 {
-                scene.look(if user.is_some() { 400 } else { 1800 });
+                scene.poll(if user.is_some() { 400 } else { 1800 });
             }
             let is_moving = scene.catalogue.moves().any(|(group, _)| group != GroupId::META);
             assert_eq!(is_moving, moves, "{user:?}, {bin_bytes}");
@@ -207,7 +207,7 @@ fn a_move_stays_optional_under_a_new_leader() {
     let mut scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
     scene.stored_bytes = GIB / 2;
     for seconds in [0, 0, 1800, 1800] {
-        scene.look(seconds);
+        scene.poll(seconds);
     }
     let is_moving = |scene: &Scene| {
         let mut moves = scene.catalogue.moves();
@@ -217,7 +217,7 @@ fn a_move_stays_optional_under_a_new_leader() {
     scene.planner = crate::planner::Planner::new(scene.planner.settings);
     let full = scene.seen().capacities[&disk(4)];
     scene.binned.insert(disk(4), full);
-    scene.look(1);
+    scene.poll(1);
     assert!(!is_moving(&scene));
 }
 

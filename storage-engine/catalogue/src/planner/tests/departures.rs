@@ -39,7 +39,7 @@ fn a_node_that_registers_without_a_disk_in_service_and_dies_is_forgotten() {
     scene.run(Command::RegisterNode(record(4)));
     assert!(scene.catalogue.nodes.contains_key(&node(4)));
     scene.silence(&[4]);
-    scene.look(1);
+    scene.poll(1);
     assert!(!scene.catalogue.nodes.contains_key(&node(4)));
     assert_eq!(scene.catalogue.former_nodes().next().unwrap().fate, Fate::Lost);
 }
@@ -47,7 +47,7 @@ fn a_node_that_registers_without_a_disk_in_service_and_dies_is_forgotten() {
 #[test]
 fn a_node_whose_disks_were_removed_is_forgotten_only_if_it_retires() {
     for retires in [false, true] {
-        let mut scene: Scene = Scene::new(3, &[]);
+        let mut scene = Scene::new(3, &[]);
         // A retirement does not need it.
         scene.planner.settings.lost_after = (!retires).then_some(Duration::from_secs(1));
         scene.run(Command::RegisterNode(record(4)));
@@ -55,10 +55,10 @@ fn a_node_whose_disks_were_removed_is_forgotten_only_if_it_retires() {
         scene.run(PlacementCommand::RemoveDisk(disk(4)));
         scene.request_drain(4, "cli", retires);
         scene.silence(&[4]);
-        scene.look(0);
-        scene.look(29);
+        scene.poll(0);
+        scene.poll(29);
         assert!(scene.catalogue.nodes.contains_key(&node(4)), "it may be restarting");
-        scene.look(1);
+        scene.poll(1);
         assert_eq!(scene.catalogue.nodes.contains_key(&node(4)), !retires);
         assert_eq!(scene.catalogue.is_retired(node(4)), retires);
     }
@@ -73,7 +73,7 @@ fn a_leaving_disk_is_emptied_before_it_is_taken_out_and_never_kept_again() {
     assert_eq!(reloaded(&scene.catalogue), scene.catalogue);
     run(&mut scene.catalogue, &PlacementCommand::RemoveDisk(disk(3)).into()).unwrap_err();
     for _ in 0..4 {
-        scene.look(5);
+        scene.poll(5);
         scene.settle();
     }
     assert!(scene.catalogue.is_out_for_good(disk(3)) && !scene.catalogue.is_leaving(disk(3)));
@@ -104,7 +104,7 @@ fn the_commands_of_departures_survive_the_log() {
 fn an_outage_names_the_volumes_that_need_the_silent_nodes() {
     let mut scene = Scene::new(5, &[&[1, 2, 4], &[1, 4, 5]]);
     scene.silence(&[4, 5]);
-    scene.look(1);
+    scene.poll(1);
     let outage: String = scene.planner.findings().outage.clone().unwrap();
     assert!(
         outage.ends_with("without them: v1") && !outage.contains("cluster remove"),
@@ -187,12 +187,12 @@ fn a_replica_is_unplaced_only_while_a_node_would_help() {
     scene.made();
     scene.request_drain(3, "retire", true);
     scene.silence(&[1, 2]);
-    scene.look(1);
+    scene.poll(1);
     assert!(!scene.waiting().is_empty() && scene.planner.findings().unplaced.is_empty());
     scene.silence(&[]);
-    scene.look(1);
+    scene.poll(1);
     assert_eq!(scene.planner.findings().unplaced[&node(3)], 2);
     scene.run(Command::RegisterNode(record(4)));
-    scene.look(1);
+    scene.poll(1);
     assert!(scene.planner.findings().unplaced.is_empty());
 }

@@ -19,12 +19,12 @@ fn sources(scene: &Scene) -> BTreeSet<DiskId> {
 
 #[test]
 fn failing_disks_are_evacuated_one_at_a_time_and_not_to_each_other() {
-    let mut scene: Scene = Scene::new(7, &[&[1, 2, 3], &[4, 5, 6], &[2, 5, 7], &[4, 2, 1], &[4]]);
+    let mut scene = Scene::new(7, &[&[1, 2, 3], &[4, 5, 6], &[2, 5, 7], &[4, 2, 1], &[4]]);
     scene.made();
     scene.settle();
     scene.failing = [disk(2), disk(4)].into();
     for _ in 0..3 {
-        scene.look(1);
+        scene.poll(1);
         assert_eq!(sources(&scene), [disk(2)].into());
     }
     scene.settle();
@@ -36,7 +36,7 @@ fn failing_disks_are_evacuated_one_at_a_time_and_not_to_each_other() {
 
 #[test]
 fn a_failing_disk_that_cannot_be_evacuated_keeps_its_replicas_and_holds_no_other_up() {
-    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3], &[2]]);
+    let mut scene = Scene::new(3, &[&[1, 2, 3], &[2]]);
     scene.made();
     scene.failing = [disk(1), disk(2)].into();
     scene.settle();
@@ -47,11 +47,11 @@ fn a_failing_disk_that_cannot_be_evacuated_keeps_its_replicas_and_holds_no_other
 
 #[test]
 fn a_failing_disk_gets_no_new_volume() {
-    let mut scene: Scene = Scene::new(4, &[]);
+    let mut scene = Scene::new(4, &[]);
     scene.failing = [disk(1)].into();
     let place = |replicas: usize| {
-        let wish: PlacementRequest<'_> = PlacementRequest::new(replicas, DEFAULT_POOL);
-        placement::place(&scene.catalogue, &scene.seen(), &wish)
+        let request = PlacementRequest::new(replicas, DEFAULT_POOL);
+        placement::place(&scene.catalogue, &scene.seen(), &request)
     };
     assert!(place(3).unwrap().iter().all(|(_, own)| *own != disk(1)));
     assert!(place(4).unwrap_err().details.contains("its disk is failing"));
@@ -59,7 +59,7 @@ fn a_failing_disk_gets_no_new_volume() {
 
 #[test]
 fn a_failing_disk_does_not_prevent_a_revert() {
-    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
     scene.made();
     scene.failing = [disk(1)].into();
     let volume: &VolumeRecord = scene.catalogue.volumes.get(&GroupId(2)).unwrap();

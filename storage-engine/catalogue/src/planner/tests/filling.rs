@@ -8,7 +8,7 @@ use crate::{Command, DiskRecord, NodeRecord};
 
 impl Scene {
     fn volume(&mut self, size_gib: u64, written_mib: u64, nodes: &[u8]) -> GroupId {
-        let name: String = format!("w{}", self.written.len());
+        let name = format!("w{}", self.written.len());
         let group: GroupId = add_volume(&mut self.catalogue, &name, size_gib * GIB, nodes);
         self.written.insert(group, written_mib << 20);
         self.made();
@@ -31,7 +31,7 @@ impl Scene {
 #[test]
 fn all_replicas_of_an_attached_volume_move_to_larger_disks_of_their_own_nodes() {
     for nodes in [&[1][..], &[1, 2, 3]] {
-        let mut scene: Scene = Scene::new(4, &[]);
+        let mut scene = Scene::new(4, &[]);
         scene.user = Some(node(1));
         let group: GroupId = scene.volume(20, 7000, nodes);
         (1..=4).for_each(|number| scene.add_disk(number, 32 * u64::from(number)));
@@ -44,10 +44,10 @@ fn all_replicas_of_an_attached_volume_move_to_larger_disks_of_their_own_nodes() 
 
 #[test]
 fn the_cheapest_replicas_move_and_no_more_than_needed() {
-    let mut scene: Scene = Scene::new(3, &[]);
+    let mut scene = Scene::new(3, &[]);
     let groups: [GroupId; 5] = [1, 300, 400, 1300, 5000].map(|mib| scene.volume(8, mib, &[1]));
-    scene.look(0);
-    scene.look(1);
+    scene.poll(0);
+    scene.poll(1);
     scene.settle();
     assert_eq!(
         groups.map(|group| scene.nodes_of(group) != [1]),
@@ -63,7 +63,7 @@ fn growth_moves_a_volume_early_only_if_it_can_outgrow_its_disk_and_another_is_be
         (6, 1000, 32, false),
         (20, 1000, 8, false),
     ] {
-        let mut scene: Scene = Scene::new(3, &[]);
+        let mut scene = Scene::new(3, &[]);
         let group: GroupId = scene.volume(size_gib, before_mib, &[1]);
         scene.add_disk(1, other_gib);
         scene.settle();
@@ -80,8 +80,8 @@ fn growth_moves_a_volume_early_only_if_it_can_outgrow_its_disk_and_another_is_be
 }
 
 #[test]
-fn no_zone_is_given_up_for_space() {
-    let mut scene: Scene = Scene::new(4, &[]);
+fn the_spread_over_zones_is_not_traded_for_space() {
+    let mut scene = Scene::new(4, &[]);
     scene.add_disk(4, 32);
     scene.zones("xyzz");
     let group: GroupId = scene.volume(20, 7000, &[1, 2, 3]);
@@ -91,7 +91,7 @@ fn no_zone_is_given_up_for_space() {
 
 #[test]
 fn a_replica_that_cannot_leave_a_filling_disk_is_explained() {
-    let mut scene: Scene = Scene::new(3, &[]);
+    let mut scene = Scene::new(3, &[]);
     let id: GroupId = scene.volume(20, 7000, &[1, 2, 3]);
     scene.settle();
     let plan = scene.explain(id).plan;

@@ -12,18 +12,18 @@ use crate::{Command, Domain, MaintenanceCommand};
 
 fn lose(scene: &mut Scene, nodes: &[u8]) {
     scene.silence(nodes);
-    scene.look(0);
-    scene.look(600);
+    scene.poll(0);
+    scene.poll(600);
 }
 
 #[test]
 fn what_a_lost_node_had_is_spread_over_the_others_and_the_node_is_forgotten() {
     let mut scene = Scene::new(6, &[&[1, 2, 3], &[1, 4, 5], &[1, 6, 2], &[1, 3, 4], &[5, 6, 2]]);
     scene.silence(&[1]);
-    scene.look(0);
-    scene.look(599);
+    scene.poll(0);
+    scene.poll(599);
     assert!(!scene.catalogue.is_given_up(disk(1)));
-    scene.look(1);
+    scene.poll(1);
     assert_eq!(
         scene.catalogue.replacements[&disk(1)].left,
         5,
@@ -76,7 +76,7 @@ fn a_disk_that_returns_is_kept_with_what_it_still_has() {
     scene.run(delete_volume(FIRST.next()));
     assert_eq!(scene.catalogue.volumes.len(), 1, "nobody waits for a disk that is gone");
     scene.silence(&[]);
-    scene.look(1);
+    scene.poll(1);
     assert_eq!(scene.catalogue.volumes[&FIRST].replicas_planned(), 3);
     scene.settle();
     assert_eq!(
@@ -89,7 +89,7 @@ fn a_disk_that_returns_is_kept_with_what_it_still_has() {
     assert!(scene.catalogue.is_removed(disk(3)));
     scene.silence(&[]);
     scene.run(Command::RegisterNode(record(3)));
-    scene.look(1);
+    scene.poll(1);
     add_volume(&mut scene.catalogue, "new", GIB, &[3]);
 }
 
@@ -123,7 +123,7 @@ fn a_repair_leaves_the_last_tenth_of_a_disk() {
 }
 
 #[test]
-fn a_disk_that_was_given_up_by_itself_can_still_be_replaced_by_one_that_somebody_names() {
+fn a_disk_that_was_declared_lost_can_still_be_replaced_by_one_that_somebody_names() {
     let mut scene = Scene::new(5, &[&[1, 2, 3], &[1, 2, 3]]);
     scene.silence(&[3]);
     scene.run(Command::GiveUpDisk(disk(3)));
@@ -202,7 +202,7 @@ fn many_silent_nodes_a_zone_or_a_rack_are_an_outage_for_an_hour() {
         let told = scene.planner.findings().outage.as_ref();
         assert_eq!(told.and_then(|text| text.split(" are ").next()), outage);
         assert_eq!(scene.catalogue.replacements.is_empty(), outage.is_some());
-        scene.look(3000);
+        scene.poll(3000);
         assert_eq!(scene.catalogue.replacements.len(), silent.len());
     }
 }
@@ -212,9 +212,9 @@ fn the_last_node_to_return_from_an_outage_is_waited_for() {
     let mut scene = Scene::new(6, &[]);
     lose(&mut scene, &[5, 6]);
     scene.silence(&[6]);
-    scene.look(1);
-    scene.look(299);
+    scene.poll(1);
+    scene.poll(299);
     assert!(!scene.catalogue.is_given_up(disk(6)));
-    scene.look(1);
+    scene.poll(1);
     assert!(scene.catalogue.is_given_up(disk(6)));
 }

@@ -235,7 +235,7 @@ impl Scene {
     }
 
     /// One planning pass, `after_s` seconds after the last.
-    fn look(&mut self, after_s: u64) {
+    fn poll(&mut self, after_s: u64) {
         self.now += Duration::from_secs(after_s);
         let seen: Observation = self.seen();
         for (command, _) in self.planner.watch(&self.catalogue, &seen, self.now) {
@@ -275,7 +275,7 @@ impl Scene {
     fn settle(&mut self) {
         for _ in 0..500 {
             let before: LogIndex = self.catalogue.applied;
-            self.look(0);
+            self.poll(0);
             self.end_moves();
             self.drop_removed();
             if self.catalogue.applied == before {

@@ -92,17 +92,17 @@ fn an_only_replica_moves_first_and_comes_back() {
 }
 
 #[test]
-fn a_permit_ends_by_itself_and_renewals_keep_no_dead_node() {
+fn a_permit_expires_and_renewals_keep_no_dead_node() {
     let mut scene = Scene::new(4, &[&[2, 3, 4]]);
     drain(&mut scene, 4, false).unwrap();
-    scene.look(1800);
+    scene.poll(1800);
     assert!(!scene.catalogue.is_permitted(node(4)));
     drain(&mut scene, 4, false).unwrap();
     scene.silence(&[4]);
     for after_s in [0, 1799, 1] {
         assert!(!scene.catalogue.is_given_up(disk(4)));
         drain(&mut scene, 4, false).unwrap();
-        scene.look(after_s);
+        scene.poll(after_s);
     }
     assert!(scene.catalogue.is_given_up(disk(4)));
 }
@@ -128,8 +128,8 @@ fn a_cluster_shrinks_to_three_nodes_and_then_says_what_it_needs() {
         [[4, 5, 6]; 2]
     );
     scene.silence(&[1, 2, 3]);
-    scene.look(0);
-    scene.look(30);
+    scene.poll(0);
+    scene.poll(30);
     assert_eq!(scene.catalogue.nodes.len(), 3);
 }
 
@@ -187,10 +187,10 @@ fn a_difference_is_named_with_the_way_out_where_waiting_does_not_help() {
 
 #[test]
 fn a_retirement_waits_for_a_former_replica_that_may_have_the_last_copy_of_a_block() {
-    let mut scene: Scene = Scene::new(5, &[&[4]]);
+    let mut scene = Scene::new(5, &[&[4]]);
     scene.made();
     set_drain(&mut scene, 4, Some(true));
-    scene.look(0);
+    scene.poll(0);
     scene.end_moves();
     scene.has_lost_blocks = true;
     let reason: String = drain(&mut scene, 4, true).unwrap_err();
@@ -209,7 +209,7 @@ fn a_retirement_waits_for_a_former_replica_that_may_have_the_last_copy_of_a_bloc
 
 #[test]
 fn a_node_does_not_restart_with_a_replica_on_a_disk_that_may_not_open_again() {
-    let mut scene: Scene = Scene::new(7, &[&[4, 5, 6]]);
+    let mut scene = Scene::new(7, &[&[4, 5, 6]]);
     scene.made();
     scene.failing = [disk(4)].into();
     let judged = |scene: &mut Scene| {

@@ -99,7 +99,7 @@ fn a_clone_that_is_not_flattened_is_rebuilt_beside_its_source() {
         0
     );
     scene.lose(&[6]);
-    scene.look(0);
+    scene.poll(0);
     scene.assert_waiting("has to be rebuilt first");
     // The source's move ends, and then the disk is back with a replica of the clone that has nothing to read from.
     advance(&mut scene, MoveStep::Settled);
@@ -110,7 +110,7 @@ fn a_clone_that_is_not_flattened_is_rebuilt_beside_its_source() {
 }
 
 #[test]
-fn a_move_and_additional_replicas_give_way_to_a_rebuild() {
+fn a_move_and_additional_replicas_yield_to_a_rebuild() {
     for is_move in [true, false] {
         let mut scene = Scene::new(8, &[&[6, 7, 8]]);
         scene.made();
@@ -120,11 +120,11 @@ fn a_move_and_additional_replicas_give_way_to_a_rebuild() {
             scene.run(move_replica(FIRST, replica, 1));
         } else {
             scene.set_count(FIRST, 5);
-            scene.look(0);
+            scene.poll(0);
         }
         assert!(scene.catalogue.moves().count() > 0);
         scene.lose(&[8]);
-        scene.look(0);
+        scene.poll(0);
         assert_eq!(scene.catalogue.moves().count(), 0);
         scene.settle();
         let nodes: Vec<u8> = scene.nodes_of(FIRST);
@@ -171,7 +171,7 @@ fn an_addition_that_may_vote_stays_until_its_group_has_withdrawn_it() {
     let mut scene = Scene::new(3, &[&[1]]);
     scene.made();
     scene.set_count(FIRST, 3);
-    scene.look(0);
+    scene.poll(0);
     let coming: Vec<_> = scene.catalogue.moves().map(|(_, own)| own.joining.replica).collect();
     let revision = scene.catalogue.applied;
     scene.run(advance_move(FIRST, coming[0], MoveStep::Switch, revision));

@@ -31,7 +31,7 @@ fn explain(scene: &Scene) -> Explanation {
 
 #[test]
 fn a_rebuild_is_explained_with_its_rate_its_limit_and_its_cost() {
-    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
     let Explanation { plan, writes, .. } = explain(&scene);
     assert!(
         plan.ends_with("on n3 has 3 GiB left, about 5 min at 10 MiB/s"),
@@ -52,13 +52,13 @@ fn a_rebuild_is_explained_with_its_rate_its_limit_and_its_cost() {
 
 #[test]
 fn rebalancing_waits_for_the_end_of_a_pause() {
-    let mut scene: Scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
+    let mut scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
     scene.stored_bytes = GIB;
     scene.made();
     scene.settle();
     for is_paused in [true, false] {
         scene.run(set(None, Some(is_paused)));
-        scene.look(3600);
+        scene.poll(3600);
         assert_eq!(scene.planner.findings().balance_moves == 0, is_paused);
     }
 }
@@ -66,17 +66,17 @@ fn rebalancing_waits_for_the_end_of_a_pause() {
 #[test]
 fn only_an_optional_move_is_cancelled_for_slowing_writes() {
     for (is_slowing_writes, is_optional) in [(true, true), (false, true), (true, false)] {
-        let mut scene: Scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
+        let mut scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
         (scene.stored_bytes, scene.is_slowing_writes) = (GIB, is_slowing_writes);
         scene.made();
         scene.settle();
         if !is_optional {
             scene.lose(&[3]);
         }
-        scene.look(3600);
+        scene.poll(3600);
         let joining: ReplicaId = scene.catalogue.moves().next().unwrap().1.joining.replica;
         for is_cancelled in [false, is_slowing_writes && is_optional] {
-            scene.look(40);
+            scene.poll(40);
             assert_eq!(
                 scene.catalogue.moves().all(|(_, own)| own.joining.replica != joining),
                 is_cancelled
@@ -88,12 +88,12 @@ fn only_an_optional_move_is_cancelled_for_slowing_writes() {
 #[test]
 fn volumes_whose_replicas_differ_hold_up_no_other_rebuild() {
     for have_begun in [false, true] {
-        let mut scene: Scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 3]);
+        let mut scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 3]);
         scene.stored_bytes = GIB;
         scene.made();
         scene.lose(&[3]);
         if have_begun {
-            scene.look(0);
+            scene.poll(0);
         }
         let is_moving = |scene: &Scene, group: GroupId| scene.catalogue.moves().any(|(own, _)| own == group);
         let mut groups: [GroupId; 3] = [2, 3, 4].map(GroupId);
@@ -102,7 +102,7 @@ fn volumes_whose_replicas_differ_hold_up_no_other_rebuild() {
         for group in [groups[0], groups[1]] {
             scene.run(set_aside(&scene.catalogue, group, &[1]));
         }
-        scene.look(0);
+        scene.poll(0);
         assert!(is_moving(&scene, groups[2]));
         assert_eq!(is_moving(&scene, groups[0]), have_begun);
     }
@@ -110,10 +110,10 @@ fn volumes_whose_replicas_differ_hold_up_no_other_rebuild() {
 
 #[test]
 fn a_move_that_a_difference_has_stopped_is_not_explained_as_under_way() {
-    let mut scene: Scene = Scene::new(4, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(4, &[&[1, 2, 3]]);
     scene.made();
     scene.lose(&[3]);
-    scene.look(0);
+    scene.poll(0);
     scene.run(set_aside(&scene.catalogue, GroupId(2), &[1]));
     let Explanation { plan, writes, .. } = scene.explain(GroupId(2));
     assert!(plan.contains("differ on n2, and the move to n4 stands still"), "{plan}");

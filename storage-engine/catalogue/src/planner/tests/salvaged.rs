@@ -58,14 +58,14 @@ fn judge(scene: &Scene, donor: Donor, has_lost_blocks: Option<bool>) -> Verdict 
 }
 
 fn obstacles(scene: &mut Scene) -> usize {
-    scene.look(0);
+    scene.poll(0);
     scene.planner.findings().obstacles.len()
 }
 
 #[test]
 fn only_the_fenced_replicas_without_which_a_rebuild_can_begin_are_obstacles() {
     for (nodes, silent, expected) in [(3, &[][..], 2), (3, &[3], 0), (4, &[], 1), (4, &[3], 1), (5, &[], 0)] {
-        let mut scene: Scene = Scene::new(nodes, &[&[1, 2, 3]]);
+        let mut scene = Scene::new(nodes, &[&[1, 2, 3]]);
         salvage(&mut scene);
         scene.silence(silent);
         assert_eq!(obstacles(&mut scene), expected, "{nodes} nodes, without {silent:?}");
@@ -74,7 +74,7 @@ fn only_the_fenced_replicas_without_which_a_rebuild_can_begin_are_obstacles() {
 
 #[test]
 fn the_space_that_a_fenced_replica_takes_counts_as_free_for_its_successor() {
-    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
     salvage(&mut scene);
     scene.stored_bytes = 1 << 30;
     let mut seen: Observation = scene.seen();
@@ -87,7 +87,7 @@ fn the_space_that_a_fenced_replica_takes_counts_as_free_for_its_successor() {
 
 #[test]
 fn a_last_copy_may_use_the_last_tenth_of_a_disk() {
-    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
     salvage(&mut scene);
     scene.stored_bytes = scene.catalogue.disk(disk(2)).unwrap().size_bytes / 100 * 97;
     scene.settle();
@@ -96,7 +96,7 @@ fn a_last_copy_may_use_the_last_tenth_of_a_disk() {
 
 #[test]
 fn a_clone_that_is_never_flattened_does_not_hold_up_the_rebuild() {
-    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(5, &[&[1, 2, 3]]);
     scene.clone_of(VOLUME, "clone");
     salvage(&mut scene);
     scene.settle();
@@ -105,14 +105,14 @@ fn a_clone_that_is_never_flattened_does_not_hold_up_the_rebuild() {
 
 #[test]
 fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
-    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(5, &[&[1, 2, 3]]);
     let former: Member = salvage(&mut scene)[1];
     let present: BTreeSet<(GroupId, ReplicaId)> = [(VOLUME, former.replica)].into();
     let all: Vec<(Duty, GroupId, ReplicaId)> = duties::of_disk(&scene.catalogue, former.disk, &present);
     assert_eq!(all, [(Duty::Donate, VOLUME, former.replica)]);
     // With a leader that lists nothing, with one that has lost blocks, and without one.
     let verdicts = |scene: &Scene, is_fenced: bool, is_obstacle: bool| {
-        let donor: Donor = Donor {
+        let donor = Donor {
             is_fenced,
             is_obstacle,
             ..fenced_on(former.disk)
@@ -130,7 +130,7 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
     scene.run(PlacementCommand::EmptyDisk(former.disk));
     assert_eq!(verdicts(&scene, true, false), [verify, keep, keep]);
     scene.run(PlacementCommand::CancelEmptying(former.disk));
-    scene.look(0);
+    scene.poll(0);
     assert_eq!(verdicts(&scene, true, false), [keep, keep, keep], "while it is rebuilt");
     scene.settle();
     assert_eq!(verdicts(&scene, true, false), [drop, keep, keep]);
@@ -140,8 +140,8 @@ fn a_donor_goes_only_when_it_can_have_nothing_to_give() {
 
 #[test]
 fn a_donor_that_cannot_read_a_lost_block_makes_way_for_no_rebuild() {
-    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
-    let donor: Donor = Donor {
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
+    let donor = Donor {
         is_obstacle: true,
         has_read_errors: true,
         ..fenced_on(salvage(&mut scene)[1].disk)
@@ -153,7 +153,7 @@ fn a_donor_that_cannot_read_a_lost_block_makes_way_for_no_rebuild() {
 #[test]
 fn a_source_gets_its_data_and_its_witness_back_where_its_clone_has_them() {
     for witness in [2, 3] {
-        let mut scene: Scene = Scene::new(3, &[&[1]]);
+        let mut scene = Scene::new(3, &[&[1]]);
         scene.pool(&[witness], WITNESS_POOL);
         scene.made();
         scene.set_count(VOLUME, 2);
@@ -175,7 +175,7 @@ fn a_source_gets_its_data_and_its_witness_back_where_its_clone_has_them() {
 
 #[test]
 fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_the_way() {
-    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(5, &[&[1, 2, 3]]);
     let former: Member = salvage(&mut scene)[1];
     assert_eq!(
         Vec::from_iter(donors::fenced(&scene.catalogue).into_keys()),
@@ -184,7 +184,7 @@ fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_
     scene.settle();
     assert_eq!(donors::fenced(&scene.catalogue).len(), 0);
     let verdicts = [(true, false), (true, true), (false, false)].map(|(is_recent, is_obstacle)| {
-        let donor: Donor = Donor {
+        let donor = Donor {
             is_recent,
             is_obstacle,
             ..fenced_on(former.disk)
@@ -196,7 +196,7 @@ fn a_fenced_replica_that_has_just_returned_outlasts_the_rebuild_unless_it_is_in_
 
 #[test]
 fn a_fenced_replica_of_a_volume_in_the_bin_waits_for_no_rebuild() {
-    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
     let former: Member = salvage(&mut scene)[1];
     scene.run(put_in_bin(VOLUME, None, 0, u64::MAX));
     let verdicts = [(true, false), (false, true), (false, false)].map(|(is_recent, has_lost_blocks)| {
@@ -211,7 +211,7 @@ fn a_fenced_replica_of_a_volume_in_the_bin_waits_for_no_rebuild() {
 
 #[test]
 fn no_fenced_replica_makes_way_for_a_rebuild_that_is_paused() {
-    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
     salvage(&mut scene);
     scene.run(MaintenanceCommand::SetRebuilds {
         bytes_per_s: None,
@@ -223,13 +223,13 @@ fn no_fenced_replica_makes_way_for_a_rebuild_that_is_paused() {
 
 #[test]
 fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() {
-    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(5, &[&[1, 2, 3]]);
     let former: Member = salvage(&mut scene)[1];
     assert!(donors::fenced_disks(&scene.catalogue).any(|disk| disk == former.disk));
     scene.run(PlacementCommand::EmptyDisk(former.disk));
     let view = &scene.catalogue;
     let verdicts: [Verdict; 2] = [true, false].map(|is_recent| {
-        let donor: Donor = Donor {
+        let donor = Donor {
             is_recent,
             ..fenced_on(former.disk)
         };
@@ -237,7 +237,7 @@ fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() 
     });
     assert_eq!(verdicts, [Verdict::Keep, Verdict::Verify]);
 
-    let mut serving: Observation = Observation {
+    let mut serving = Observation {
         replicas: [(former.replica, ReplicaReport::default())].into(),
         nodes: vec![NodeReport {
             node: former.node,
@@ -271,7 +271,7 @@ fn a_retained_replica_holds_up_the_removal_of_its_disk_only_while_that_serves() 
 fn fenced_replicas_are_retained_until_they_are_dropped_unless_the_bin_is_off() {
     let retains =
         |scene: &Scene, bin_s: u64| retains_fenced(&scene.catalogue, &scene.catalogue.volumes[&VOLUME], bin_s);
-    let mut scene: Scene = Scene::new(5, &[&[1, 2, 3]]);
+    let mut scene = Scene::new(5, &[&[1, 2, 3]]);
     assert!(!retains(&scene, 60));
     salvage(&mut scene);
     assert!(retains(&scene, 60) && !retains(&scene, 0));

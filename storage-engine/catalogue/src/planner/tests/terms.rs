@@ -10,7 +10,7 @@ use crate::{TenancyCommand, Terms};
 
 #[test]
 fn no_move_or_rebuild_leaves_the_zones() {
-    let mut scene: Scene = Scene::new(7, &[&[1, 2, 5]]);
+    let mut scene = Scene::new(7, &[&[1, 2, 5]]);
     scene.zones("ababcde");
     scene.settle();
     let zones = |zones: &str| {
@@ -25,7 +25,7 @@ fn no_move_or_rebuild_leaves_the_zones() {
     };
     assert!(admission::zone_change(&scene.catalogue, &scene.seen(), FIRST, &zones("a").into()).is_err());
     scene.run(zones("ab"));
-    scene.look(4000);
+    scene.poll(4000);
     scene.settle();
     assert!(scene.nodes_of(FIRST).iter().all(|own| *own <= 4));
     assert!(admission::requested_move(&scene.catalogue, &scene.seen(), FIRST, node(1), Some(node(6))).is_err());
@@ -40,7 +40,7 @@ fn no_move_or_rebuild_leaves_the_zones() {
 
 #[test]
 fn data_follows_a_wandering_user_keeps_its_spread_and_comes_to_rest() {
-    let mut scene: Scene = Scene::new(6, &[&[1, 2, 3][..]; 6]);
+    let mut scene = Scene::new(6, &[&[1, 2, 3][..]; 6]);
     scene.stored_bytes = GIB;
     scene.zones("abcabc");
     scene.settle();
@@ -57,8 +57,8 @@ fn data_follows_a_wandering_user_keeps_its_spread_and_comes_to_rest() {
     });
     for user in [4, 2, 6, 1, 5, 3] {
         scene.user = Some(node(user));
-        scene.look(1);
-        scene.look(590);
+        scene.poll(1);
+        scene.poll(590);
         assert_eq!(
             scene
                 .catalogue
@@ -69,7 +69,7 @@ fn data_follows_a_wandering_user_keeps_its_spread_and_comes_to_rest() {
             "too early"
         );
         for _ in 0..4 {
-            scene.look(2000);
+            scene.poll(2000);
             scene.settle();
         }
         assert!(scene.planner.findings().is_at_rest);

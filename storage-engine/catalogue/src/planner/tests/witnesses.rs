@@ -48,7 +48,7 @@ impl Scene {
 #[test]
 fn every_count_is_reached_from_two_and_back_with_or_without_a_spare_node() {
     for (nodes, counts) in [(3, &[1, 3][..]), (4, &[1, 3]), (5, &[1, 3, 5]), (6, &[5])] {
-        let mut scene: Scene = Scene::new(nodes, &[&[1, 2, 3]]);
+        let mut scene = Scene::new(nodes, &[&[1, 2, 3]]);
         for count in counts.iter().flat_map(|count| [2, *count]).chain([2]) {
             scene.reach_count(count);
             let waiting: String = scene.waiting();
@@ -59,7 +59,7 @@ fn every_count_is_reached_from_two_and_back_with_or_without_a_spare_node() {
 
 #[test]
 fn a_witness_prefers_its_pool_and_no_data_goes_there() {
-    let mut scene: Scene = Scene::new(4, &[&[1]]);
+    let mut scene = Scene::new(4, &[&[1]]);
     scene.pool(&[3], WITNESS_POOL);
     scene.reach_count(2);
     assert_eq!(scene.witness_nodes(), [3]);
@@ -69,7 +69,7 @@ fn a_witness_prefers_its_pool_and_no_data_goes_there() {
 
 #[test]
 fn a_witness_stays_while_a_third_replica_has_no_place() {
-    let mut scene: Scene = Scene::new(3, &[&[1]]);
+    let mut scene = Scene::new(3, &[&[1]]);
     scene.pool(&[3], WITNESS_POOL);
     scene.reach_count(2);
     scene.reach_count(3);
@@ -93,14 +93,14 @@ fn a_lost_member_is_replaced_by_one_of_its_kind() {
 
 #[test]
 fn a_witness_leaves_the_zone_of_a_replica() {
-    let mut scene: Scene = Scene::new(4, &[&[1]]);
+    let mut scene = Scene::new(4, &[&[1]]);
     scene.pool(&[3], WITNESS_POOL);
     scene.pool(&[4], "other");
     scene.reach_count(2);
     scene.pool(&[4], WITNESS_POOL);
     scene.zones("abac");
     for _ in 0..3 {
-        scene.look(2000);
+        scene.poll(2000);
         scene.settle();
     }
     assert_eq!(scene.witness_nodes(), [4]);
@@ -108,7 +108,7 @@ fn a_witness_leaves_the_zone_of_a_replica() {
 
 #[test]
 fn the_second_data_replica_goes_only_to_be_rebuilt_on_its_disk() {
-    let mut scene: Scene = Scene::new(3, &[&[1]]);
+    let mut scene = Scene::new(3, &[&[1]]);
     scene.reach_count(2);
     let second: Member = scene.catalogue.volumes[&VOLUME].members()[1];
     let late: Command = Command::from(PlacementCommand::SetCount {
@@ -127,7 +127,7 @@ fn the_second_data_replica_goes_only_to_be_rebuilt_on_its_disk() {
 
 #[test]
 fn a_witness_moves_only_after_the_second_replica_is_back() {
-    let mut scene: Scene = Scene::new(4, &[&[1]]);
+    let mut scene = Scene::new(4, &[&[1]]);
     scene.reach_count(2);
     let [_, second, witness]: [Member; 3] = scene.catalogue.volumes[&VOLUME].members().try_into().unwrap();
     let spare: u8 = (1..=4).find(|own| !scene.nodes_of(VOLUME).contains(own)).unwrap();
@@ -138,12 +138,12 @@ fn a_witness_moves_only_after_the_second_replica_is_back() {
     });
     scene.end_moves();
     scene.run(move_replica(VOLUME, witness.replica, spare));
-    scene.look(0);
+    scene.poll(0);
     assert_eq!(scene.catalogue.moves().count(), 0, "it could never finish");
     scene.end_moves();
     scene.drop_removed();
     scene.void.insert(witness.replica);
-    scene.look(0);
+    scene.poll(0);
     let coming: Vec<Member> = Vec::from_iter(scene.catalogue.group(VOLUME).unwrap().coming().copied());
     assert!(matches!(coming[..], [only] if !only.is_witness()), "{coming:?}");
     scene.settle();
@@ -154,10 +154,10 @@ fn a_witness_moves_only_after_the_second_replica_is_back() {
 #[test]
 fn a_count_is_raised_while_the_removed_replicas_are_not_deleted_yet() {
     for count in [2, 3] {
-        let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+        let mut scene = Scene::new(3, &[&[1, 2, 3]]);
         scene.made();
         scene.set_count(VOLUME, 1);
-        scene.look(0);
+        scene.poll(0);
         scene.end_moves();
         let (seen, group): (Observation, Group<'_>) = (scene.seen(), scene.catalogue.group(VOLUME).unwrap());
         assert_eq!(group.changes.removed.len(), 2);
@@ -168,7 +168,7 @@ fn a_count_is_raised_while_the_removed_replicas_are_not_deleted_yet() {
         assert!(admission::more_replicas(&scene.catalogue, &seen, &group, 4).is_err());
         let command: Command = admission::count_with_witness(&scene.catalogue, &seen, &group, count).unwrap();
         scene.run(command);
-        scene.look(0);
+        scene.poll(0);
         scene.assert_waiting(&admission::Blocked::NotDroppedYet.to_string());
         scene.drop_removed();
         scene.settle();
@@ -178,7 +178,7 @@ fn a_count_is_raised_while_the_removed_replicas_are_not_deleted_yet() {
 
 /// A volume with replicas on the nodes 1 and 2, its witness on 3, and a spare node.
 fn with_spare() -> Scene {
-    let mut scene: Scene = Scene::new(4, &[&[1]]);
+    let mut scene = Scene::new(4, &[&[1]]);
     scene.pool(&[3], WITNESS_POOL);
     scene.pool(&[4], "other");
     scene.reach_count(2);
@@ -205,14 +205,14 @@ fn a_witness_is_not_moved_on_request_while_a_replica_is_missing() {
 }
 
 #[test]
-fn a_restore_needs_no_room_beside_its_witness() {
-    let scene: Scene = Scene::new(3, &[]);
+fn a_restore_needs_no_free_space_on_the_disk_of_its_witness() {
+    let scene = Scene::new(3, &[]);
     let place = |count: usize| {
-        let wish: PlacementRequest<'_> = PlacementRequest {
+        let request = PlacementRequest {
             without_room: &[disk(1)],
             ..PlacementRequest::of_volume(count, "default")
         };
-        placement::place(&scene.catalogue, &scene.seen(), &wish).ok()?.pop()
+        placement::place(&scene.catalogue, &scene.seen(), &request).ok()?.pop()
     };
     assert_eq!([place(2), place(3)], [Some((node(1), disk(1))), None]);
 }
@@ -220,13 +220,13 @@ fn a_restore_needs_no_room_beside_its_witness() {
 #[test]
 fn only_its_setting_lets_a_volume_go_on_with_one_copy() {
     for fate in [Fate::Lost, Fate::Removed, Fate::Retired] {
-        let mut scene: Scene = Scene::new(3, &[&[1]]);
+        let mut scene = Scene::new(3, &[&[1]]);
         scene.pool(&[3], WITNESS_POOL);
         scene.reach_count(2);
         scene.run(PlacementCommand::SetFate { node: node(2), fate });
         scene.lose(&[2]);
         assert_eq!(scene.catalogue.going_alone(node(1)), [].into(), "{fate:?}");
-        let change: PolicyChange = PolicyChange {
+        let change = PolicyChange {
             labels: [("cairn.storage/witness-full".to_owned(), "alone".to_owned())].into(),
             ..PolicyChange::default()
         };
@@ -241,7 +241,7 @@ fn one_copy_is_left_from_the_loss_of_a_replica_until_its_successor_has_caught_up
     scene.silence(&[2]);
     assert!(!scene.has_one_copy(), "it is only offline");
     scene.lose(&[2]);
-    scene.look(0);
+    scene.poll(0);
     assert!(scene.has_one_copy());
     let joining = scene.catalogue.group(VOLUME).unwrap().coming().next().unwrap().replica;
     for step in [MoveStep::Join, MoveStep::CatchUp, MoveStep::Switch] {
@@ -265,13 +265,13 @@ fn one_copy_is_counted_for_every_replica_count() {
         (5, &[3, 4, 5], false),
         (5, &[2, 3, 4, 5], true),
     ] {
-        let mut scene: Scene = Scene::new(count.max(3), &[&[1]]);
+        let mut scene = Scene::new(count.max(3), &[&[1]]);
         if count == 2 {
             scene.pool(&[3], WITNESS_POOL);
         }
         scene.made();
         scene.set_count(VOLUME, count.into());
-        scene.look(0);
+        scene.poll(0);
         assert!(!scene.has_one_copy(), "{count} replicas: it has never had more");
         scene.settle();
         scene.lose(lost);
@@ -281,7 +281,7 @@ fn one_copy_is_counted_for_every_replica_count() {
 
 #[test]
 fn a_rebuild_that_has_only_the_node_of_the_witness_says_so() {
-    let mut scene: Scene = Scene::new(3, &[&[1]]);
+    let mut scene = Scene::new(3, &[&[1]]);
     scene.reach_count(2);
     let witness: u8 = scene.witness_nodes()[0];
     scene.lose(&[5 - witness]);
@@ -311,18 +311,18 @@ fn the_explanation_of_an_unfinished_volume_names_the_replica_that_it_pauses_for(
 #[test]
 fn a_witness_makes_way_for_a_replica_that_follows_its_user_and_is_never_missing() {
     for (nodes, users_pool, follows) in [(4, "default", true), (3, "default", false), (4, WITNESS_POOL, false)] {
-        let mut scene: Scene = Scene::new(nodes, &[&[1]]);
+        let mut scene = Scene::new(nodes, &[&[1]]);
         scene.reach_count(2);
         let user: u8 = scene.witness_nodes()[0];
         scene.pool(&[user], users_pool);
-        let terms: Terms = Terms {
+        let terms = Terms {
             follows: true,
             ..Terms::default()
         };
         scene.run(TenancyCommand::SetTerms(VOLUME, Terms::default(), terms));
         scene.user = Some(node(user));
         for _ in 0..6 {
-            scene.look(600);
+            scene.poll(600);
             scene.end_moves();
             scene.drop_removed();
             assert_eq!(scene.shape(), Shape::wanted(2));
