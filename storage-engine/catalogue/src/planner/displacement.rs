@@ -1,4 +1,4 @@
-//! Which snapshot in the bin is purged to free a snapshot slot for a new one, or to recovery points.
+//! Which snapshot in the bin is purged to free a snapshot slot for a new one, or for recovery points.
 //!
 //! A deletion into the bin takes no new slot, so it is never refused for lack of one. The command that needs a slot is
 //! tried first, so that nothing is purged for one that is refused for another reason.
