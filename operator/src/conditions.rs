@@ -40,6 +40,18 @@ impl Finding {
         }
     }
 
+    pub(crate) fn good(about: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+        Self::new(about, State::Good, reason, message)
+    }
+
+    pub(crate) fn underway(about: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+        Self::new(about, State::Underway, reason, message)
+    }
+
+    pub(crate) fn bad(about: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+        Self::new(about, State::Bad, reason, message)
+    }
+
     /// The same about something else.
     pub(crate) fn about(&self, about: &'static str) -> Self {
         Self { about, ..self.clone() }
@@ -128,15 +140,15 @@ mod tests {
     #[test]
     fn only_what_changed_is_news_and_only_a_change_moves_the_time() {
         let first = [
-            Finding::new("Founded", State::Underway, "WaitingForDisks", "1 of 3"),
-            Finding::new("Ready", State::Underway, "WaitingForDisks", "1 of 3"),
+            Finding::underway("Founded", "WaitingForDisks", "1 of 3"),
+            Finding::underway("Ready", "WaitingForDisks", "1 of 3"),
         ];
         let mut old = conditions(&[], &first, 1);
         assert_eq!(news(&[], &first).len(), 1, "the same reason twice is one event");
         old[0].last_transition_time = Time(Timestamp::UNIX_EPOCH);
         let second = [
-            Finding::new("Founded", State::Underway, "WaitingForDisks", "2 of 3"),
-            Finding::new("Ready", State::Good, "Serving", ""),
+            Finding::underway("Founded", "WaitingForDisks", "2 of 3"),
+            Finding::good("Ready", "Serving", ""),
         ];
         let now = conditions(&old, &second, 2);
         assert_eq!(now[0].last_transition_time, old[0].last_transition_time);
@@ -160,9 +172,9 @@ mod tests {
 
     #[test]
     fn what_needs_somebody_is_said_before_what_only_takes_time() {
-        let good = Finding::new("Ready", State::Good, "Serving", "");
-        let underway = Finding::new("A", State::Underway, "Starting", "");
-        let bad = Finding::new("B", State::Bad, "Broken", "");
+        let good = Finding::good("Ready", "Serving", "");
+        let underway = Finding::underway("A", "Starting", "");
+        let bad = Finding::bad("B", "Broken", "");
         assert_eq!(ready(&[underway.clone(), bad], good.clone()).reason, "Broken");
         assert_eq!(ready(&[underway], good.clone()).reason, "Starting");
         assert_eq!(ready(&[], good.clone()), good);

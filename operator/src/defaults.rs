@@ -13,7 +13,7 @@ use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::Value;
 
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::context::Context;
 use crate::owners::WISHES;
 
@@ -74,7 +74,7 @@ async fn report(context: &Context, message: String) {
     tracing::error!(error = message, "an object of the installation was not applied");
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.args.namespace);
     if let Ok(map) = maps.get(WISHES).await {
-        let finding: Finding = Finding::new("ApplyValues", State::Bad, "ValuesRefused", message);
+        let finding: Finding = Finding::bad("ApplyValues", "ValuesRefused", message);
         context.tell(&map, &[&finding]).await;
     }
 }

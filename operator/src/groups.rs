@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
 
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 
 /// As many as a group snapshot can have.
 pub(crate) const MEMBERS_MAX: usize = 64;
@@ -45,7 +45,7 @@ fn judge(pods: &[Pod], claims: &[&str]) -> Option<Finding> {
         "pods connect PVC {busiest} with {} others, and at most {MEMBERS_MAX} can be taken at one instant, so each PVC that several of these pods share is taken alone",
         group.len() - 1
     );
-    Some(Finding::new("Ready", State::Bad, "GroupTooLarge", message))
+    Some(Finding::bad("Ready", "GroupTooLarge", message))
 }
 
 fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {

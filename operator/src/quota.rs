@@ -11,7 +11,7 @@ use cairn_client::{Engines, Failure, diagnosis};
 use kube::{Api, ResourceExt as _};
 use serde_json::Value;
 
-use crate::conditions::{Finding, State, conditions, news};
+use crate::conditions::{Finding, conditions, news};
 use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::crds::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
 use crate::objects::{Objects, name};
@@ -248,12 +248,12 @@ async fn report(context: &Context, object: &StorageQuota, tenant: &api::Tenant, 
         .then_some("classes needs the Helm value quotas.enforceClasses=true");
     let findings: [Finding; 2] = [
         match refusal.or(unenforced) {
-            Some(why) => Finding::new("Ready", State::Bad, "QuotaNotEnforced", why),
-            None => Finding::new("Ready", State::Good, "Enforced", ""),
+            Some(why) => Finding::bad("Ready", "QuotaNotEnforced", why),
+            None => Finding::good("Ready", "Enforced", ""),
         },
         match high.is_empty() {
-            true => Finding::new("Headroom", State::Good, "BelowLimits", ""),
-            false => Finding::new("Headroom", State::Bad, "QuotaNearlyUsed", high.join(", ")),
+            true => Finding::good("Headroom", "BelowLimits", ""),
+            false => Finding::bad("Headroom", "QuotaNearlyUsed", high.join(", ")),
         },
     ];
     let old: StorageQuotaStatus = object.status.clone().unwrap_or_default();

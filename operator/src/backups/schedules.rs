@@ -39,18 +39,18 @@ pub(super) async fn look(
         Calendar::new(&spec.schedule, spec.time_zone.as_deref()),
         targets.get(&spec.target),
     ) {
-        (Err(problem), _) => vec![Finding::new("Ready", State::Bad, "ScheduleInvalid", problem)],
+        (Err(problem), _) => vec![Finding::bad("Ready", "ScheduleInvalid", problem)],
         (Ok(calendar), None) => {
             report_missed(pod, schedule, &calendar, worker);
             let message: String = format!(
                 "the BackupTarget {0} is missing or unusable: `kubectl describe backuptarget {0}`",
                 spec.target
             );
-            vec![Finding::new("Ready", State::Bad, "NoTarget", message)]
+            vec![Finding::bad("Ready", "NoTarget", message)]
         }
         (Ok(calendar), Some(open)) => follow(pod, schedule, looked, calendar, open, worker, &mut status)
             .await
-            .unwrap_or_else(|error| vec![Finding::new("Ready", State::Bad, "Failed", format!("{error:#}"))]),
+            .unwrap_or_else(|error| vec![Finding::bad("Ready", "Failed", format!("{error:#}"))]),
     };
     status.conditions = pod.judge(schedule, &status.conditions, &findings).await;
     let api: Api<BackupSchedule> = Api::namespaced(pod.client.clone(), &schedule.namespace().unwrap_or_default());
@@ -167,48 +167,28 @@ async fn follow(
 fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Option<&str>) -> Vec<Finding> {
     let is_verifying: bool = !plan.unproved(all).is_empty();
     let verified: Finding = match &status.last_verified {
-        _ if is_verifying => Finding::new(
+        _ if is_verifying => Finding::underway("Verified", "Verifying", "backups are to be restored and compared"),
+        Some(last) => Finding::good(
             "Verified",
-            State::Underway,
-            "Verifying",
-            "backups are to be restored and compared",
-        ),
-        Some(last) => Finding::new(
-            "Verified",
-            State::Good,
             "Restored",
             format!("every PVC has a verified backup of {} or later", last.0),
         ),
-        None => Finding::new(
-            "Verified",
-            State::Underway,
-            "Unverified",
-            "not every PVC has a verified backup",
-        ),
+        None => Finding::underway("Verified", "Unverified", "not every PVC has a verified backup"),
     };
     let parts: [Finding; 2] = [recent(plan, all).about("Recent"), verified];
     let overall: Finding = match (failure, &status.next) {
-        _ if plan.schedule.spec.suspend => Finding::new(
+        _ if plan.schedule.spec.suspend => {
+            Finding::underway("Ready", "Suspended", "no backups are made while spec.suspend is true")
+        }
+        (Some(failure), _) => Finding::bad("Ready", "Failed", failure),
+        (None, None) => Finding::bad(
             "Ready",
-            State::Underway,
-            "Suspended",
-            "no backups are made while spec.suspend is true",
-        ),
-        (Some(failure), _) => Finding::new("Ready", State::Bad, "Failed", failure),
-        (None, None) => Finding::new(
-            "Ready",
-            State::Bad,
             "NeverDue",
             "there is no day and time that the schedule matches",
         ),
         (None, Some(next)) => ready(
             &parts[..=usize::from(is_verifying)],
-            Finding::new(
-                "Ready",
-                State::Good,
-                "Scheduled",
-                format!("the next backups are made at {}", next.0),
-            ),
+            Finding::good("Ready", "Scheduled", format!("the next backups are made at {}", next.0)),
         ),
     };
     [overall].into_iter().chain(parts).collect()
@@ -216,24 +196,19 @@ fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Op
 
 fn recent(plan: &Plan, all: &[Listed]) -> Finding {
     match (plan.flawed(all).first(), plan.lacking(all).len()) {
-        _ if !plan.suspects.is_empty() => Finding::new(
+        _ if !plan.suspects.is_empty() => Finding::bad(
             "Ready",
-            State::Bad,
             "ClaimReplaced",
             format!(
                 "these PVCs began empty, and are not backed up, since their names have backups of other volumes: {}. Restore them, or annotate them with {NEW_VOLUME}=true",
                 plan.suspects.join(", ")
             ),
         ),
-        _ if plan.claims.is_empty() && !plan.is_all_asleep => Finding::new(
+        _ if plan.claims.is_empty() && !plan.is_all_asleep => {
+            Finding::bad("Ready", "NoClaims", "no PVC with a Cairn volume matches spec.claims")
+        }
+        (Some((claim, backup)), _) if !backup.is_damaged => Finding::bad(
             "Ready",
-            State::Bad,
-            "NoClaims",
-            "no PVC with a Cairn volume matches spec.claims",
-        ),
-        (Some((claim, backup)), _) if !backup.is_damaged => Finding::new(
-            "Ready",
-            State::Bad,
             "BlocksLost",
             format!(
                 "the last backup of PVC {} lacks {}, which its volume has lost",
@@ -241,24 +216,17 @@ fn recent(plan: &Plan, all: &[Listed]) -> Finding {
                 ByteSize(backup.lost_bytes)
             ),
         ),
-        (Some((claim, _)), _) => Finding::new(
+        (Some((claim, _)), _) => Finding::bad(
             "Ready",
-            State::Bad,
             "Damaged",
             format!(
                 "the last backup of PVC {} is corrupt; the next one will not reuse the corrupt data",
                 claim.name
             ),
         ),
-        (None, 0) => Finding::new(
+        (None, 0) => Finding::good("", "AsScheduled", format!("every PVC has its backup of {}", plan.due)),
+        (None, count) => Finding::underway(
             "",
-            State::Good,
-            "AsScheduled",
-            format!("every PVC has its backup of {}", plan.due),
-        ),
-        (None, count) => Finding::new(
-            "",
-            State::Underway,
             "BackingUp",
             format!(
                 "the backup of {} is still missing for {count} of {} PVCs",

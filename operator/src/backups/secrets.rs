@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::pod::{Pod, blocking};
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::crds::{BackupTarget, TargetIdentity};
 
 const TARGETS: &str = "cairn-backup-targets";
@@ -285,12 +285,8 @@ impl Kept {
             None => {
                 let added: Added = self.add(wished, location, given).await?;
                 for warning in added.warnings {
-                    pod.judge(
-                        wished,
-                        &[],
-                        &[Finding::new("Add", State::Bad, "TargetAddedWithWarning", warning)],
-                    )
-                    .await;
+                    pod.judge(wished, &[], &[Finding::bad("Add", "TargetAddedWithWarning", warning)])
+                        .await;
                 }
                 // The same repository at a new address keeps its snapshots, so that backups stay incremental.
                 let is_another: bool = self.known(&file).is_some_and(|old| old.id() != added.target.id());

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use super::pod::{Pod, TIMEOUT, blocking};
 use super::targets::Targets;
 use super::worker::{Job, Worker};
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 
 /// The namespace of each volume that is due, by the volume's id, so that it is asked for only once.
 pub(super) type Sleepers = BTreeMap<u64, String>;
@@ -55,7 +55,7 @@ pub(super) async fn look(pod: &Pod, targets: &Targets, sleepers: &mut Sleepers, 
                     runtime.block_on(pod.judge(
                         &claim,
                         &[],
-                        &[Finding::new("Sleep", State::Bad, "SleepFailed", format!("{error:#}"))],
+                        &[Finding::bad("Sleep", "SleepFailed", format!("{error:#}"))],
                     ));
                 }
                 slept

@@ -78,7 +78,7 @@ impl Targets {
                     maintain(pod, wished, &open.target, &mut status, worker, &self.1);
                     judge(wished, self.0.entry(wished.name_any()).or_insert(open), worker)
                 }
-                Err(error) => Finding::new("Ready", State::Bad, "Unusable", format!("{error:#}")),
+                Err(error) => Finding::bad("Ready", "Unusable", format!("{error:#}")),
             };
             status.conditions = pod
                 .judge(wished, &status.conditions, &[finding, accounted(wished, &status)])
@@ -177,19 +177,14 @@ fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
 /// `Accounted`, by the last collection.
 fn accounted(wished: &BackupTarget, status: &BackupTargetStatus) -> Finding {
     if (status.missing_backups, status.unaccounted_bytes) == (0, 0) {
-        return Finding::new(
-            "Accounted",
-            State::Good,
-            "Accounted",
-            "no backup is known to be missing",
-        );
+        return Finding::good("Accounted", "Accounted", "no backup is known to be missing");
     }
     let message: String = format!(
         "{} are kept for backups that the store does not show, and that nothing says were deleted: `kubectl cairn backup collect {}` says more",
         ByteSize(status.unaccounted_bytes.cast_unsigned()),
         wished.name_any()
     );
-    Finding::new("Accounted", State::Bad, "BackupsMissing", message)
+    Finding::bad("Accounted", "BackupsMissing", message)
 }
 
 /// The last maintenance may be that of a release which did not record the check. A failure is left to the next one.

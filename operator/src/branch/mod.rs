@@ -31,7 +31,7 @@ use serde_json::Value;
 use self::grant::{Granted, Refusal, refuse};
 use self::imports::{Imports, import_name, own_volume, snapshot_name};
 use self::plan::Plan;
-use crate::conditions::{Finding, State, conditions, news};
+use crate::conditions::{Finding, conditions, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{BranchedVolume, VolumeBranch, VolumeBranchStatus};
 use crate::{binding, claims, decoding, engines, health};
@@ -65,7 +65,7 @@ fn has_ended(branch: &VolumeBranch) -> bool {
 }
 
 fn underway(what: impl Into<String>) -> Finding {
-    Finding::new("Ready", State::Underway, "Branching", what)
+    Finding::underway("Ready", "Branching", what)
 }
 
 async fn reconcile(cached: Arc<VolumeBranch>, context: Arc<Context>) -> Result<Action, Error> {
@@ -94,7 +94,7 @@ async fn reconcile(cached: Arc<VolumeBranch>, context: Arc<Context>) -> Result<A
             } else {
                 "; delete the branch's PVCs before you try again"
             };
-            Finding::new("Ready", State::Bad, FAILED, format!("{error}{remedy}"))
+            Finding::bad("Ready", FAILED, format!("{error}{remedy}"))
         }
         Err(error) => underway(error.to_string()),
     }];
@@ -202,7 +202,7 @@ async fn progress(
     api: &Api<PersistentVolumeClaim>,
     volumes: &[BranchedVolume],
 ) -> Result<Finding> {
-    let mut finding: Finding = Finding::new("Ready", State::Good, BRANCHED, "all PVCs are bound");
+    let mut finding: Finding = Finding::good("Ready", BRANCHED, "all PVCs are bound");
     for (index, BranchedVolume { claim, .. }) in volumes.iter().enumerate() {
         let Some(spec) = binding::get(api, claim).await?.and_then(|claim| claim.spec) else {
             return refuse(format!("PVC {claim} was deleted"));
@@ -220,9 +220,8 @@ async fn progress(
             if class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer") {
                 bail!("PVC {claim} is not bound; `kubectl describe pvc` says why");
             }
-            finding = Finding::new(
+            finding = Finding::good(
                 "Ready",
-                State::Good,
                 "WaitingForPods",
                 "the PVCs are bound when pods use them; keep this object until then",
             );

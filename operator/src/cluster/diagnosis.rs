@@ -11,7 +11,7 @@ use cairn_client::Engines;
 use cairn_client::diagnosis::{OPERATOR_SOURCE, Observation, Problem, activity, diagnose};
 
 use super::alerts::{self, Problems};
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::context::Context;
 use crate::engines;
 use crate::health::{self, HealthReport};
@@ -110,14 +110,15 @@ async fn observe(context: &Context, own: &OwnProblems) -> Option<Observation> {
 fn finding(problems: &[Problem]) -> Finding {
     let sentences: Vec<&str> = problems.iter().map(|problem| problem.sentence.as_str()).collect();
     match problems.first() {
-        Some(worst) => Finding::new(HEALTHY, State::Bad, worst.id, sentences.join(". ")),
-        None => Finding::new(HEALTHY, State::Good, "AllIsWell", ""),
+        Some(worst) => Finding::bad(HEALTHY, worst.id, sentences.join(". ")),
+        None => Finding::good(HEALTHY, "AllIsWell", ""),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::conditions::State;
 
     const OVERDUE: &str = "BackupOverdue";
 

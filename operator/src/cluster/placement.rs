@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use super::observed::ObservedCluster;
 use super::validate::Settings;
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::context::{Context, Error};
 use crate::engines::EnginePod;
 use crate::failover;
@@ -242,18 +242,17 @@ impl Placement {
                 "no node has the labels {} of spec.nodeSelector, or all that have them have a taint that spec.tolerations does not name. Engines that run stay: correct the spec, or label nodes",
                 wish.join(",")
             );
-            return Finding::new(about, State::Bad, "NoNodeSelected", message);
+            return Finding::bad(about, "NoNodeSelected", message);
         }
         if !self.needed.is_empty() {
             let message = format!(
                 "engines stay on nodes that are not selected, since they are needed: {}",
                 self.needed.join("; ")
             );
-            return Finding::new(about, State::Underway, "NodesNeeded", message);
+            return Finding::underway(about, "NodesNeeded", message);
         }
-        Finding::new(
+        Finding::good(
             about,
-            State::Good,
             "AsSelected",
             format!("{} selected", counted(self.selected, "node")),
         )
@@ -278,6 +277,7 @@ mod tests {
     use cairn_api::control::{Disk, NodeSpec, NodeStatus, Volume};
 
     use super::*;
+    use crate::conditions::State;
 
     fn place(name: &str, is_selected: bool, label: &str, has_pod: bool) -> Place {
         Place {

@@ -32,7 +32,7 @@ pub(super) async fn report(
         volumes_whole(seen),
         up_to_date(&applied.replacement),
     ];
-    let good = Finding::new("Ready", State::Good, "Serving", "volumes can be created and used");
+    let good = Finding::good("Ready", "Serving", "volumes can be created and used");
     // Outdated engines serve.
     let ready = ready(&findings[..3], good);
     // Volumes do without nodes that have never joined, so only this condition tells of them.
@@ -106,14 +106,7 @@ fn stranded_engines(seen: &ObservedCluster) -> Option<Finding> {
     let message: String = Vec::from_iter(reasons).join("; ");
     let remedy: &str =
         "Pods on such a node cannot use volumes. To leave it out, set spec.nodeSelector or spec.tolerations";
-    (!message.is_empty()).then(|| {
-        Finding::new(
-            ENGINES_RUNNING,
-            State::Bad,
-            "EngineFailed",
-            format!("{message}. {remedy}"),
-        )
-    })
+    (!message.is_empty()).then(|| Finding::bad(ENGINES_RUNNING, "EngineFailed", format!("{message}. {remedy}")))
 }
 
 /// Without the stranded ones.
@@ -132,25 +125,25 @@ fn engines_running(seen: &ObservedCluster, applied: &Applied) -> Finding {
         .filter_map(|pod| Some(format!("{}: {}", pod.node, pod.problem.as_ref()?)))
         .collect();
     if !problems.is_empty() {
-        return Finding::new(about, State::Bad, "EngineFailed", problems.join("; "));
+        return Finding::bad(about, "EngineFailed", problems.join("; "));
     }
     if let Some(refusal) = seen.pods_refused.as_ref().filter(|_| pods.len() < wanted) {
-        return Finding::new(about, State::Bad, "PodsRefused", refused(refusal));
+        return Finding::bad(about, "PodsRefused", refused(refusal));
     }
     if wanted == 0 && applied.placed.state == State::Bad {
         return applied.placed.about(about);
     }
     if seen.answers.len() < wanted || wanted == 0 {
         let message = format!("{} of {wanted} engines answer", seen.answers.len());
-        return Finding::new(about, State::Underway, "EnginesStarting", message);
+        return Finding::underway(about, "EnginesStarting", message);
     }
-    Finding::new(about, State::Good, "AllRunning", format!("{wanted} engines answer"))
+    Finding::good(about, "AllRunning", format!("{wanted} engines answer"))
 }
 
 fn founded(seen: &ObservedCluster, applied: &Applied) -> Finding {
     let about = "Founded";
     if let Some(refusal) = &applied.refusal {
-        return Finding::new(about, State::Bad, "EngineRefused", refusal.what.clone());
+        return Finding::bad(about, "EngineRefused", refusal.what.clone());
     }
     match &applied.formation {
         Formation::Wait {
@@ -163,13 +156,12 @@ fn founded(seen: &ObservedCluster, applied: &Applied) -> Finding {
         }
         Formation::Found(addresses) => {
             let message = format!("{} formed a cluster", counted(addresses.len(), "node"));
-            Finding::new(about, State::Underway, "Founding", message)
+            Finding::underway(about, "Founding", message)
         }
         Formation::Join(_) | Formation::Whole => match cluster_id(seen) {
-            Some(id) => Finding::new(about, State::Good, "OneCluster", format!("cluster {id}")),
-            None => Finding::new(
+            Some(id) => Finding::good(about, "OneCluster", format!("cluster {id}")),
+            None => Finding::underway(
                 about,
-                State::Underway,
                 "NoMajority",
                 "the cluster has no leader: wait until a quorum of its initial nodes is running",
             ),
@@ -180,7 +172,7 @@ fn founded(seen: &ObservedCluster, applied: &Applied) -> Finding {
 /// Whether every volume has all its replicas, and what is done about it if not.
 fn volumes_whole(seen: &ObservedCluster) -> Finding {
     seen.cluster.as_ref().map_or_else(
-        || Finding::new(VOLUMES_WHOLE, State::Good, "NoCluster", "there are no volumes yet"),
+        || Finding::good(VOLUMES_WHOLE, "NoCluster", "there are no volumes yet"),
         volumes::finding,
     )
 }
@@ -188,28 +180,22 @@ fn volumes_whole(seen: &ObservedCluster) -> Finding {
 fn up_to_date(replacement: &Replacement) -> Finding {
     let about = "UpToDate";
     match replacement {
-        Replacement::UpToDate => Finding::new(about, State::Good, "AllCurrent", ""),
+        Replacement::UpToDate => Finding::good(about, "AllCurrent", ""),
         Replacement::Replace(pod) => {
             let message = format!("the engine of {} is being replaced", pod.node);
-            Finding::new(about, State::Underway, "ReplacingEngines", message)
+            Finding::underway(about, "ReplacingEngines", message)
         }
-        Replacement::Paused { outdated } => Finding::new(
+        Replacement::Paused { outdated } => Finding::underway(
             about,
-            State::Underway,
             "UpgradePaused",
             format!(
                 "{outdated} engines stay as they are: raise or remove pauseUpgradeAfter to go on, or undo the change to roll back"
             ),
         ),
-        Replacement::Refused(why) => Finding::new(
-            about,
-            State::Bad,
-            "SpecRefused",
-            format!("the engines stay as they are: {why}"),
-        ),
+        Replacement::Refused(why) => Finding::bad(about, "SpecRefused", format!("the engines stay as they are: {why}")),
         Replacement::Wait { outdated, why } => {
             let message = format!("{outdated} engines are to be replaced, and wait: {why}");
-            Finding::new(about, State::Underway, "EnginesOutdated", message)
+            Finding::underway(about, "EnginesOutdated", message)
         }
     }
 }
@@ -261,7 +247,7 @@ mod tests {
         };
         let applied: Applied = Applied {
             nodes_wanted: 2,
-            placed: Finding::new("Placed", State::Good, "AsSelected", ""),
+            placed: Finding::good("Placed", "AsSelected", ""),
             formation: Formation::Whole,
             refusal: None,
             replacement: Replacement::UpToDate,

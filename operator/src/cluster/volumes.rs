@@ -6,7 +6,7 @@ use cairn_api::control::{ClusterStatus, Health, NodeStatus, Volume};
 use cairn_api::status::VolumeHealth;
 use cairn_api::units::counted;
 
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 
 /// The type of the condition.
 pub(super) const VOLUMES_WHOLE: &str = "VolumesWhole";
@@ -28,12 +28,11 @@ pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
             names(&stopped),
             missing(cluster, &stopped)
         );
-        return Finding::new(VOLUMES_WHOLE, State::Bad, "VolumesUnavailable", message);
+        return Finding::bad(VOLUMES_WHOLE, "VolumesUnavailable", message);
     }
     if degraded.is_empty() {
-        return Finding::new(
+        return Finding::good(
             VOLUMES_WHOLE,
-            State::Good,
             "AllWhole",
             format!("{}, and no replica is missing", counted(all, "volume")),
         );
@@ -50,9 +49,9 @@ pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
                 "{message}. No further node has a disk for volume '{}': add one",
                 volume.name
             );
-            Finding::new(VOLUMES_WHOLE, State::Bad, "TooFewNodes", message)
+            Finding::bad(VOLUMES_WHOLE, "TooFewNodes", message)
         }
-        None => Finding::new(VOLUMES_WHOLE, State::Underway, "VolumesDegraded", message),
+        None => Finding::underway(VOLUMES_WHOLE, "VolumesDegraded", message),
     }
 }
 
@@ -60,7 +59,7 @@ pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
 pub(super) fn healing(health: &Health) -> Finding {
     let about: &str = "SelfHealing";
     if !health.outage.is_empty() {
-        return Finding::new(about, State::Bad, "Outage", health.outage.clone());
+        return Finding::bad(about, "Outage", health.outage.clone());
     }
     let named = health.waiting.iter().take(NAMED_MAX);
     let mut told: Vec<String> = named
@@ -73,9 +72,9 @@ pub(super) fn healing(health: &Health) -> Finding {
         told.push("`kubectl get cvol -o wide` shows more".to_owned());
     }
     if told.is_empty() {
-        return Finding::new(about, State::Good, "NothingWaits", "");
+        return Finding::good(about, "NothingWaits", "");
     }
-    Finding::new(about, State::Bad, "VolumesWaiting", told.join("; "))
+    Finding::bad(about, "VolumesWaiting", told.join("; "))
 }
 
 fn names(volumes: &[&Volume]) -> String {

@@ -9,7 +9,7 @@ use hyper::header::CONTENT_TYPE;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::conditions::{Finding, State, conditions};
+use crate::conditions::{Finding, conditions};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ impl Reporter {
         // The position is one in our own copy.
         let why: &str = error.rsplit_once(" at line ").map_or(&error, |(why, _)| why);
         let message: String = format!("Cairn cannot read the spec, so correct it or delete the object: {why:.300}");
-        let finding: Finding = Finding::new("Ready", State::Bad, "Unreadable", message);
+        let finding: Finding = Finding::bad("Ready", "Unreadable", message);
         let (metadata, shown): (&Value, &Value) = (&object["metadata"], &object["status"]["conditions"][0]);
         let generation: i64 = metadata["generation"].as_i64().unwrap_or_default();
         if shown["reason"] == finding.reason && shown["observedGeneration"] == generation {

@@ -19,7 +19,7 @@ use prometheus_client::registry::Registry;
 use super::idle::Phase;
 use super::locations::{Group, Locations};
 use super::node::NodeView;
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::drain_verdict::Verdict;
 use crate::health::{self, Holder};
 
@@ -122,8 +122,8 @@ impl Risks {
             .map(|(_, names, before, after)| format!("{before} {}{after}", named(names)));
         let message: String = Vec::from_iter(words).join(". Also, ");
         match found.clone().next() {
-            Some((reason, ..)) => Finding::new(ABOUT, State::Bad, reason, message),
-            None => Finding::new(ABOUT, State::Good, "NoKnownRisk", ""),
+            Some((reason, ..)) => Finding::bad(ABOUT, reason, message),
+            None => Finding::good(ABOUT, "NoKnownRisk", ""),
         }
     }
 

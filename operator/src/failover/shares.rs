@@ -8,7 +8,7 @@ use cairn_client::{Engines, Failure, Kind};
 use super::execute::{FENCE_TIME_MAX, at_once};
 use super::users::User;
 use super::watch::ObservedNodes;
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::context::{Context, Error};
 
 /// Fences the mounts that these pods can write to. Returns the volumes for which that failed, and tells their pods.
@@ -24,7 +24,7 @@ pub(super) async fn fence(
         "node {node} is unreachable, and its mount of a shared filesystem cannot be fenced before that volume has a quorum and all engines \
          are upgraded. To go on without that, power the node off, then force-delete this pod"
     );
-    let finding: Finding = Finding::new("Failover", State::Underway, "WaitingForPowerOff", why);
+    let finding: Finding = Finding::underway("Failover", "WaitingForPowerOff", why);
     for user in users {
         if failures.iter().any(|(volume, _)| user.written_shares.contains(volume)) {
             context.tell(&user.pod, &[&finding]).await;

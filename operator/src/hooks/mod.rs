@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub(crate) use self::budget::Budget;
 use self::spec::Spec;
 use crate::args::HookArgs;
-use crate::conditions::{Finding, State, shortened};
+use crate::conditions::{Finding, shortened};
 use crate::decoding;
 use crate::groups::uses;
 
@@ -153,7 +153,7 @@ impl Hooks {
             let (name, why): (String, &String) = (pod.name_any(), pod.annotations().get(FAILED)?);
             let message: String =
                 format!("pod {name} may still be quiesced, since its post-snapshot hook has failed: {why}");
-            Some(Finding::new("Ready", State::Bad, "HookFailed", message))
+            Some(Finding::bad("Ready", "HookFailed", message))
         }))
     }
 

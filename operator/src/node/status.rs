@@ -6,7 +6,7 @@ use cairn_api::control::{Device, Disk, DiskCondition, NodeState};
 use cairn_api::units::ByteSize;
 
 use super::ObservedNode;
-use crate::conditions::{Finding, State, conditions};
+use crate::conditions::{Finding, conditions};
 use crate::crds::{DeviceStatus, DiskStatus, StorageNodeStatus};
 use crate::engines::takes_volumes;
 
@@ -54,9 +54,9 @@ pub(super) fn status(
 pub(super) fn findings(seen: &ObservedNode) -> Vec<Finding> {
     let fenced = if seen.is_fenced {
         let message = "the node was unreachable: its volumes were detached, and new pods are scheduled elsewhere until it has been back for a while";
-        Finding::new("Reachable", State::Bad, "Fenced", message)
+        Finding::bad("Reachable", "Fenced", message)
     } else {
-        Finding::new("Reachable", State::Good, "NotFenced", "")
+        Finding::good("Reachable", "NotFenced", "")
     };
     vec![serving(seen), fenced]
 }
@@ -66,21 +66,21 @@ fn serving(seen: &ObservedNode) -> Finding {
     let Some(pod) = &seen.pod else {
         let message =
             "no engine runs here: the node is not selected by the StorageCluster, or its pod was not scheduled";
-        return Finding::new(about, State::Underway, "NoEngine", message);
+        return Finding::underway(about, "NoEngine", message);
     };
     if let Some(problem) = &pod.problem {
-        return Finding::new(about, State::Bad, "EngineFailed", problem.clone());
+        return Finding::bad(about, "EngineFailed", problem.clone());
     }
     let engine = match &seen.engine {
         Ok(engine) => engine,
-        Err(silence) => return Finding::new(about, State::Underway, StorageNodeStatus::SILENT, silence.clone()),
+        Err(silence) => return Finding::underway(about, StorageNodeStatus::SILENT, silence.clone()),
     };
     if let Some(disk) = engine.disks.iter().find(|disk| disk.has_failed()) {
         let message = format!(
             "disk {} {}: its replicas are rebuilt on other disks. If none has space, add one, or name it with `cairn disk replace {} NEW`",
             disk.path, disk.state, disk.disk_id
         );
-        return Finding::new(about, State::Bad, "DiskFailed", message);
+        return Finding::bad(about, "DiskFailed", message);
     }
     if let Some(disk) = engine
         .disks
@@ -91,7 +91,7 @@ fn serving(seen: &ObservedNode) -> Finding {
             "disk {} is unresponsive: its replicas are rebuilt on other disks unless it recovers",
             disk.path
         );
-        return Finding::new(about, State::Bad, "DiskFailed", message);
+        return Finding::bad(about, "DiskFailed", message);
     }
     match engine.state() {
         NodeState::Ready => {
@@ -100,23 +100,16 @@ fn serving(seen: &ObservedNode) -> Finding {
                 1 => "one disk".to_owned(),
                 disks => format!("{disks} disks"),
             };
-            Finding::new(about, State::Good, "Serving", message)
+            Finding::good(about, "Serving", message)
         }
-        NodeState::Recovering => Finding::new(
+        NodeState::Recovering => Finding::underway(about, "ReadingDisks", "the engine is reading its disks"),
+        NodeState::Draining => Finding::underway(
             about,
-            State::Underway,
-            "ReadingDisks",
-            "the engine is reading its disks",
-        ),
-        NodeState::Draining => Finding::new(
-            about,
-            State::Underway,
             "Stopping",
             "the engine is transferring leadership before it stops",
         ),
-        NodeState::Uninitialised | NodeState::Unspecified => Finding::new(
+        NodeState::Uninitialised | NodeState::Unspecified => Finding::underway(
             about,
-            State::Underway,
             "WaitingForCluster",
             "the engine belongs to no cluster yet; `kubectl describe storagecluster cairn` says what that waits for",
         ),

@@ -63,7 +63,7 @@ fn findings(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Vec<Finding>
     } else {
         "Serving"
     };
-    let good = Finding::new("Ready", State::Good, reason, usable.message.clone());
+    let good = Finding::good("Ready", reason, usable.message.clone());
     // A pool with room serves, whatever became of one more device.
     let first = match usable.state {
         State::Good => good,
@@ -82,17 +82,17 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
         .map(String::as_str)
         .collect();
     if !problems.is_empty() && plan.directory.is_some() {
-        return Finding::new(about, State::Bad, "DirectoryRefused", listed(&problems));
+        return Finding::bad(about, "DirectoryRefused", listed(&problems));
     }
     if !problems.is_empty() {
         let message = format!(
             "{}. Only empty devices are claimed, and nothing is ever removed from one",
             problems.join("; ")
         );
-        return Finding::new(about, State::Bad, "DeviceRefused", message);
+        return Finding::bad(about, "DeviceRefused", message);
     }
     if !applied.claimed.is_empty() {
-        return Finding::new(about, State::Underway, "Claiming", applied.claimed.join("; "));
+        return Finding::underway(about, "Claiming", applied.claimed.join("; "));
     }
     if let Some(finding) = caveat(about, plan) {
         return finding;
@@ -129,7 +129,7 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
         };
         return Finding::new(about, state, "NoDeviceMatches", message);
     }
-    Finding::new(about, State::Good, "AllClaimed", counted(plan.disks.len(), "disk"))
+    Finding::good(about, "AllClaimed", counted(plan.disks.len(), "disk"))
 }
 
 /// What else is to be said of a pool that has nothing to claim now.
@@ -139,33 +139,32 @@ fn caveat(about: &'static str, plan: &Plan) -> Option<Finding> {
             "these disks have failed, hang or are missing: {}. `cairn disk list` says why",
             listed(&plan.failed)
         );
-        return Some(Finding::new(about, State::Bad, "DiskFailed", message));
+        return Some(Finding::bad(about, "DiskFailed", message));
     }
     if !plan.failing.is_empty() {
         let message: String = format!(
             "these disks are about to fail, and get no new replicas: {}. `cairn disk list` says why",
             listed(&plan.failing)
         );
-        return Some(Finding::new(about, State::Bad, "DiskFailing", message));
+        return Some(Finding::bad(about, "DiskFailing", message));
     }
     if !plan.on_system_disks.is_empty() {
         let message: String = format!(
             "an update of the operating system may overwrite these partitions of system disks: {}. Remove them with `cairn disk remove`, or name them in spec.selector.devices",
             listed(&plan.on_system_disks)
         );
-        return Some(Finding::new(about, State::Bad, "SystemPartition", message));
+        return Some(Finding::bad(about, "SystemPartition", message));
     }
     if !plan.waiting.is_empty() {
         let message: String = format!(
             "engines see a new directory once they were replaced, one at a time. Still to come: {}",
             listed(&plan.waiting)
         );
-        return Some(Finding::new(about, State::Underway, "WaitingForEngines", message));
+        return Some(Finding::underway(about, "WaitingForEngines", message));
     }
     if plan.directory.is_some() && plan.disks.is_empty() {
-        return Some(Finding::new(
+        return Some(Finding::underway(
             about,
-            State::Underway,
             "WaitingForEngines",
             "no node that the selector matches has a running engine",
         ));
@@ -179,7 +178,7 @@ fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
     let Some(pool) = &applied.pool else {
         let message =
             "the engines know no such pool yet; `kubectl describe storagecluster cairn` says what they wait for";
-        return Finding::new(about, State::Underway, "WaitingForCluster", message);
+        return Finding::underway(about, "WaitingForCluster", message);
     };
     let needed: i64 = applied.nodes_needed.map_or(seen.members, i64::from);
     if i64::from(pool.nodes) < needed {
@@ -189,7 +188,7 @@ fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
             needed,
             plan.disks.len()
         );
-        return Finding::new(about, State::Underway, "TooFewNodes", message);
+        return Finding::underway(about, "TooFewNodes", message);
     }
     if pool.largest_volume_bytes == 0 && i64::from(pool.nodes_with_room) >= needed {
         let message = format!(
@@ -198,15 +197,10 @@ fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
             ByteSize(pool.capacity_bytes),
             ByteSize(pool.used_bytes)
         );
-        return Finding::new(about, State::Good, "Overcommitted", message);
+        return Finding::good(about, "Overcommitted", message);
     }
     if pool.largest_volume_bytes == 0 {
-        return Finding::new(
-            about,
-            State::Bad,
-            "Full",
-            "no volume fits: add disks, or delete volumes",
-        );
+        return Finding::bad(about, "Full", "no volume fits: add disks, or delete volumes");
     }
     let largest: ByteSize = ByteSize(pool.largest_volume_bytes);
     let message: String = match applied.nodes_needed {
@@ -214,7 +208,7 @@ fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
         Some(_) => format!("volumes with two replicas of up to {largest} fit"),
         None => format!("volumes of up to {largest} fit"),
     };
-    Finding::new(about, State::Good, "Usable", message)
+    Finding::good(about, "Usable", message)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use kube::ResourceExt;
 use kube::api::Api;
 use kube::runtime::controller::Action;
 
-use crate::conditions::{Finding, State, conditions, news};
+use crate::conditions::{Finding, conditions, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{VolumeRevert, VolumeRevertStatus};
 use crate::undo::pending::{FAILED, REVERTED, REVERTING, has_phases, has_reason};
@@ -39,7 +39,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 }
 
 fn waiting(why: String) -> Finding {
-    Finding::new("Ready", State::Underway, "Waiting", why)
+    Finding::underway("Ready", "Waiting", why)
 }
 
 async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<Action, Error> {
@@ -58,7 +58,7 @@ async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<A
     let mut status: VolumeRevertStatus = old.clone();
     let finding: [Finding; 1] = [match step(&context, &object, &mut status).await {
         Err(Error::Engine(failure)) if matches!(failure.kind, Kind::NotFound | Kind::Usage | Kind::Conflict) => {
-            Finding::new("Ready", State::Bad, FAILED, failure.what)
+            Finding::bad("Ready", FAILED, failure.what)
         }
         Err(Error::Engine(failure)) if !has_reason(&object, &[REVERTING]) => waiting(failure.what),
         other => other?,
@@ -152,13 +152,12 @@ fn describe(plan: &RevertPlan) -> String {
 fn begun(progress: &RevertProgress, undo: String, status: &mut VolumeRevertStatus) -> Finding {
     status.undo_snapshot = undo;
     match progress.obstacle.as_str() {
-        _ if progress.done => Finding::new("Ready", State::Good, REVERTED, "pods can use the PVC again"),
-        "" => Finding::new(
+        _ if progress.done => Finding::good("Ready", REVERTED, "pods can use the PVC again"),
+        "" => Finding::underway(
             "Ready",
-            State::Underway,
             REVERTING,
             format!("at {}%", progress.reverted_bytes / (progress.size_bytes / 100).max(1)),
         ),
-        obstacle => Finding::new("Ready", State::Underway, REVERTING, format!("it waits: {obstacle}")),
+        obstacle => Finding::underway("Ready", REVERTING, format!("it waits: {obstacle}")),
     }
 }

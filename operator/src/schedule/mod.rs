@@ -27,7 +27,7 @@ pub(crate) use self::calendar::Calendar;
 use self::claims::Claim;
 use self::round::{Attempts, Due};
 pub(crate) use self::snapshot::ScheduledSnapshot;
-use crate::conditions::{Finding, State, conditions, news, ready};
+use crate::conditions::{Finding, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{SnapshotSchedule, SnapshotScheduleStatus};
 use crate::{decoding, groups};
@@ -70,10 +70,7 @@ async fn reconcile(
     };
     let (findings, pause) = match Calendar::new(&schedule.spec.schedule, schedule.spec.time_zone.as_deref()) {
         Ok(calendar) => carry_out(&context, &attempts, &schedule, &calendar, now, &mut new).await?,
-        Err(problem) => (
-            vec![Finding::new("Ready", State::Bad, "ScheduleInvalid", problem)],
-            LATER,
-        ),
+        Err(problem) => (vec![Finding::bad("Ready", "ScheduleInvalid", problem)], LATER),
     };
     new.conditions = conditions(&old.conditions, &findings, new.observed_generation);
     let namespace = schedule.namespace().unwrap_or_default();
@@ -97,7 +94,7 @@ async fn carry_out(
     let Some(mut taken) = claims::taken(context, &namespace, &name).await? else {
         let remedy =
             "the VolumeSnapshot API is missing: install its CRDs and a snapshot controller, then `helm upgrade` Cairn";
-        let finding = Finding::new("Ready", State::Bad, "NoSnapshots", remedy);
+        let finding = Finding::bad("Ready", "NoSnapshots", remedy);
         return Ok((vec![finding], LATER));
     };
     let claims = claims::find(context, &namespace, &spec.claims).await?;
@@ -134,9 +131,7 @@ async fn carry_out(
     let first_due: Option<Timestamp> = served_until(schedule, status).and_then(|since| calendar.next(since));
     let (recent, is_all_ready) = recent(&claims, &taken, asked, first_due, now);
     let pause = if is_all_ready && failure.is_none() { LATER } else { SOON };
-    let recent: Finding = failure.map_or(recent, |error| {
-        Finding::new("Recent", State::Bad, "Failed", format!("{error:#}"))
-    });
+    let recent: Finding = failure.map_or(recent, |error| Finding::bad("Recent", "Failed", format!("{error:#}")));
     let good: Finding = hook
         .or(too_large)
         .unwrap_or_else(|| outlook(status.next.as_ref(), spec.suspend));
@@ -150,21 +145,14 @@ async fn carry_out(
 
 fn outlook(next: Option<&Time>, is_suspended: bool) -> Finding {
     match (next, is_suspended) {
-        (_, true) => Finding::new(
+        (_, true) => Finding::underway("Ready", "Suspended", "no snapshots are made while spec.suspend is true"),
+        (Some(next), _) => Finding::good(
             "Ready",
-            State::Underway,
-            "Suspended",
-            "no snapshots are made while spec.suspend is true",
-        ),
-        (Some(next), _) => Finding::new(
-            "Ready",
-            State::Good,
             "Scheduled",
             format!("the next snapshots are made at {}", next.0),
         ),
-        (None, _) => Finding::new(
+        (None, _) => Finding::bad(
             "Ready",
-            State::Bad,
             "NeverDue",
             "there is no day and time that the schedule matches",
         ),
@@ -230,7 +218,7 @@ fn recent(
     now: Timestamp,
 ) -> (Finding, bool) {
     // One reason for all that is well: snapshots come and go without an event each.
-    let good = |message: String| Finding::new("Recent", State::Good, "AsScheduled", message);
+    let good = |message: String| Finding::good("Recent", "AsScheduled", message);
     let Some(asked) = asked else {
         return (
             good("no snapshot has been due since this schedule was created".to_owned()),
@@ -259,7 +247,7 @@ fn recent(
         missing.len(),
         first.name
     );
-    (Finding::new("Recent", State::Bad, "Overdue", message), false)
+    (Finding::bad("Recent", "Overdue", message), false)
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub(super) async fn or_dropped(
     }
     let message: &str = "Kubernetes has dropped the PVC's volumeAttributesClassName, so the volume lacks that class's settings: \
         it needs Kubernetes 1.34. Until then, use a StorageClass or `cairn volume set`. If the field was empty, nothing is missing";
-    Ok(Finding::new(taken.about, State::Bad, "AttributesClassIgnored", message))
+    Ok(Finding::bad(taken.about, "AttributesClassIgnored", message))
 }
 
 #[cfg(test)]

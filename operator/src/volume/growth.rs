@@ -14,7 +14,7 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
 use super::claims::Claims;
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::context::Context;
 use crate::engines::thousandths;
 
@@ -35,13 +35,13 @@ pub(super) fn is_nearly_full(volume: &Volume) -> bool {
 
 /// Enlarges the volume's claim if it needs that and may, and says how it is.
 pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) -> Finding {
-    let fine = Finding::new(ABOUT, State::Good, "NotFull", "");
+    let fine = Finding::good(ABOUT, "NotFull", "");
     let Some((object, claim)) = claims.bound(volume) else {
         return fine;
     };
     let limit_bytes: u64 = match limit_bytes(object, claim) {
         Ok(bytes) => bytes,
-        Err(why) => return Finding::new(ABOUT, State::Bad, "GrowthRefused", why),
+        Err(why) => return Finding::bad(ABOUT, "GrowthRefused", why),
     };
     if !is_nearly_full(volume) {
         return fine;
@@ -49,26 +49,18 @@ pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) ->
     let full = format!("the filesystem of {} is nearly full", ByteSize(volume.size_bytes));
     let Some(bytes) = next_bytes(volume.size_bytes, limit_bytes) else {
         let message = format!("{full}: expand the PVC, or allow more with its annotation {CLAIM_LIMIT}");
-        return Finding::new(ABOUT, State::Bad, "NearlyFull", message);
+        return Finding::bad(ABOUT, "NearlyFull", message);
     };
     match enlarge(context, claim, bytes).await {
-        Err(kube::Error::Api(status)) if status.code != 409 => Finding::new(
-            ABOUT,
-            State::Bad,
-            "GrowthRefused",
-            format!("{full}: {}", status.message),
-        ),
-        Err(error) => Finding::new(
-            ABOUT,
-            State::Underway,
-            "Growing",
-            format!("{full}; trying again: {error}"),
-        ),
+        Err(kube::Error::Api(status)) if status.code != 409 => {
+            Finding::bad(ABOUT, "GrowthRefused", format!("{full}: {}", status.message))
+        }
+        Err(error) => Finding::underway(ABOUT, "Growing", format!("{full}; trying again: {error}")),
         Ok(()) => {
             let has = |key: &str| claim.labels().contains_key(key) || claim.annotations().contains_key(key);
             let warning: String = manifest_warning("size", has).map_or_else(String::new, |text| format!(". {text}"));
             let message: String = format!("{full}, and is expanded to {}{warning}", ByteSize(bytes));
-            Finding::new(ABOUT, State::Underway, "Growing", message)
+            Finding::underway(ABOUT, "Growing", message)
         }
     }
 }

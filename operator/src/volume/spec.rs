@@ -3,7 +3,7 @@
 use cairn_api::control::{MoveVolumeRequest, SetReplicasRequest, UpdateVolumeRequest, Volume};
 use cairn_api::spec::VolumeSpec as Settings;
 
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::context::Context;
 use crate::crds::VolumeSpec;
 use crate::health::HealthReport;
@@ -38,9 +38,9 @@ pub(super) async fn apply(
         refusals.extend(done.err().map(|failure| failure.what));
     }
     if refusals.is_empty() {
-        return Finding::new("WishesTaken", State::Good, "AllTaken", "");
+        return Finding::good("WishesTaken", "AllTaken", "");
     }
-    Finding::new("WishesTaken", State::Bad, "WishRefused", refusals.join("; "))
+    Finding::bad("WishesTaken", "WishRefused", refusals.join("; "))
 }
 
 fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {

@@ -7,7 +7,7 @@ use cairn_api::units::ByteSize;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::conditions::{Finding, State, conditions};
+use crate::conditions::{Finding, conditions};
 use crate::crds::{ReplicaStatus, VolumeStatus};
 use crate::hash::hash;
 
@@ -30,24 +30,14 @@ pub(crate) fn object_name(volume: &str) -> String {
 pub(super) fn placed(volume: &Volume, health: &Health) -> Finding {
     let about: &str = "Placed";
     if let Some(found) = health.waiting.iter().find(|found| found.volume == volume.name) {
-        return Finding::new(about, State::Bad, "VolumeWaiting", found.text.clone());
+        return Finding::bad(about, "VolumeWaiting", found.text.clone());
     }
     if !volume.moving_to_pool.is_empty() {
-        return Finding::new(
-            about,
-            State::Underway,
-            "Moving",
-            format!("it moves to pool {}", volume.moving_to_pool),
-        );
+        return Finding::underway(about, "Moving", format!("it moves to pool {}", volume.moving_to_pool));
     }
     match volume.joining.first() {
-        Some(new) => Finding::new(
-            about,
-            State::Underway,
-            "Moving",
-            format!("a replica is being created on {}", new.node),
-        ),
-        None => Finding::new(about, State::Good, "InPlace", ""),
+        Some(new) => Finding::underway(about, "Moving", format!("a replica is being created on {}", new.node)),
+        None => Finding::good(about, "InPlace", ""),
     }
 }
 
@@ -104,49 +94,38 @@ pub(super) fn status(
 pub(super) fn healthy(volume: &Volume) -> Finding {
     let backup: &str = volume.origin.as_ref().map_or("", |origin| &origin.name);
     match VolumeHealth::parse(&volume.health) {
-        _ if !volume.set_aside_nodes.is_empty() => Finding::new(
+        _ if !volume.set_aside_nodes.is_empty() => Finding::bad(
             "Healthy",
-            State::Bad,
             "ReplicasDiffer",
             "the replicas of its volume have different content: an administrator has to choose one",
         ),
-        _ if volume.witness_full => Finding::new(
+        _ if volume.witness_full => Finding::bad(
             "Healthy",
-            State::Bad,
             "WitnessFull",
             "a replica of its volume is missing, and the witness is full: writes wait",
         ),
-        Some(VolumeHealth::Unavailable) => Finding::new(
+        Some(VolumeHealth::Unavailable) => Finding::bad(
             "Healthy",
-            State::Bad,
             "VolumesUnavailable",
             "its volume has no quorum, or does not answer: I/O waits",
         ),
-        _ if volume.lost.is_some() => Finding::new(
+        _ if volume.lost.is_some() => Finding::bad(
             "Healthy",
-            State::Bad,
             "BlocksLost",
             "its volume or a snapshot has blocks that are corrupt on every replica: reads of them fail",
         ),
-        _ if volume.one_copy => Finding::new(
+        _ if volume.one_copy => Finding::bad("Healthy", "OneCopy", "only one replica of its volume has all its data"),
+        Some(VolumeHealth::Degraded) => Finding::bad(
             "Healthy",
-            State::Bad,
-            "OneCopy",
-            "only one replica of its volume has all its data",
-        ),
-        Some(VolumeHealth::Degraded) => Finding::new(
-            "Healthy",
-            State::Bad,
             "VolumesDegraded",
             "a replica of its volume is missing or behind",
         ),
-        _ if volume.asleep => Finding::new(
+        _ if volume.asleep => Finding::good(
             "Healthy",
-            State::Good,
             "Asleep",
             format!("its data is in the backup {backup}; the next pod wakes it"),
         ),
-        _ => Finding::new("Healthy", State::Good, "Healthy", "its volume has all replicas"),
+        _ => Finding::good("Healthy", "Healthy", "its volume has all replicas"),
     }
 }
 

@@ -9,7 +9,7 @@ use kube::ResourceExt as _;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::context::{Context, Error};
 use crate::crds::{Volume, VolumeSpec};
 use crate::health::HealthReport;
@@ -77,10 +77,7 @@ pub(super) async fn admit(
                 "the spec {old} was removed: it is older than one that was applied, as after a restore of etcd"
             );
             context
-                .tell(
-                    mirror,
-                    &[&Finding::new("WishesTaken", State::Underway, "SpecOutdated", message)],
-                )
+                .tell(mirror, &[&Finding::underway("WishesTaken", "SpecOutdated", message)])
                 .await;
             Ok(false)
         }

@@ -20,7 +20,7 @@ use self::lane::{Lane, Shared};
 use super::metrics::Metrics;
 use super::pod::{MANAGER, Pod, blocking, time};
 use crate::claims::{Claim, find};
-use crate::conditions::{Finding, State};
+use crate::conditions::Finding;
 use crate::context::write_status;
 use crate::crds::{InitialRole, VolumeCopy, VolumeCopyStatus};
 
@@ -68,7 +68,7 @@ async fn look(pod: &Pod, copy: &VolumeCopy, mut running: Running) -> Running {
     status.path = format!("{}/{}", copy.spec.target, name_of(copy));
     let finding: Finding = reconcile(pod, copy, &mut running, &mut status)
         .await
-        .unwrap_or_else(|error| Finding::new("Ready", State::Bad, "Failed", format!("{error:#}")));
+        .unwrap_or_else(|error| Finding::bad("Ready", "Failed", format!("{error:#}")));
     status.conditions = pod.judge(copy, &status.conditions, &[finding]).await;
     if let Err(error) = write_status(
         &Api::namespaced(pod.client.clone(), &namespace),
@@ -179,26 +179,20 @@ async fn reconcile(
 
 fn judge(status: Option<&Status>) -> Finding {
     match status.filter(|status| status.standby_unix_s.is_some()) {
-        None => Finding::new(
-            "Ready",
-            State::Underway,
-            "Syncing",
-            "waiting for a round to reach the standby",
-        ),
+        None => Finding::underway("Ready", "Syncing", "waiting for a round to reach the standby"),
         Some(status) if status.is_overdue(now_unix_s()) => {
-            Finding::new("Ready", State::Bad, "CopyOverdue", "the standby has missed a round")
+            Finding::bad("Ready", "CopyOverdue", "the standby has missed a round")
         }
-        Some(status) if !status.lost_bytes.is_empty() => Finding::new(
+        Some(status) if !status.lost_bytes.is_empty() => Finding::bad(
             "Ready",
-            State::Bad,
             "BlocksLost",
             "the last round lacks blocks that the primary has lost",
         ),
         Some(status) if !status.unmet_placement.is_empty() => {
             let lacks = (status.unmet_placement.iter()).map(|(volume, what)| format!("{volume} lacks {what}"));
             let message: String = format!("the standby is up to date, but {}", Vec::from_iter(lacks).join("; "));
-            Finding::new("Ready", State::Good, "Replicating", message)
+            Finding::good("Ready", "Replicating", message)
         }
-        Some(_) => Finding::new("Ready", State::Good, "Replicating", "the standby is up to date"),
+        Some(_) => Finding::good("Ready", "Replicating", "the standby is up to date"),
     }
 }
