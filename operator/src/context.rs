@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use cairn_client::watch::VolumeWatch;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams};
+use kube::core::object::HasStatus;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::{Client, Resource, ResourceExt};
 use serde::Serialize;
@@ -140,21 +141,19 @@ impl Context {
     }
 }
 
-/// Writes a status, if it is another one than `old`. `api` is where the object lives.
-pub(crate) async fn write_status<K, S>(
-    api: &Api<K>,
-    manager: &str,
-    object: &K,
-    old: Option<&S>,
-    new: &S,
-) -> Result<(), Error>
+/// Writes an object's status, unless the object has that status already.
+pub(crate) async fn write_status<K>(client: &Client, manager: &str, object: &K, new: &K::Status) -> Result<(), Error>
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
-    S: Serialize + PartialEq + Sync,
+    K: Resource<DynamicType = ()> + HasStatus<Status: Serialize + PartialEq>,
 {
-    if old == Some(new) {
+    if object.status() == Some(new) {
         return Ok(());
     }
+    let kind: ApiResource = ApiResource::erase::<K>(&());
+    let api: Api<DynamicObject> = match object.namespace() {
+        Some(namespace) => Api::namespaced_with(client.clone(), &namespace, &kind),
+        None => Api::all_with(client.clone(), &kind),
+    };
     let patch = json!({
         "apiVersion": K::api_version(&()),
         "kind": K::kind(&()),

@@ -8,7 +8,7 @@ use anyhow::Result;
 use cairn_api::labels::DRIVER;
 use cairn_api::{control as api, quota};
 use cairn_client::{Engines, Failure, diagnosis};
-use kube::{Api, ResourceExt as _};
+use kube::ResourceExt as _;
 use serde_json::Value;
 
 use crate::conditions::{Finding, conditions, news};
@@ -256,6 +256,7 @@ async fn report(context: &Context, object: &StorageQuota, tenant: &api::Tenant, 
             false => Finding::bad("Headroom", "QuotaNearlyUsed", high.join(", ")),
         },
     ];
+    let generation: i64 = object.metadata.generation.unwrap_or_default();
     let old: StorageQuotaStatus = object.status.clone().unwrap_or_default();
     let shown = limits
         .keys()
@@ -265,20 +266,9 @@ async fn report(context: &Context, object: &StorageQuota, tenant: &api::Tenant, 
         used: shown
             .map(|resource| (resource.to_owned(), quota::amount(resource, used(resource))))
             .collect(),
-        conditions: conditions(
-            &old.conditions,
-            &findings,
-            object.metadata.generation.unwrap_or_default(),
-        ),
+        conditions: conditions(&old.conditions, &findings, generation),
     };
-    write_status(
-        &Api::namespaced(context.client.clone(), &tenant.name),
-        MANAGER,
-        object,
-        object.status.as_ref(),
-        &new,
-    )
-    .await?;
+    write_status(&context.client, MANAGER, object, &new).await?;
     context.tell(object, &news(&old.conditions, &findings)).await;
     Ok(())
 }

@@ -8,7 +8,6 @@ use cairn_backup::{Cluster, Listed, Target};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
-use kube::api::Api;
 use tokio::time::Instant;
 
 use super::plan::Plan;
@@ -53,8 +52,7 @@ pub(super) async fn look(
             .unwrap_or_else(|error| vec![Finding::bad("Ready", "Failed", format!("{error:#}"))]),
     };
     status.conditions = pod.judge(schedule, &status.conditions, &findings).await;
-    let api: Api<BackupSchedule> = Api::namespaced(pod.client.clone(), &schedule.namespace().unwrap_or_default());
-    Ok(write_status(&api, MANAGER, schedule, schedule.status.as_ref(), &status).await?)
+    Ok(write_status(&pod.client, MANAGER, schedule, &status).await?)
 }
 
 /// Has the volumes show that their backup is due, and that the target cannot be opened.

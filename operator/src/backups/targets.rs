@@ -10,7 +10,6 @@ use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, Listed, RecoveryKey, Rep
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
-use kube::api::Api;
 use tokio::time::Instant;
 
 use super::pod::{MANAGER, Pod, TIMEOUT, blocking};
@@ -83,14 +82,7 @@ impl Targets {
             status.conditions = pod
                 .judge(wished, &status.conditions, &[finding, accounted(wished, &status)])
                 .await;
-            write_status(
-                &Api::all(pod.client.clone()),
-                MANAGER,
-                wished,
-                wished.status.as_ref(),
-                &status,
-            )
-            .await?;
+            write_status(&pod.client, MANAGER, wished, &status).await?;
         }
         Ok(())
     }

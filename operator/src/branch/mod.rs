@@ -99,12 +99,9 @@ async fn reconcile(cached: Arc<VolumeBranch>, context: Arc<Context>) -> Result<A
         Err(error) => underway(error.to_string()),
     }];
     context.tell(&branch, &news(&status.conditions, &finding)).await;
-    status.conditions = conditions(
-        &status.conditions,
-        &finding,
-        branch.metadata.generation.unwrap_or_default(),
-    );
-    write_status(&branches, MANAGER, &branch, branch.status.as_ref(), &status).await?;
+    let generation: i64 = branch.metadata.generation.unwrap_or_default();
+    status.conditions = conditions(&status.conditions, &finding, generation);
+    write_status(&context.client, MANAGER, &branch, &status).await?;
     Ok(Action::requeue(context.pause(
         &branch,
         &finding,

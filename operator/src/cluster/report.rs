@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use cairn_api::units::counted;
 use kube::ResourceExt;
-use kube::api::Api;
 
 use super::apply::Applied;
 use super::formation::Formation;
@@ -26,6 +25,7 @@ pub(super) async fn report(
     applied: &Applied,
 ) -> Result<Duration, Error> {
     let old = object.status.clone().unwrap_or_default();
+    let generation: i64 = object.metadata.generation.unwrap_or_default();
     let mut findings = vec![
         engines_running(seen, applied),
         founded(seen, applied),
@@ -56,27 +56,16 @@ pub(super) async fn report(
     let announced: usize = findings.len();
     findings.extend(context.diagnosis.lock().await.clone());
     let status = StorageClusterStatus {
-        observed_generation: object.metadata.generation.unwrap_or_default(),
+        observed_generation: generation,
         cluster_id: cluster_id(seen).or_else(|| old.cluster_id.clone()),
         nodes: format!("{}/{}", seen.answers.len(), applied.nodes_wanted),
         volumes: seen.cluster.as_ref().map_or(old.volumes, |cluster| {
             i64::try_from(cluster.volumes.len()).unwrap_or(i64::MAX)
         }),
         version: versions(seen),
-        conditions: conditions(
-            &old.conditions,
-            &findings,
-            object.metadata.generation.unwrap_or_default(),
-        ),
+        conditions: conditions(&old.conditions, &findings, generation),
     };
-    write_status(
-        &Api::all(context.client.clone()),
-        MANAGER,
-        object,
-        object.status.as_ref(),
-        &status,
-    )
-    .await?;
+    write_status(&context.client, MANAGER, object, &status).await?;
     context
         .tell(object, &news(&old.conditions, &findings[..announced]))
         .await;

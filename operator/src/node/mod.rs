@@ -153,14 +153,7 @@ async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> R
     // Its event was made when it was decided.
     shown.extend(context.leaving.lock().await.get(&node.name_any()).cloned());
     let new = status::status(&old, seen, &shown, node.metadata.generation.unwrap_or_default());
-    write_status(
-        &Api::all(context.client.clone()),
-        MANAGER,
-        node,
-        node.status.as_ref(),
-        &new,
-    )
-    .await?;
+    write_status(&context.client, MANAGER, node, &new).await?;
     context.tell(node, &news(&old.conditions, &findings)).await;
     Ok(context.pause(node, &shown, SOON..=LATER))
 }

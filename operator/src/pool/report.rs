@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use cairn_api::units::ByteSize;
 use cairn_api::units::counted;
-use kube::api::Api;
 
 use super::plan::{Plan, listed};
 use super::{Applied, LATER, MANAGER, ObservedPool, SOON};
@@ -25,11 +24,12 @@ pub(super) async fn report(
     applied: &Applied,
 ) -> Result<Duration, Error> {
     let old = object.status.clone().unwrap_or_default();
+    let generation: i64 = object.metadata.generation.unwrap_or_default();
     let findings = findings(seen, plan, applied);
     let nodes: BTreeSet<&str> = plan.disks.iter().map(|disk| disk.node.as_str()).collect();
     let pool = applied.pool.clone().unwrap_or_default();
     let status = StoragePoolStatus {
-        observed_generation: object.metadata.generation.unwrap_or_default(),
+        observed_generation: generation,
         disks: i64::try_from(plan.disks.len()).unwrap_or(i64::MAX),
         nodes: i64::try_from(nodes.len()).unwrap_or(i64::MAX),
         capacity: ByteSize(pool.capacity_bytes).to_string(),
@@ -37,20 +37,9 @@ pub(super) async fn report(
         largest_volume: ByteSize(pool.largest_volume_bytes).to_string(),
         claimed: plan.disks.iter().take(LISTED_DISKS_MAX).cloned().collect(),
         bindings: plan.bindings.iter().take(LISTED_DISKS_MAX).cloned().collect(),
-        conditions: conditions(
-            &old.conditions,
-            &findings,
-            object.metadata.generation.unwrap_or_default(),
-        ),
+        conditions: conditions(&old.conditions, &findings, generation),
     };
-    write_status(
-        &Api::all(context.client.clone()),
-        MANAGER,
-        object,
-        object.status.as_ref(),
-        &status,
-    )
-    .await?;
+    write_status(&context.client, MANAGER, object, &status).await?;
     context.tell(object, &news(&old.conditions, &findings)).await;
     Ok(context.pause(object, &findings, SOON..=LATER))
 }

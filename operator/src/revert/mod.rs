@@ -63,12 +63,9 @@ async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<A
         Err(Error::Engine(failure)) if !has_reason(&object, &[REVERTING]) => waiting(failure.what),
         other => other?,
     }];
-    status.conditions = conditions(
-        &old.conditions,
-        &finding,
-        object.metadata.generation.unwrap_or_default(),
-    );
-    write_status(&reverts, MANAGER, &object, object.status.as_ref(), &status).await?;
+    let generation: i64 = object.metadata.generation.unwrap_or_default();
+    status.conditions = conditions(&old.conditions, &finding, generation);
+    write_status(&context.client, MANAGER, &object, &status).await?;
     context.tell(&object, &news(&old.conditions, &finding)).await;
     Ok(Action::requeue(Duration::from_secs(2)))
 }

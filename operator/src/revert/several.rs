@@ -12,12 +12,6 @@ use crate::undo::request::{Pass, Request, Step, misplaced};
 use crate::undo::reverts::{Group, KEEP_DAYS, Member, snapshot_names};
 
 impl Request for VolumeRevert {
-    type Status = VolumeRevertStatus;
-
-    fn status(&self) -> Self::Status {
-        self.status.clone().unwrap_or_default()
-    }
-
     fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>) {
         (&mut status.progress, &mut status.conditions)
     }

@@ -73,9 +73,7 @@ async fn reconcile(
         Err(problem) => (vec![Finding::bad("Ready", "ScheduleInvalid", problem)], LATER),
     };
     new.conditions = conditions(&old.conditions, &findings, new.observed_generation);
-    let namespace = schedule.namespace().unwrap_or_default();
-    let api = Api::namespaced(context.client.clone(), &namespace);
-    write_status(&api, MANAGER, &*schedule, schedule.status.as_ref(), &new).await?;
+    write_status(&context.client, MANAGER, &*schedule, &new).await?;
     context.tell(&*schedule, &news(&old.conditions, &findings)).await;
     Ok(Action::requeue(pause))
 }

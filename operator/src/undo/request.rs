@@ -14,6 +14,7 @@ use cairn_client::{Engines, Failure, Kind, exit_code};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::core::object::HasStatus;
 use kube::runtime::controller::Action;
 use kube::{Client, Resource, ResourceExt};
 use serde::Serialize;
@@ -102,13 +103,15 @@ impl<'a> Pass<'a> {
 
 /// A resource that is carried out once.
 pub(crate) trait Request:
-    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
+    Resource<DynamicType = (), Scope = NamespaceResourceScope>
+    + HasStatus<Status: Clone + Default + PartialEq + Serialize + Send + Sync>
+    + Clone
+    + Debug
+    + DeserializeOwned
+    + Send
+    + Sync
+    + 'static
 {
-    type Status: Clone + PartialEq + Serialize + Send + Sync;
-
-    /// The default if it has none.
-    fn status(&self) -> Self::Status;
-
     fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>);
 
     /// The reason of the condition `Ready`.
@@ -121,8 +124,16 @@ pub(crate) trait Request:
         self.namespace().unwrap_or_default()
     }
 
+    fn status_or_default(&self) -> Self::Status {
+        self.status().cloned().unwrap_or_default()
+    }
+
     fn phase(&self) -> Phase {
-        Self::parts(&mut self.status()).0.take().unwrap_or_default().phase
+        Self::parts(&mut self.status_or_default())
+            .0
+            .take()
+            .unwrap_or_default()
+            .phase
     }
 }
 
@@ -238,7 +249,7 @@ fn finding<K: Request>(progress: &Progress, why: &str) -> Finding {
 }
 
 async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Result<Action, Error> {
-    let mut status: K::Status = object.status();
+    let mut status: K::Status = object.status_or_default();
     let created: u64 = object
         .creation_timestamp()
         .map_or(0, |time| time.0.as_second().unsigned_abs());
@@ -275,7 +286,7 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
         Some(progress),
         conditions(listed, &findings, object.meta().generation.unwrap_or_default()),
     );
-    if status != object.status() {
+    if status != object.status_or_default() {
         // The version keeps a former leader from setting the phase back.
         let patch: Value = json!({
             "apiVersion": K::api_version(&()), "kind": K::kind(&()), "status": status,

@@ -194,7 +194,7 @@ async fn look_at(
     ];
     let generation: i64 = mirror.metadata.generation.unwrap_or_default();
     let new: VolumeStatus = status::status(&old, volume, claims.name(volume), &findings, generation);
-    write_status(&mirrors, MANAGER, &*mirror, mirror.status.as_ref(), &new).await?;
+    write_status(&context.client, MANAGER, &*mirror, &new).await?;
     let news: Vec<&Finding> = news(&old.conditions, &findings);
     // Who has a claim may not see more than its namespace.
     match claims.bound(volume) {

@@ -63,22 +63,13 @@ pub(super) async fn run(pod: &Pod, metrics: &Metrics) {
 }
 
 async fn look(pod: &Pod, copy: &VolumeCopy, mut running: Running) -> Running {
-    let namespace: String = copy.namespace().unwrap_or_default();
     let mut status: VolumeCopyStatus = copy.status.clone().unwrap_or_default();
     status.path = format!("{}/{}", copy.spec.target, name_of(copy));
     let finding: Finding = reconcile(pod, copy, &mut running, &mut status)
         .await
         .unwrap_or_else(|error| Finding::bad("Ready", "Failed", format!("{error:#}")));
     status.conditions = pod.judge(copy, &status.conditions, &[finding]).await;
-    if let Err(error) = write_status(
-        &Api::namespaced(pod.client.clone(), &namespace),
-        MANAGER,
-        copy,
-        copy.status.as_ref(),
-        &status,
-    )
-    .await
-    {
+    if let Err(error) = write_status(&pod.client, MANAGER, copy, &status).await {
         tracing::warn!(%error, "cannot write the status of a VolumeCopy");
     }
     running

@@ -21,12 +21,6 @@ use crate::decoding;
 use crate::objects::{Objects, is_terminating};
 
 impl Request for WorkloadRollback {
-    type Status = WorkloadRollbackStatus;
-
-    fn status(&self) -> Self::Status {
-        self.status.clone().unwrap_or_default()
-    }
-
     fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>) {
         (&mut status.progress, &mut status.conditions)
     }

@@ -27,12 +27,6 @@ fn is_administrators(object: &VolumeUndelete, context: &Context) -> bool {
 }
 
 impl Request for VolumeUndelete {
-    type Status = VolumeUndeleteStatus;
-
-    fn status(&self) -> Self::Status {
-        self.status.clone().unwrap_or_default()
-    }
-
     fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>) {
         (&mut status.progress, &mut status.conditions)
     }
