@@ -33,7 +33,7 @@ pub(crate) fn is_open(budget: &PodDisruptionBudget) -> bool {
 
 /// All budgets of guards.
 pub(crate) async fn all(context: &Context) -> Result<Vec<PodDisruptionBudget>, Error> {
-    let budgets: Api<PodDisruptionBudget> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let budgets: Api<PodDisruptionBudget> = context.namespaced();
     Ok(budgets.list(&ListParams::default().labels(LABEL)).await?.items)
 }
 

@@ -83,7 +83,7 @@ async fn grant(context: &Context, applicant: &Applicant, step: Step, token_diges
         .chain(new_digest.map(|digest| (pods::annotation(DIGEST_FILE), json!(digest))))
         .collect();
     let patch: Value = json!({"metadata": {"uid": applicant.uid, "annotations": annotations}});
-    let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let api: Api<Pod> = context.namespaced();
     match api
         .patch_metadata(&applicant.name, &PatchParams::default(), &Patch::Merge(&patch))
         .await
@@ -103,7 +103,7 @@ struct Kept {
 }
 
 async fn read(context: &Context, name: &'static str) -> Result<Kept, Error> {
-    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let secrets: Api<Secret> = context.namespaced();
     let there: Secret = secrets.get_opt(name).await?.unwrap_or_default();
     Ok(Kept {
         name,

@@ -62,7 +62,7 @@ pub(crate) async fn certificate(
 ) -> Result<(Secret, Vec<OwnerReference>), Error> {
     let role: ClusterRole = Api::all(context.client.clone()).get(owner).await?;
     let owners: Vec<OwnerReference> = role.owner_ref(&()).into_iter().collect();
-    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let secrets: Api<Secret> = context.namespaced();
     if secrets.get_opt(name).await?.is_none() {
         let new: Secret = secret(name, issue(owner, host)?, &context.args.namespace, &owners);
         match secrets.create(&PostParams::default(), &new).await {

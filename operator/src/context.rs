@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use cairn_client::watch::VolumeWatch;
+use k8s_openapi::NamespaceResourceScope;
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams};
 use kube::core::object::HasStatus;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
@@ -20,6 +21,7 @@ use crate::backoff::Backoff;
 use crate::cache::Cache;
 use crate::conditions::{Finding, State};
 use crate::crds::StorageNode;
+use crate::decoding;
 pub(crate) use crate::error::{Error, RETRY_PAUSE};
 use crate::hooks::Hooks;
 use crate::metrics::Metrics;
@@ -87,12 +89,17 @@ impl Context {
         })
     }
 
+    /// The API for one kind of object in the operator's namespace.
+    pub(crate) fn namespaced<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.args.namespace)
+    }
+
     /// Applies an object of the operator's namespace, as the one manager of the fields that it names.
     pub(crate) async fn apply<K>(&self, manager: &str, object: &Value) -> Result<K, Error>
     where
-        K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
     {
-        let api: Api<K> = Api::namespaced(self.client.clone(), &self.args.namespace);
+        let api: Api<K> = self.namespaced();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         Ok(api
             .patch(name, &PatchParams::apply(manager).force(), &Patch::Apply(object))
@@ -108,12 +115,7 @@ impl Context {
                 .into_iter()
                 .map(std::sync::Arc::unwrap_or_clone)
                 .collect(),
-            false => {
-                Api::all(self.client.clone())
-                    .list(&kube::api::ListParams::default())
-                    .await?
-                    .items
-            }
+            false => decoding::list(&Api::all(self.client.clone())).await?,
         };
         nodes.sort_by_cached_key(ResourceExt::name_any);
         Ok(nodes)

@@ -72,7 +72,7 @@ async fn apply_all(context: &Context, wishes: Vec<Value>) -> Vec<Value> {
 /// The event is about the ConfigMap with the values, since the refused object may not exist.
 async fn report(context: &Context, message: String) {
     tracing::error!(error = message, "an object of the installation was not applied");
-    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let maps: Api<ConfigMap> = context.namespaced();
     if let Ok(map) = maps.get(WISHES).await {
         let finding: Finding = Finding::bad("ApplyValues", "ValuesRefused", message);
         context.tell(&map, &[&finding]).await;

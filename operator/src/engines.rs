@@ -253,7 +253,7 @@ pub(crate) async fn paced<T>(context: Arc<Context>, reconciliation: impl Future<
 
 /// The same from the API server, for decisions that must not rest on a stale watch.
 pub(crate) async fn fresh_pods(context: &Context) -> Result<Vec<EnginePod>, kube::Error> {
-    let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let api: Api<Pod> = context.namespaced();
     Ok(sorted(
         api.list(&ListParams::default().labels(ENGINE_LABELS)).await?.iter(),
     ))

@@ -12,7 +12,7 @@ use futures::future::{Either, select_ok};
 use tonic::Response;
 
 use crate::context::Context;
-use crate::engines::EnginePod;
+use crate::engines::{self, EnginePod};
 
 /// The meta leader answers from memory; an election takes about a second.
 const QUESTION_TIME_MAX: Duration = Duration::from_millis(2500);
@@ -30,6 +30,16 @@ pub(crate) struct HealthReport {
     pub(crate) health: Health,
     /// Where to ask on: the engine that answered first, and none that is silent.
     pub(crate) engines: Vec<String>,
+}
+
+/// Like [`ask`], with the engine pods in the cache.
+pub(crate) async fn current(context: &Context) -> Result<HealthReport, Failure> {
+    ask(context, &engines::pods(context)).await
+}
+
+/// A client of the reachable engines, with the deadline for one call.
+pub(crate) async fn engines(context: &Context) -> Result<Engines, Failure> {
+    Ok(current(context).await?.engines(context))
 }
 
 /// Asks the engine that answered last time, and others only if that one does not.

@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 
 use crate::binding::{self, SNAPSHOT_GROUP};
 use crate::context::Context;
+use crate::health;
 use crate::objects::{Objects, is_terminating, name, text};
-use crate::{engines, health};
 
 /// The annotation of a marked content. It has the class that the content had.
 const LOST: &str = "cairn.storage/lost";
@@ -52,7 +52,7 @@ fn is_marked(content: &Value) -> bool {
 
 impl Existing {
     pub(crate) async fn read(context: &Context) -> Result<Self> {
-        let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+        let engines: Engines = health::engines(context).await?;
         let all: Vec<Snapshot> = list(&engines, "").await?;
         let ready = all.iter().filter(|own| own.state() == SnapshotState::Ready);
         let handles: BTreeSet<String> = ready.map(|own| format!("{}@{}", own.volume, own.name)).collect();

@@ -15,7 +15,7 @@ use crate::conditions::{Finding, conditions, news};
 use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::crds::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
 use crate::objects::{Objects, name};
-use crate::{engines, health, pool, volume};
+use crate::{health, pool, volume};
 
 const MANAGER: &str = "cairn-operator";
 const TICK: Duration = Duration::from_millis(250);
@@ -178,7 +178,7 @@ async fn pools(engines: &Engines, all: &[Arc<StorageQuota>]) -> Option<Vec<api::
 }
 
 async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
-    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let engines: Engines = health::engines(context).await?;
     let request: api::ListTenantsRequest = api::ListTenantsRequest {
         name: String::new(),
         without_space: all.iter().all(|own| own.spec.snapshot_space.is_none()),

@@ -45,14 +45,14 @@ pub(crate) async fn run(context: &Context) {
 }
 
 async fn mark_all(context: &Context) -> Result<(), Error> {
-    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let secrets: Api<Secret> = context.namespaced();
     // All certificates come from one CA, so this one stands for all.
     let sample: Option<Secret> = secrets.get_opt(CSI_CONTROLLER).await?;
     let Some(certificate) = sample.and_then(|secret| secret.data?.remove(CERTIFICATE)) else {
         return Ok(());
     };
     let has_name: bool = scrape::has_name(&certificate.0);
-    let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let api: Api<Pod> = context.namespaced();
     let others: Vec<Pod> = api.list(&ListParams::default().labels(OTHERS)).await?.items;
     let mut pods: Vec<Arc<Pod>> = context.cache.pods();
     pods.retain(|pod| is_engine(pod));

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cairn_tls::{Credentials, Paths};
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use kube::{Client, Config, ResourceExt as _};
 
 use crate::args::BackupArgs;
@@ -91,8 +91,8 @@ async fn look(
     worker: &mut Worker,
     metrics: &Metrics,
 ) -> Result<()> {
-    let wished: Vec<BackupTarget> = decoding::list(&Api::all(pod.client.clone()), &ListParams::default()).await?;
-    let schedules: Vec<BackupSchedule> = decoding::list(&Api::all(pod.client.clone()), &ListParams::default()).await?;
+    let wished: Vec<BackupTarget> = decoding::list(&Api::all(pod.client.clone())).await?;
+    let schedules: Vec<BackupSchedule> = decoding::list(&Api::all(pod.client.clone())).await?;
     metrics.set(&wished, &schedules);
     targets.look(pod, &wished, worker).await?;
     let result: Result<()> = sleep::look(pod, targets, sleepers, worker).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Client, ResourceExt as _};
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Error};
 use crate::crds::{VolumeBranch, VolumeGrant};
+use crate::decoding;
 
 /// How often the namespaces that a grant waits for are looked up in the cache.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -54,7 +55,7 @@ async fn bind(
 /// Binds grants to their namespaces, until it is dropped.
 pub(super) async fn run(context: Arc<Context>) {
     let (namespaces, keep) = crate::volume::follow::<Namespace>(&context);
-    let grants = crate::decoding::control(context.watching.clone(), context, move |grant, context| {
+    let grants = decoding::control(context.watching.clone(), context, move |grant, context| {
         reconcile(grant, context, namespaces.clone())
     });
     tokio::join!(keep, Box::pin(grants));
@@ -84,10 +85,7 @@ impl Granted {
         if from == to {
             return Ok(Self(None));
         }
-        let mut grants: Vec<VolumeGrant> = Api::namespaced(client.clone(), from)
-            .list(&ListParams::default())
-            .await?
-            .items;
+        let mut grants: Vec<VolumeGrant> = decoding::list(&Api::namespaced(client.clone(), from)).await?;
         grants.retain(|grant| grant.spec.to.contains(&to));
         let (mut uid, mut condition): (String, String) = Default::default();
         if !grants.is_empty() {

@@ -34,7 +34,7 @@ use self::plan::Plan;
 use crate::conditions::{Finding, conditions, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{BranchedVolume, VolumeBranch, VolumeBranchStatus};
-use crate::{binding, claims, decoding, engines, health};
+use crate::{binding, claims, decoding, health};
 
 const MANAGER: &str = "cairn-operator-branch";
 const BRANCHED: &str = "Branched";
@@ -154,7 +154,7 @@ async fn step(
 }
 
 async fn derive(context: &Context, branch: &VolumeBranch, granted: &Granted) -> Result<Plan> {
-    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let engines: Engines = health::engines(context).await?;
     let cluster: String = engines
         .call("cannot reach the cluster", async |client| {
             client.get_node(GetNodeRequest {}).await
@@ -181,7 +181,7 @@ async fn cut(context: &Context, branch: &VolumeBranch, plan: &Plan) -> Result<()
         name: snapshot_name(branch),
         ..Default::default()
     };
-    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let engines: Engines = health::engines(context).await?;
     match engines
         .call("cannot take the snapshots", async move |client| {
             client.create_snapshots_together(request.clone()).await

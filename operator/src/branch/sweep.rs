@@ -17,7 +17,7 @@ use super::grant::{Granted, Refusal};
 use super::imports::{Imports, LABEL, SOURCE};
 use crate::context::Context;
 use crate::crds::VolumeBranch;
-use crate::{engines, health, lost_snapshots};
+use crate::{health, lost_snapshots};
 
 const PAUSE: Duration = Duration::from_secs(10);
 /// The engines are also asked in one of so many passes that find no import.
@@ -84,7 +84,7 @@ async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
     if contents.is_empty() && !is_thorough {
         return Ok(());
     }
-    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let engines: Engines = health::engines(context).await?;
     let listed: Vec<Snapshot> = lost_snapshots::list(&engines, "").await?;
     let needed: Needed = Needed::read(&context.client).await?;
     for Snapshot { volume, name, .. } in listed {

@@ -65,7 +65,7 @@ async fn apply_engines(context: &Context, wanted: &Value) -> Result<(Option<Daem
     match context.apply(MANAGER, wanted).await {
         Ok(engines) => Ok((Some(engines), None)),
         Err(Error::Kube(kube::Error::Api(status))) if matches!(status.code, 400 | 403 | 422) => {
-            let all: Api<DaemonSet> = Api::namespaced(context.client.clone(), &context.args.namespace);
+            let all: Api<DaemonSet> = context.namespaced();
             Ok((all.get_opt(ENGINE).await?, Some(status.message)))
         }
         Err(error) => Err(error),

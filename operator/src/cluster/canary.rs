@@ -39,7 +39,7 @@ pub(super) async fn hinders(
     pod: &EnginePod,
     mut others: Vec<&EnginePod>,
 ) -> Result<Option<String>, Error> {
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let pods: Api<Pod> = context.namespaced();
     let network: Option<Vec<String>> = engines["spec"]["template"]["metadata"]["annotations"][CONFIG_ANNOTATION]
         .as_str()
         .and_then(network_in);
@@ -179,7 +179,7 @@ fn refused(node: &str, why: &str) -> String {
 
 /// Removes what is left of trials: what they were made for may have been taken back.
 pub(super) async fn end_all(context: &Context) -> Result<(), Error> {
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let pods: Api<Pod> = context.namespaced();
     let trials = ListParams::default().labels(TRIALS);
     for trial in pods.list(&trials).await? {
         remove(&pods, &trial.name_any()).await?;
@@ -189,11 +189,7 @@ pub(super) async fn end_all(context: &Context) -> Result<(), Error> {
 
 /// Removes the trial of a node whose engine is replaced.
 pub(super) async fn end(context: &Context, node: &str) -> Result<(), Error> {
-    remove(
-        &Api::namespaced(context.client.clone(), &context.args.namespace),
-        &name_on(node),
-    )
-    .await
+    remove(&context.namespaced(), &name_on(node)).await
 }
 
 fn name_on(node: &str) -> String {

@@ -83,11 +83,11 @@ async fn status(
 }
 
 async fn default_requests(context: &Context, object: &StorageCluster, nodes: &[Node]) -> Result<Defaults, Error> {
-    let daemon_sets: Api<DaemonSet> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let daemon_sets: Api<DaemonSet> = context.namespaced();
     if let Some(existing) = daemon_sets.get_opt(ENGINE).await? {
         return Ok(requests::kept_defaults(&existing.metadata));
     }
-    let ranges: Api<LimitRange> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let ranges: Api<LimitRange> = context.namespaced();
     let ranges: Option<Vec<LimitRange>> = match ranges.list(&ListParams::default()).await {
         Ok(list) => Some(list.items),
         Err(error) => {
@@ -113,7 +113,7 @@ async fn pods_and_nodes(context: &Context, object: &StorageCluster) -> Result<(V
 
 /// What the controller of DaemonSets says of pods that it may not make. It says so in events alone.
 async fn refusal(context: &Context) -> Result<Option<String>, Error> {
-    let events: Api<Event> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let events: Api<Event> = context.namespaced();
     let about = format!("involvedObject.kind=DaemonSet,involvedObject.name={ENGINE},reason=FailedCreate");
     let events = events.list(&ListParams::default().fields(&about)).await?;
     let last = events

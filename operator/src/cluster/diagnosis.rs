@@ -13,7 +13,6 @@ use cairn_client::diagnosis::{OPERATOR_SOURCE, Observation, Problem, activity, d
 use super::alerts::{self, Problems};
 use crate::conditions::Finding;
 use crate::context::Context;
-use crate::engines;
 use crate::health::{self, HealthReport};
 
 const HEALTHY: &str = "Healthy";
@@ -84,7 +83,7 @@ pub(crate) async fn run(context: &Context) {
 
 /// Also tells the engines the operator's own findings, for the command and the dashboard.
 async fn observe(context: &Context, own: &OwnProblems) -> Option<Observation> {
-    let health_report: HealthReport = health::ask(context, &engines::pods(context)).await.ok()?;
+    let health_report: HealthReport = health::current(context).await.ok()?;
     let engines: Engines = health_report.engines(context);
     let cluster: api::ClusterStatus = health_report.cluster(context, &engines).await.ok()?;
     let measured: api::Activity = activity(&engines.renewed(), api::GetActivityRequest::default()).await;

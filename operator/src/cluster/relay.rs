@@ -30,7 +30,7 @@ pub(super) async fn end_others(
     seen: &ObservedCluster,
     turn: Option<&str>,
 ) -> Result<Vec<Pod>, Error> {
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let pods: Api<Pod> = context.namespaced();
     let relays: Vec<Pod> = pods
         .list(&ListParams::default().labels("app.kubernetes.io/name=cairn,app.kubernetes.io/component=relay"))
         .await?
@@ -55,7 +55,7 @@ pub(super) async fn hinders(
 ) -> Result<Option<String>, Error> {
     let relays: Vec<Pod> = end_others(context, seen, Some(name)).await?;
     if !relays.iter().any(|relay| node(relay) == name) {
-        let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+        let pods: Api<Pod> = context.namespaced();
         return match pods
             .create(&PostParams::default(), &serde_json::from_value(pod(engines, name))?)
             .await

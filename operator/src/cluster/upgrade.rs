@@ -167,7 +167,7 @@ async fn ask(context: &Context, health_report: &HealthReport, name: &str, away: 
 }
 
 async fn delete(context: &Context, pod: &EnginePod) {
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let pods: Api<Pod> = context.namespaced();
     let this_one = DeleteParams::default().preconditions(Preconditions {
         uid: Some(pod.uid.clone()),
         resource_version: None,

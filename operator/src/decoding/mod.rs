@@ -36,10 +36,7 @@ pub(crate) fn client(config: Config) -> kube::Result<Client> {
     Client::try_from(config).map(transport::around)
 }
 
-/// The objects that match, without the resources that [`resources`] leaves out.
-pub(crate) async fn list<K: Clone + Debug + DeserializeOwned>(
-    api: &Api<K>,
-    which: &ListParams,
-) -> kube::Result<Vec<K>> {
-    Ok(api.list(which).await?.items)
+/// All objects, without the resources that [`resources`] leaves out.
+pub(crate) async fn list<K: Clone + Debug + DeserializeOwned>(api: &Api<K>) -> kube::Result<Vec<K>> {
+    Ok(api.list(&ListParams::default()).await?.items)
 }

@@ -72,7 +72,7 @@ async fn read<K: Clone + Debug + DeserializeOwned>(api: &Api<K>) -> (Vec<K>, Vec
     api.delete("odd", &DeleteParams::default()).await.unwrap();
     let events = api.watch(&WatchParams::default(), "0").await.unwrap();
     (
-        list(api, &ListParams::default()).await.unwrap(),
+        list(api).await.unwrap(),
         events.take(2).try_collect().await.unwrap(),
         get(api, "odd").await.unwrap(),
     )

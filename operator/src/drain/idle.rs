@@ -88,7 +88,7 @@ impl<'a> Maker<'a> {
 
     /// Creates a pod. One that is refused must not hold up other nodes: it is logged, and tried again at the next look.
     pub(super) async fn create(&self, pod: Value) -> Result<(), Error> {
-        let pods: Api<Pod> = Api::namespaced(self.context.client.clone(), &self.context.args.namespace);
+        let pods: Api<Pod> = self.context.namespaced();
         let pod: Pod = serde_json::from_value(pod)?;
         match pods.create(&PostParams::default(), &pod).await {
             Ok(_) => {}
@@ -115,7 +115,7 @@ pub(super) fn name(component: &str, node: &str) -> String {
 
 /// The pods of all kinds.
 pub(super) async fn all(context: &Context) -> Result<Vec<Pod>, Error> {
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let pods: Api<Pod> = context.namespaced();
     Ok(pods
         .list(&ListParams::default().labels(crate::cache::IDLE_LABELS))
         .await?
@@ -127,7 +127,7 @@ pub(super) async fn delete<K>(context: &Context, name: &str) -> Result<(), Error
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
-    let objects: Api<K> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let objects: Api<K> = context.namespaced();
     match objects.delete(name, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         deleted => deleted.map(drop).map_err(Into::into),

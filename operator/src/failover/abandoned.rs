@@ -21,7 +21,6 @@ use super::shares;
 use super::users::{User, users};
 use super::watch::ObservedNodes;
 use crate::context::{Context, Error};
-use crate::engines::{self, EnginePod};
 use crate::health::{self, HealthReport};
 
 /// Between two listings of the unreachable nodes' pods.
@@ -148,8 +147,7 @@ fn present_nodes(context: &Context, views: &[NodeView]) -> BTreeSet<String> {
 }
 
 async fn observe(context: &Context) -> Result<ObservedNodes, Error> {
-    let pods: Vec<EnginePod> = engines::pods(context);
-    let health_report: HealthReport = health::ask(context, &pods).await?;
+    let health_report: HealthReport = health::current(context).await?;
     Ok(ObservedNodes {
         nodes: Vec::new(),
         volumes: health_report.volumes(context).await?,

@@ -28,7 +28,7 @@ use crate::crds::{VolumeRevert, VolumeRevertStatus};
 use crate::undo::pending::{FAILED, REVERTED, REVERTING, has_phases, has_reason};
 use crate::undo::request::{self, RESTORED};
 use crate::undo::reverts;
-use crate::{decoding, engines, health};
+use crate::{decoding, health};
 
 const MANAGER: &str = "cairn-operator-revert";
 const WAIT_S_MAX: i64 = 3600;
@@ -71,7 +71,7 @@ async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<A
 }
 
 async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRevertStatus) -> Result<Finding, Error> {
-    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let engines: Engines = health::engines(context).await?;
     let undo: String = format!("{UNDO_PREFIX}{}", object.uid().unwrap_or_default());
     let volume: String = target::volume(&context.client, object).await?;
     if !status.snapshot.is_empty() {

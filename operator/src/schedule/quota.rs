@@ -9,11 +9,11 @@ use cairn_api::quota::{CAPACITY, SNAPSHOT_SPACE, SNAPSHOTS};
 use cairn_client::Engines;
 
 use crate::context::Context;
-use crate::{engines, health};
+use crate::health;
 
 /// As whom to take such snapshots. `None` if the quota has room for `count` more anyway.
 pub(super) async fn actor(context: &Context, namespace: &str, count: u64) -> Result<Option<Actor>> {
-    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let engines: Engines = health::engines(context).await?;
     let mut tenant: Tenant = read(&engines, namespace, true).await?;
     if limit(&tenant, SNAPSHOT_SPACE).is_some() {
         tenant = read(&engines, namespace, false).await?;

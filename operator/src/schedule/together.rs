@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::crds::SnapshotSchedule;
 use crate::hash::hash;
 use crate::objects::text;
-use crate::{engines, health, lost_snapshots};
+use crate::{health, lost_snapshots};
 
 struct Member<'a> {
     claim: &'a Claim,
@@ -113,7 +113,7 @@ impl<'a> Together<'a> {
         Ok(Some(Self {
             context,
             schedule,
-            engines: health::ask(context, &engines::pods(context)).await?.engines(context),
+            engines: health::engines(context).await?,
             members,
             deletion_policy: class["deletionPolicy"].clone(),
             freeze,

@@ -13,7 +13,6 @@ use super::request::all;
 use super::reverts::{end_record, has_snapshot, snapshot_names};
 use crate::context::{Context, Error};
 use crate::crds::{VolumeRevert, WorkloadRollback};
-use crate::engines;
 use crate::health::{self, HealthReport};
 
 const PAUSE: Duration = Duration::from_secs(20);
@@ -47,7 +46,7 @@ fn due(own: &RevertRecord, is_requested: bool, now: u64) -> Option<Vec<String>> 
 }
 
 async fn look(context: &Context) -> Result<(), Error> {
-    let report: HealthReport = health::ask(context, &engines::pods(context)).await?;
+    let report: HealthReport = health::current(context).await?;
     let mut volumes: Vec<Volume> = report.watched_volumes(context).await?;
     volumes.retain(|volume| !volume.reverts.is_empty());
     if volumes.is_empty() {

@@ -13,7 +13,7 @@ use cairn_backup::now_unix_s;
 use cairn_client::{Engines, Failure, Kind, exit_code};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::api::{Api, Patch, PatchParams};
 use kube::core::object::HasStatus;
 use kube::runtime::controller::Action;
 use kube::{Client, Resource, ResourceExt};
@@ -26,7 +26,7 @@ use super::crash;
 use crate::conditions::{Finding, State, conditions, news};
 use crate::context::{Context, Error};
 use crate::crds::{Cause, Phase, Progress};
-use crate::{decoding, engines, health};
+use crate::{decoding, health};
 
 const MANAGER: &str = "cairn-operator-undo";
 const FINALIZER: &str = "cairn.storage/undo";
@@ -85,13 +85,7 @@ impl<'a> Pass<'a> {
 
     /// For one call from now.
     pub(crate) async fn engines(&self) -> Result<Engines, Failure> {
-        let find = async {
-            Ok::<Engines, Failure>(
-                health::ask(self.context, &engines::pods(self.context))
-                    .await?
-                    .engines(self.context),
-            )
-        };
+        let find = health::engines(self.context);
         Ok(self.engines.get_or_try_init(|| find).await?.renewed())
     }
 
@@ -178,7 +172,7 @@ pub(crate) async fn reconcile<K: Request>(cached: Arc<K>, context: Arc<Context>)
 }
 
 pub(super) async fn all<K: Request>(client: &Client) -> kube::Result<Vec<K>> {
-    decoding::list(&Api::all(client.clone()), &ListParams::default()).await
+    decoding::list(&Api::all(client.clone())).await
 }
 
 /// Where a refusal leads; `None` if there is no way back, and the phase is tried until it works.

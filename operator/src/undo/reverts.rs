@@ -13,7 +13,7 @@ use cairn_api::reason::Reason;
 use cairn_backup::{now_unix_s, time_text};
 use cairn_client::{Engines, Failure, Kind, revert};
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use kube::{Client, ResourceExt as _};
 
 use super::request::{Pass, refusal};
@@ -284,7 +284,7 @@ impl<'a> Group<'a> {
     /// A revert that waits for the pods to stop would strike just after this one, and perhaps only some of its PVCs.
     async fn require_no_rival(&self) -> Result<(), Error> {
         let api: Api<VolumeRevert> = Api::namespaced(self.pass.client.clone(), &self.pass.namespace);
-        for other in decoding::list(&api, &ListParams::default()).await? {
+        for other in decoding::list(&api).await? {
             let is_pending = |member: &&Member| super::pending::is_pending(&other, &member.claim);
             if other.uid().as_ref() != Some(&self.pass.uid)
                 && let Some(member) = self.members.iter().find(is_pending)

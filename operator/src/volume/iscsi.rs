@@ -44,7 +44,7 @@ pub(super) async fn apply(
     let mut applied: String = String::new();
     if spec.enabled {
         let name: &str = &spec.secret_name;
-        let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
+        let secrets: Api<Secret> = context.namespaced();
         let secret: Secret = secrets.get(name).await.map_err(|error| {
             format!("cannot read Secret {name}: create it in Cairn's namespace, and list it in the chart's iscsi.secretNames ({error})")
         })?;

@@ -43,7 +43,6 @@ use self::claims::Claims;
 use crate::conditions::{Finding, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{Volume, VolumeSpec, VolumeStatus};
-use crate::engines;
 use crate::health::{self, HealthReport};
 
 pub(crate) use status::object_name;
@@ -119,7 +118,7 @@ where
 }
 
 async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
-    let Ok(health_report) = health::ask(context, &engines::pods(context)).await else {
+    let Ok(health_report) = health::current(context).await else {
         return Ok(());
     };
     let mut volumes: Vec<api::Volume> = health_report.watched_volumes(context).await?;

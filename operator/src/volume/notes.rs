@@ -11,7 +11,6 @@ use futures::StreamExt as _;
 use super::claims::Claims;
 use super::{VOLUMES_PER_TURN, bin, rollout};
 use crate::context::{Context, Error};
-use crate::engines;
 use crate::health::{self, HealthReport};
 
 const VOLUMES_AT_ONCE: usize = 8;
@@ -40,7 +39,7 @@ fn in_turns(volumes: Vec<Volume>) -> impl Iterator<Item = Volume> {
 }
 
 pub(super) async fn look(context: &Context, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
-    let Ok(health_report) = health::ask(context, &engines::pods(context)).await else {
+    let Ok(health_report) = health::current(context).await else {
         return Ok(());
     };
     let volumes: Vec<Volume> = health_report.watched_volumes(context).await?;

@@ -9,7 +9,7 @@ use cairn_api::control::RevertStage;
 use cairn_client::Kind;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use serde_json::{Value, json};
 
 use self::workload::Workload;
@@ -75,11 +75,7 @@ fn changed(workload: &Workload) -> Error {
 
 /// A second rollback would take the first one's zero replicas for the workload's own.
 async fn require_alone(object: &WorkloadRollback, pass: &Pass<'_>) -> Result<(), Error> {
-    let all: Vec<WorkloadRollback> = decoding::list(
-        &Api::namespaced(pass.client.clone(), &pass.namespace),
-        &ListParams::default(),
-    )
-    .await?;
+    let all: Vec<WorkloadRollback> = decoding::list(&Api::namespaced(pass.client.clone(), &pass.namespace)).await?;
     let is_running = |other: &&WorkloadRollback| {
         (other.spec.kind, &other.spec.name) == (object.spec.kind, &object.spec.name)
             && !matches!(
