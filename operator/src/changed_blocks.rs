@@ -21,6 +21,7 @@ use kube::{Resource as _, ResourceExt as _};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error, RETRY_PAUSE};
+use crate::error::ignoring;
 use crate::pki::certificates::{identity, secret};
 
 /// The ClusterRole.
@@ -65,10 +66,7 @@ pub(crate) async fn certificate(
     let secrets: Api<Secret> = context.namespaced();
     if secrets.get_opt(name).await?.is_none() {
         let new: Secret = secret(name, issue(owner, host)?, &context.args.namespace, &owners);
-        match secrets.create(&PostParams::default(), &new).await {
-            Err(kube::Error::Api(status)) if status.code == 409 => {}
-            created => drop(created?),
-        }
+        ignoring(&[409], secrets.create(&PostParams::default(), &new).await)?;
     }
     Ok((secrets.get(name).await?, owners))
 }

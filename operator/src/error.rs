@@ -25,3 +25,11 @@ pub(crate) enum Error {
     #[error("invalid PVC selector: {0}")]
     Selector(String),
 }
+
+/// Discards the API server's reply, and treats a failure with one of these HTTP status codes as a success.
+pub(crate) fn ignoring<T>(codes: &[u16], result: kube::Result<T>) -> Result<(), Error> {
+    match result {
+        Err(kube::Error::Api(status)) if codes.contains(&status.code) => Ok(()),
+        other => Ok(other.map(drop)?),
+    }
+}

@@ -8,7 +8,7 @@ use kube::api::{
 use serde_json::{Value, json};
 
 use crate::binding;
-use crate::error::Error;
+use crate::error::{Error, ignoring};
 
 /// The field manager of these edits.
 pub(crate) const MANAGER: &str = "cairn";
@@ -152,10 +152,8 @@ impl Objects {
             dry_run: self.is_dry_run,
             ..DeleteParams::default()
         };
-        match self.api.delete(name(object), &params.preconditions(this_one)).await {
-            Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
-            deleted => Ok(deleted.map(drop)?),
-        }
+        let deleted = self.api.delete(name(object), &params.preconditions(this_one)).await;
+        ignoring(&[404, 409], deleted)
     }
 
     fn post(&self) -> PostParams {

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::context::{Context, Error};
+use crate::error::ignoring;
 use crate::metrics::METRICS_PORT;
 use crate::pki::certificates::CSI_CONTROLLER;
 use crate::pki::pods::CERTIFICATE;
@@ -81,14 +82,10 @@ async fn mark(context: &Context, api: &Api<Pod>, pod: &Pod, has_name: bool) -> R
         return Ok(());
     }
     let patch: Value = json!({"metadata": {"uid": pod.uid(), "annotations": {SCHEME: wanted}}});
-    match api
+    let patched = api
         .patch_metadata(&pod.name_any(), &PatchParams::default(), &Patch::Merge(&patch))
-        .await
-    {
-        Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+        .await;
+    ignoring(&[404], patched)
 }
 
 /// `None` if the engine cannot be reached.

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use crate::context::{Context, Error};
 use crate::directories;
 use crate::engines::{CONFIG_ANNOTATION, EnginePod, TEMPLATE_ANNOTATION, data_setting, network_in};
+use crate::error::ignoring;
 use crate::hash::hash;
 use crate::pods;
 
@@ -197,10 +198,8 @@ fn name_on(node: &str) -> String {
 }
 
 async fn remove(pods: &Api<Pod>, name: &str) -> Result<(), Error> {
-    match pods.delete(name, &DeleteParams::default().grace_period(0)).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        deleted => deleted.map(|_| ()).map_err(Into::into),
-    }
+    let deleted = pods.delete(name, &DeleteParams::default().grace_period(0)).await;
+    ignoring(&[404], deleted)
 }
 
 fn underway(node: &str) -> String {

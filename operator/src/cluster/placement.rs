@@ -26,6 +26,7 @@ use super::validate::Settings;
 use crate::conditions::Finding;
 use crate::context::{Context, Error};
 use crate::engines::EnginePod;
+use crate::error::ignoring;
 use crate::failover;
 use crate::pods;
 
@@ -262,14 +263,10 @@ impl Placement {
 async fn label(context: &Context, node: &str, value: &str) -> Result<(), Error> {
     let nodes: Api<Node> = Api::all(context.client.clone());
     let patch = json!({"metadata": {"labels": {LABEL: value}}});
-    match nodes
+    let patched = nodes
         .patch_metadata(node, &PatchParams::default(), &Patch::Merge(&patch))
-        .await
-    {
-        // It has gone meanwhile.
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        done => Ok(done.map(|_| ())?),
-    }
+        .await;
+    ignoring(&[404], patched)
 }
 
 #[cfg(test)]

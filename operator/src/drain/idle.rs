@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::budgets::NODE;
 use crate::context::{Context, Error};
+use crate::error::ignoring;
 use crate::hash::hash;
 use crate::owners;
 use crate::pods;
@@ -128,10 +129,7 @@ where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
     let objects: Api<K> = context.namespaced();
-    match objects.delete(name, &DeleteParams::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        deleted => deleted.map(drop).map_err(Into::into),
-    }
+    ignoring(&[404], objects.delete(name, &DeleteParams::default()).await)
 }
 
 /// How one of these pods is.

@@ -20,6 +20,7 @@ use super::node::NodeView;
 use crate::budgets::NODE;
 use crate::context::{Context, Error};
 use crate::drain_verdict::Verdict;
+use crate::error::ignoring;
 
 /// The manager of the fields that are written here.
 const MANAGER: &str = "cairn-operator-guard";
@@ -112,11 +113,8 @@ async fn keep(context: &Context, node: &str, is_kept: bool) -> Result<(), Error>
         "metadata": {"name": node, "annotations": annotations},
     });
     let nodes: Api<Node> = Api::all(context.client.clone());
-    match nodes
+    let patched = nodes
         .patch(node, &PatchParams::apply(MANAGER), &Patch::Apply(&object))
-        .await
-    {
-        Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
-        written => written.map(|_| ()).map_err(Into::into),
-    }
+        .await;
+    ignoring(&[404, 409], patched)
 }

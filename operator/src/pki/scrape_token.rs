@@ -12,7 +12,7 @@ use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::certificates::{Files, secret};
-use crate::error::Error;
+use crate::error::{Error, ignoring};
 
 const SECRET: &str = "cairn-metrics";
 const KEY: &str = "token";
@@ -60,12 +60,8 @@ async fn announce(client: &Client, namespace: &str, there: &Secret) -> Result<()
         ApiResource::from_gvk(&GroupVersionKind::gvk("monitoring.coreos.com", "v1", "ServiceMonitor"));
     let monitors: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &kind);
     let patch: Value = json!({"metadata": {"annotations": {"cairn.storage/metrics-secret": there.resource_version()}}});
-    match monitors
+    let patched = monitors
         .patch("cairn-engines", &PatchParams::default(), &Patch::Merge(&patch))
-        .await
-    {
-        Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+        .await;
+    ignoring(&[404], patched)
 }

@@ -15,6 +15,7 @@ use super::snapshot::ScheduledSnapshot;
 use crate::binding;
 use crate::context::{Context, Error};
 use crate::crds::SnapshotSchedule;
+use crate::error::ignoring;
 use crate::lost_snapshots::Existing;
 
 /// The label by which a schedule knows its snapshots.
@@ -258,13 +259,8 @@ pub(super) fn names(claim: &Claim, schedule: &str, due: Timestamp) -> Vec<String
 }
 
 pub(super) async fn delete(context: &Context, namespace: &str, name: &str) -> Result<(), Error> {
-    match snapshots(context, namespace)
-        .delete(name, &DeleteParams::default())
-        .await
-    {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        deleted => Ok(deleted.map(|_| ())?),
-    }
+    let api: Api<DynamicObject> = snapshots(context, namespace);
+    ignoring(&[404], api.delete(name, &DeleteParams::default()).await)
 }
 
 #[cfg(test)]

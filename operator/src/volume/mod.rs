@@ -43,6 +43,7 @@ use self::claims::Claims;
 use crate::conditions::{Finding, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{Volume, VolumeSpec, VolumeStatus};
+use crate::error::ignoring;
 use crate::health::{self, HealthReport};
 
 pub(crate) use status::object_name;
@@ -212,8 +213,5 @@ async fn remove(context: &Context, mirror: &Volume) -> Result<(), Error> {
         uid: mirror.uid(),
         resource_version: None,
     });
-    match mirrors.delete(&mirror.name_any(), &this_one).await {
-        Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
-        deleted => Ok(deleted.map(|_| ())?),
-    }
+    ignoring(&[404, 409], mirrors.delete(&mirror.name_any(), &this_one).await)
 }
