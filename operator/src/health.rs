@@ -168,6 +168,19 @@ impl HealthReport {
         }
     }
 
+    /// Sends a change of a volume's settings or labels, without retrying.
+    pub(crate) async fn update(
+        &self,
+        context: &Context,
+        doing: &str,
+        request: api::UpdateVolumeRequest,
+    ) -> Result<(), Failure> {
+        self.engines(context)
+            .call_once(doing, async move |client| client.update_volume(request.clone()).await)
+            .await
+            .map(drop)
+    }
+
     /// All volumes, with every change from before the call. Each page of a list waits for unreachable engines, so with many
     /// volumes it is quicker to wait for the watch.
     pub(crate) async fn volumes(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {

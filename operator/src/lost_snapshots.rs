@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use cairn_api::control::{GetSnapshotRequest, ListSnapshotsRequest, Snapshot, SnapshotState};
+use cairn_api::control::{Snapshot, SnapshotState};
 use cairn_api::labels::DRIVER;
-use cairn_client::{Engines, Kind};
+use cairn_client::Engines;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Client, Resource as _, ResourceExt as _};
@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 
 use crate::binding::{self, SNAPSHOT_GROUP};
 use crate::context::Context;
-use crate::health;
 use crate::objects::{Objects, is_terminating, name, text};
+use crate::{health, snapshots};
 
 /// The annotation of a marked content. It has the class that the content had.
 const LOST: &str = "cairn.storage/lost";
@@ -53,7 +53,7 @@ fn is_marked(content: &Value) -> bool {
 impl Existing {
     pub(crate) async fn read(context: &Context) -> Result<Self> {
         let engines: Engines = health::engines(context).await?;
-        let all: Vec<Snapshot> = list(&engines, "").await?;
+        let all: Vec<Snapshot> = snapshots::list(&engines, "").await?;
         let ready = all.iter().filter(|own| own.state() == SnapshotState::Ready);
         let handles: BTreeSet<String> = ready.map(|own| format!("{}@{}", own.volume, own.name)).collect();
         Ok(Self { engines, handles })
@@ -68,39 +68,13 @@ impl Existing {
             return Ok(Some(true));
         }
         // It may be newer than the list.
-        let request: GetSnapshotRequest = GetSnapshotRequest {
-            volume: volume.to_owned(),
-            name: name.to_owned(),
-        };
-        let engines: Engines = self.engines.renewed();
-        match engines
-            .call("cannot look up a snapshot", async move |client| {
-                client.get_snapshot(request.clone()).await
-            })
-            .await
-        {
-            Err(failure) if failure.kind == Kind::NotFound => Ok(Some(false)),
-            found => Ok(Some(found?.get_ref().state() == SnapshotState::Ready)),
-        }
+        let found: Option<Snapshot> = snapshots::find(&self.engines.renewed(), volume, name).await?;
+        Ok(Some(found.is_some_and(|own| own.state() == SnapshotState::Ready)))
     }
 
     fn is_listed(&self, content: &Value) -> bool {
         handle(content).is_some_and(|own| self.handles.contains(own))
     }
-}
-
-/// The snapshots of a volume, or of all if its name is empty.
-pub(crate) async fn list(engines: &Engines, volume: &str) -> Result<Vec<Snapshot>> {
-    let request: ListSnapshotsRequest = ListSnapshotsRequest {
-        volume: volume.to_owned(),
-        without_space: true,
-        ..Default::default()
-    };
-    let engines: Engines = engines.renewed();
-    let listed = engines.call("cannot list snapshots", async move |client| {
-        client.list_snapshots(request.clone()).await
-    });
-    Ok(listed.await?.into_inner().snapshots)
 }
 
 /// Runs until it is dropped.

@@ -65,6 +65,7 @@ mod run;
 mod schedule;
 mod scrapes;
 mod snapshot_api;
+mod snapshots;
 mod undo;
 mod volume;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cairn_api::claims::BRANCH_PREFIX;
-use cairn_api::control::{DeleteSnapshotRequest, Snapshot};
+use cairn_api::control::Snapshot;
 use cairn_client::Engines;
 use kube::api::{Api, DynamicObject, ListParams};
 use kube::{Client, ResourceExt as _};
@@ -17,7 +17,7 @@ use super::grant::{Granted, Refusal};
 use super::imports::{Imports, LABEL, SOURCE};
 use crate::context::Context;
 use crate::crds::VolumeBranch;
-use crate::{health, lost_snapshots};
+use crate::{health, snapshots};
 
 const PAUSE: Duration = Duration::from_secs(10);
 /// The engines are also asked in one of so many passes that find no import.
@@ -85,28 +85,15 @@ async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
         return Ok(());
     }
     let engines: Engines = health::engines(context).await?;
-    let listed: Vec<Snapshot> = lost_snapshots::list(&engines, "").await?;
+    let listed: Vec<Snapshot> = snapshots::list(&engines, "").await?;
     let needed: Needed = Needed::read(&context.client).await?;
     for Snapshot { volume, name, .. } in listed {
         if name
             .strip_prefix(BRANCH_PREFIX)
             .is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && !needed.0.contains_key(uid))
+            && let Err(error) = snapshots::delete(&engines, volume, name, true).await
         {
-            let request: DeleteSnapshotRequest = DeleteSnapshotRequest {
-                volume,
-                name,
-                now: true,
-                ..Default::default()
-            };
-            let deleted = engines
-                .renewed()
-                .call("cannot delete a snapshot", async move |client| {
-                    client.delete_snapshot(request.clone()).await
-                })
-                .await;
-            if let Err(error) = deleted {
-                tracing::warn!(%error, "a snapshot of a branch stays; retrying");
-            }
+            tracing::warn!(%error, "a snapshot of a branch stays; retrying");
         }
     }
     Ok(())

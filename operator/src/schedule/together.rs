@@ -6,7 +6,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use cairn_api::claims::SCHEDULE_PREFIX;
-use cairn_api::control::{Actor, CreateSnapshotsTogetherRequest, DeleteSnapshotRequest, Freeze, Snapshot};
+use cairn_api::control::{Actor, CreateSnapshotsTogetherRequest, Freeze, Snapshot};
 use cairn_api::labels::DRIVER;
 use cairn_client::Engines;
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::crds::SnapshotSchedule;
 use crate::hash::hash;
 use crate::objects::text;
-use crate::{health, lost_snapshots};
+use crate::{health, snapshots};
 
 struct Member<'a> {
     claim: &'a Claim,
@@ -208,7 +208,7 @@ impl<'a> Together<'a> {
             attempt >= Some(since.as_second())
         };
         for member in &self.members {
-            let all: Vec<Snapshot> = lost_snapshots::list(&self.engines, &member.volume).await?;
+            let all: Vec<Snapshot> = snapshots::list(&self.engines, &member.volume).await?;
             for Snapshot { volume, name, .. } in all.into_iter().filter(is_recent) {
                 if let Some(content) = contents.get_opt(&content_name(&name, &volume)).await? {
                     let bound: &Value = &content.data["spec"]["volumeSnapshotRef"];
@@ -217,18 +217,7 @@ impl<'a> Together<'a> {
                     }
                     contents.delete(&content.name_any(), &DeleteParams::default()).await?;
                 }
-                let request: DeleteSnapshotRequest = DeleteSnapshotRequest {
-                    volume,
-                    name,
-                    now: true,
-                    ..Default::default()
-                };
-                self.engines
-                    .renewed()
-                    .call("cannot delete an unfinished snapshot", async move |client| {
-                        client.delete_snapshot(request.clone()).await
-                    })
-                    .await?;
+                snapshots::delete(&self.engines, volume, name, true).await?;
             }
         }
         Ok(())

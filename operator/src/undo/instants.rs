@@ -4,9 +4,10 @@ use cairn_api::history::{Point, UNDO_PREFIX};
 use cairn_client::{Engines, Kind};
 
 use super::request::refusal;
-use super::reverts::{Group, find_snapshot};
+use super::reverts::Group;
 use crate::context::Error;
 use crate::crds::ClaimRevert;
+use crate::snapshots;
 
 /// What the targets of two PVCs have in common if no write lies between them. Equal names or times do not show that.
 #[derive(PartialEq, Eq, Debug)]
@@ -63,7 +64,7 @@ pub(crate) async fn require_one(
         let is_time: bool = cairn_backup::parse_instant(&member.to).is_ok();
         let name: &str = if is_time { &planned.snapshot } else { &member.to };
         let engines: Engines = group.pass.engines().await?;
-        let together_id: u64 = find_snapshot(&engines, &planned.volume, name)
+        let together_id: u64 = snapshots::find(&engines, &planned.volume, name)
             .await?
             .map_or(0, |own| own.together_id);
         targets.push((planned, Instant::of(&planned.snapshot, together_id)));

@@ -4,8 +4,8 @@
 //! are taken back. A revert is identified by its undo snapshot, which is named after the request's uid, so none begins twice.
 
 use cairn_api::control::{
-    AdmitRevertsRequest, CancelRevertRequest, DeleteSnapshotRequest, GetSnapshotRequest, GetVolumeRequest,
-    ProtectVolumeRequest, RevertPlan, RevertProgress, RevertRecord, RevertStage, Snapshot, Volume,
+    AdmitRevertsRequest, CancelRevertRequest, GetVolumeRequest, ProtectVolumeRequest, RevertPlan, RevertProgress,
+    RevertRecord, RevertStage, Volume,
 };
 use cairn_api::history::UNDO_PREFIX;
 use cairn_api::holder::AttachedTo;
@@ -19,7 +19,7 @@ use kube::{Client, ResourceExt as _};
 use super::request::{Pass, refusal};
 use crate::context::Error;
 use crate::crds::{ClaimRevert, VolumeRevert};
-use crate::{binding, decoding};
+use crate::{binding, decoding, snapshots};
 
 /// How long a revert's snapshots stay by default.
 pub(crate) const KEEP_DAYS: u16 = 7;
@@ -76,23 +76,7 @@ pub(crate) async fn read(engines: &Engines, name: &str) -> Result<Volume, Failur
 }
 
 pub(super) async fn has_snapshot(engines: &Engines, volume: &str, name: &str) -> Result<bool, Failure> {
-    Ok(find_snapshot(engines, volume, name).await?.is_some())
-}
-
-pub(super) async fn find_snapshot(engines: &Engines, volume: &str, name: &str) -> Result<Option<Snapshot>, Failure> {
-    let request: GetSnapshotRequest = GetSnapshotRequest {
-        volume: volume.to_owned(),
-        name: name.to_owned(),
-    };
-    match engines
-        .call("cannot read a snapshot", async move |client| {
-            client.get_snapshot(request.clone()).await
-        })
-        .await
-    {
-        Err(failure) if failure.kind == Kind::NotFound => Ok(None),
-        found => found.map(|reply| Some(reply.into_inner())),
-    }
+    Ok(snapshots::find(engines, volume, name).await?.is_some())
 }
 
 pub(super) async fn protect(engines: &Engines, request: ProtectVolumeRequest) -> Result<(), Failure> {
@@ -133,19 +117,7 @@ pub(super) async fn end_record(
 
 async fn delete_snapshots(engines: &Engines, volume: &str, names: Vec<String>) -> Result<(), Failure> {
     for name in names {
-        let request: DeleteSnapshotRequest = DeleteSnapshotRequest {
-            volume: volume.to_owned(),
-            name,
-            now: false,
-            ..Default::default()
-        };
-        match engines
-            .renewed()
-            .call("cannot delete a snapshot", async move |client| {
-                client.delete_snapshot(request.clone()).await
-            })
-            .await
-        {
+        match snapshots::delete(engines, volume.to_owned(), name, false).await {
             Err(failure) if failure.kind != Kind::NotFound => return Err(failure),
             _ => {}
         }

@@ -72,12 +72,8 @@ async fn label(
     }
     let request: UpdateVolumeRequest = UpdateVolumeRequest::labelling(&volume.name, labels);
     health_report
-        .engines(context)
-        .call_once("its labels were not changed", async |client| {
-            client.update_volume(request.clone()).await
-        })
+        .update(context, "its labels were not changed", request)
         .await
-        .map(drop)
 }
 
 async fn adopt(
@@ -94,11 +90,5 @@ async fn adopt(
         ..VolumeSpec::default()
     };
     let request: UpdateVolumeRequest = settings.update(&volume.name);
-    health_report
-        .engines(context)
-        .call_once("its tenant was not set", async |client| {
-            client.update_volume(request.clone()).await
-        })
-        .await
-        .map(drop)
+    health_report.update(context, "its tenant was not set", request).await
 }

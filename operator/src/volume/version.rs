@@ -53,10 +53,7 @@ pub(super) async fn admit(
             let request: api::UpdateVolumeRequest =
                 api::UpdateVolumeRequest::labelling(&volume.name, [SPEC_VERSION.set(&json!(version).to_string())]);
             let recorded = health_report
-                .engines(context)
-                .call_once("its labels were not changed", async |client| {
-                    client.update_volume(request.clone()).await
-                })
+                .update(context, "its labels were not changed", request)
                 .await;
             // The status must go on, and the next look tries again.
             if let Err(error) = recorded {

@@ -105,6 +105,7 @@ const OPERATOR_ROWS: Rows = &[
         "leader",
         "scrapes",
         "snapshot_api",
+        "snapshots",
     ],
     &["health"],
     &["failover", "lost_snapshots"],
