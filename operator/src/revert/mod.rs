@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::{RevertPlan, RevertProgress};
-use cairn_api::history::UNDO_PREFIX;
 use cairn_api::units::ByteSize;
 use cairn_client::{Engines, Failure, Kind, revert};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::Api;
@@ -26,12 +26,11 @@ use crate::conditions::{Finding, conditions, news};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{VolumeRevert, VolumeRevertStatus};
 use crate::undo::pending::{FAILED, REVERTED, REVERTING, has_phases, has_reason};
-use crate::undo::request::{self, RESTORED};
+use crate::undo::request::{self, CONFIRMATION_S, RESTORED};
 use crate::undo::reverts;
 use crate::{decoding, health};
 
 const MANAGER: &str = "cairn-operator-revert";
-const WAIT_S_MAX: i64 = 3600;
 
 /// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
@@ -72,7 +71,7 @@ async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<A
 
 async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRevertStatus) -> Result<Finding, Error> {
     let engines: Engines = health::engines(context).await?;
-    let undo: String = format!("{UNDO_PREFIX}{}", object.uid().unwrap_or_default());
+    let [undo, _]: [String; 2] = reverts::snapshot_names(&object.uid().unwrap_or_default());
     let volume: String = target::volume(&context.client, object).await?;
     if !status.snapshot.is_empty() {
         match revert::progress(&engines, &volume, &undo).await {
@@ -103,7 +102,7 @@ fn check_current(object: &VolumeRevert) -> Result<(), Failure> {
         .map_or(0, |created| Timestamp::now().as_second() - created.0.as_second());
     let why: &str = if object.labels().contains_key(RESTORED) {
         "it was restored from a backup"
-    } else if age_s > WAIT_S_MAX {
+    } else if age_s > CONFIRMATION_S.cast_signed() {
         "it could not begin within an hour"
     } else {
         return Ok(());
@@ -123,15 +122,10 @@ async fn choose(
     volume: &str,
 ) -> Result<RevertPlan, Error> {
     target::require_complete(&context.client, object).await?;
-    let time: Option<Timestamp> = object.spec.time.as_ref().map(|time| time.0);
+    let time: Option<&Time> = object.spec.time.as_ref();
+    let unix_s: Option<u64> = time.and_then(|time| time.0.as_second().try_into().ok());
     let to: String = target::moment(&context.client, object, volume).await?;
-    let plan: RevertPlan = revert::plan(
-        engines,
-        volume,
-        &to,
-        time.and_then(|time| time.as_second().try_into().ok()),
-    )
-    .await?;
+    let plan: RevertPlan = revert::plan(engines, volume, &to, unix_s).await?;
     revert::check(volume, &plan)?;
     revert::keep(engines, volume, &plan).await?;
     Ok(plan)
@@ -150,11 +144,7 @@ fn begun(progress: &RevertProgress, undo: String, status: &mut VolumeRevertStatu
     status.undo_snapshot = undo;
     match progress.obstacle.as_str() {
         _ if progress.done => Finding::good("Ready", REVERTED, "pods can use the PVC again"),
-        "" => Finding::underway(
-            "Ready",
-            REVERTING,
-            format!("at {}%", progress.reverted_bytes / (progress.size_bytes / 100).max(1)),
-        ),
+        "" => Finding::underway("Ready", REVERTING, format!("at {}%", reverts::percent(progress))),
         obstacle => Finding::underway("Ready", REVERTING, format!("it waits: {obstacle}")),
     }
 }

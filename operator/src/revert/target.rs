@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::{Failure, Kind};
+use cairn_client::Kind;
 use kube::api::DynamicObject;
 use kube::{Client, ResourceExt};
 use serde_json::Value;
@@ -11,11 +11,8 @@ use crate::binding;
 use crate::context::Error;
 use crate::crds::VolumeRevert;
 use crate::objects::{self, Objects, uses};
+use crate::undo::request::refusal;
 use crate::undo::{reverts, writers};
-
-fn missing(what: String) -> Error {
-    Failure::new(Kind::NotFound, what, "").into()
-}
 
 /// The names of all its PVCs.
 pub(super) fn claims(revert: &VolumeRevert) -> BTreeSet<&str> {
@@ -26,13 +23,8 @@ pub(super) fn claims(revert: &VolumeRevert) -> BTreeSet<&str> {
 /// The PVC's volume, which the status may only confirm.
 pub(super) async fn volume(client: &Client, revert: &VolumeRevert) -> Result<String, Error> {
     let recorded: &str = revert.status.as_ref().map_or("", |status| &status.volume);
-    reverts::volume_of(
-        client,
-        &revert.namespace().unwrap_or_default(),
-        &revert.spec.claim,
-        recorded,
-    )
-    .await
+    let namespace: String = revert.namespace().unwrap_or_default();
+    reverts::volume_of(client, &namespace, &revert.spec.claim, recorded).await
 }
 
 /// Refuses a revert that would leave part of a workload's data in the present, unless it allows that.
@@ -65,9 +57,8 @@ pub(super) async fn moment(client: &Client, revert: &VolumeRevert, volume: &str)
 /// Cairn's name of a VolumeSnapshot of this volume.
 async fn snapshot(client: &Client, namespace: &str, name: &str, volume: &str) -> Result<String, Error> {
     let unknown = || {
-        missing(format!(
-            "there is no VolumeSnapshot '{name}' of this PVC that is ready and is not a backup"
-        ))
+        let what: String = format!("there is no VolumeSnapshot '{name}' of this PVC that is ready and is not a backup");
+        refusal(Kind::NotFound, what, "")
     };
     let snapshot: DynamicObject = binding::get(&binding::snapshots(client, namespace), name)
         .await?

@@ -9,7 +9,7 @@ use cairn_api::control::{RevertRecord, RevertStage, Volume};
 use cairn_client::Failure;
 use kube::ResourceExt;
 
-use super::request::all;
+use super::request::{Request, all};
 use super::reverts::{end_record, has_snapshot, snapshot_names};
 use crate::context::{Context, Error};
 use crate::crds::{VolumeRevert, WorkloadRollback};
@@ -45,6 +45,11 @@ fn due(own: &RevertRecord, is_requested: bool, now: u64) -> Option<Vec<String>> 
     }
 }
 
+async fn uids<K: Request>(context: &Context) -> kube::Result<BTreeSet<String>> {
+    let requests: Vec<K> = all(&context.client).await?;
+    Ok(requests.iter().filter_map(ResourceExt::uid).collect())
+}
+
 async fn look(context: &Context) -> Result<(), Error> {
     let report: HealthReport = health::current(context).await?;
     let mut volumes: Vec<Volume> = report.watched_volumes(context).await?;
@@ -53,19 +58,8 @@ async fn look(context: &Context) -> Result<(), Error> {
         return Ok(());
     }
     // After the volumes: a request is there before its records are.
-    let mut requests: BTreeSet<String> = BTreeSet::new();
-    requests.extend(
-        all::<WorkloadRollback>(&context.client)
-            .await?
-            .iter()
-            .filter_map(ResourceExt::uid),
-    );
-    requests.extend(
-        all::<VolumeRevert>(&context.client)
-            .await?
-            .iter()
-            .filter_map(ResourceExt::uid),
-    );
+    let mut requests: BTreeSet<String> = uids::<WorkloadRollback>(context).await?;
+    requests.extend(uids::<VolumeRevert>(context).await?);
     // Once a revert has begun, only an administrator can tell whether its volumes fit together.
     for volume in &volumes {
         if let Some(own) = volume.reservation().filter(|own| !requests.contains(&own.uid))

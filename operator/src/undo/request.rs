@@ -34,7 +34,7 @@ const FINALIZER: &str = "cairn.storage/undo";
 pub(crate) const RESTORED: &str = "velero.io/restore-name";
 
 /// A forgotten request must not strike later.
-const CONFIRMATION_S: u64 = 3600;
+pub(crate) const CONFIRMATION_S: u64 = 3600;
 const WAIT_S_MAX: u64 = 600;
 /// The plugin lends permissions just after it has created the request.
 const FORBIDDEN_S_MAX: u64 = 15;

@@ -30,6 +30,10 @@ pub(crate) fn snapshot_names(uid: &str) -> [String; 2] {
     ["", "-back"].map(|end| format!("{UNDO_PREFIX}{uid}{end}"))
 }
 
+pub(crate) fn percent(progress: &RevertProgress) -> u64 {
+    progress.reverted_bytes / (progress.size_bytes / 100).max(1)
+}
+
 /// The volume that a PVC may write. `recorded` is from a status, where a tenant may be able to name any volume, so it can only confirm.
 pub(crate) async fn volume_of(client: &Client, namespace: &str, claim: &str, recorded: &str) -> Result<String, Error> {
     let missing = |what: String| refusal(Kind::NotFound, what, "");
@@ -55,16 +59,11 @@ pub(super) async fn get(pass: &Pass<'_>, name: &str) -> Result<Volume, Failure> 
 
 /// Refuses a volume that another request than the one with this uid has reserved.
 pub(crate) fn require_unreserved(volume: &Volume, claim: &str, uid: &str) -> Result<(), Error> {
-    volume
-        .reservation()
-        .filter(|own| own.uid != uid)
-        .map_or(Ok(()), |other| {
-            Err(refusal(
-                Kind::Conflict,
-                format!("PVC {claim} is being reverted for {}", other.request),
-                "",
-            ))
-        })
+    let Some(other) = volume.reservation().filter(|own| own.uid != uid) else {
+        return Ok(());
+    };
+    let what: String = format!("PVC {claim} is being reverted for {}", other.request);
+    Err(refusal(Kind::Conflict, what, ""))
 }
 
 pub(crate) async fn read(engines: &Engines, name: &str) -> Result<Volume, Failure> {
@@ -88,15 +87,12 @@ pub(super) async fn protect(engines: &Engines, request: ProtectVolumeRequest) ->
 }
 
 async fn record(engines: &Engines, volume: &str, record: RevertRecord) -> Result<(), Failure> {
-    protect(
-        engines,
-        ProtectVolumeRequest {
-            name: volume.to_owned(),
-            revert: Some(record),
-            ..Default::default()
-        },
-    )
-    .await
+    let request = ProtectVolumeRequest {
+        name: volume.to_owned(),
+        revert: Some(record),
+        ..Default::default()
+    };
+    protect(engines, request).await
 }
 
 /// Deletes these snapshots, and then the record that names them.
@@ -174,13 +170,11 @@ impl Member {
             return Ok(self.unfinished(&self.begin(pass, &undo, &back).await?));
         }
         let cancelling: String = format!("the revert of PVC {} is being cancelled", self.claim);
-        let (engines, request): (Engines, CancelRevertRequest) = (
-            pass.engines().await?,
-            CancelRevertRequest {
-                name: name.to_owned(),
-                recorded: false,
-            },
-        );
+        let engines: Engines = pass.engines().await?;
+        let request = CancelRevertRequest {
+            name: name.to_owned(),
+            recorded: false,
+        };
         engines
             .call(&cancelling, async move |client| {
                 client.cancel_revert(request.clone()).await
@@ -222,11 +216,7 @@ impl Member {
 
     fn unfinished(&self, progress: &RevertProgress) -> Option<String> {
         (!progress.done).then(|| match progress.obstacle.as_str() {
-            "" => format!(
-                "PVC {} is at {}%",
-                self.claim,
-                progress.reverted_bytes / (progress.size_bytes / 100).max(1)
-            ),
+            "" => format!("PVC {} is at {}%", self.claim, percent(progress)),
             obstacle => format!("PVC {} waits: {obstacle}", self.claim),
         })
     }
@@ -283,8 +273,8 @@ impl<'a> Group<'a> {
             }
             plans.push(member.plan(self.pass).await?);
         }
-        let (engines, request): (Engines, AdmitRevertsRequest) =
-            (self.pass.engines().await?, AdmitRevertsRequest { plans: plans.clone() });
+        let engines: Engines = self.pass.engines().await?;
+        let request = AdmitRevertsRequest { plans: plans.clone() };
         engines
             .call("nothing is reverted", async move |client| {
                 client.admit_reverts(request.clone()).await
@@ -376,12 +366,8 @@ impl<'a> Group<'a> {
         if !self.members.iter().all(is_reserved) {
             self.admit().await?;
             for member in &self.members {
-                self.set_stage(
-                    member,
-                    member.record(self.pass).cloned().unwrap_or_default(),
-                    RevertStage::Reserved,
-                )
-                .await?;
+                let old: RevertRecord = member.record(self.pass).cloned().unwrap_or_default();
+                self.set_stage(member, old, RevertStage::Reserved).await?;
             }
         }
         Ok(())
