@@ -54,16 +54,11 @@ pub(crate) fn is_ephemeral_of(claim: &str, pod: &str) -> bool {
 
 /// Creates an object, unless one has its name.
 pub(crate) async fn create<K: Clone + Debug + Serialize + DeserializeOwned>(api: &Api<K>, object: Value) -> Result<()> {
-    match api
-        .create(
-            &PostParams {
-                dry_run: false,
-                field_manager: Some(MANAGER.to_owned()),
-            },
-            &serde_json::from_value(object)?,
-        )
-        .await
-    {
+    let params = PostParams {
+        dry_run: false,
+        field_manager: Some(MANAGER.to_owned()),
+    };
+    match api.create(&params, &serde_json::from_value(object)?).await {
         Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
         Err(kube::Error::Api(status)) => anyhow::bail!("{}", status.message),
         created => Ok(created.map(drop)?),

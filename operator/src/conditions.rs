@@ -125,12 +125,11 @@ pub(crate) fn news<'a>(old: &[Condition], findings: &'a [Finding]) -> Vec<&'a Fi
 
 /// Cuts a text that is longer than so many bytes, at a character's end.
 pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
-    let fits = |end: &usize| *end + "...".len() <= bytes_max;
     if text.len() <= bytes_max {
         return text.to_owned();
     }
-    let end = text.char_indices().map(|(start, _)| start).take_while(fits).last();
-    format!("{}...", &text[..end.unwrap_or_default()])
+    let end: usize = text.floor_char_boundary(bytes_max.saturating_sub("...".len()));
+    format!("{}...", &text[..end])
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten())
 }
 
-fn names(pod: &Pod, claim: &str) -> bool {
+pub(crate) fn names(pod: &Pod, claim: &str) -> bool {
     let mut sources = volumes(pod).filter_map(|volume| volume.persistent_volume_claim.as_ref());
     sources.any(|source| source.claim_name == claim)
 }

@@ -13,6 +13,8 @@ use axum::routing::get;
 use axum::serve::Listener;
 use cairn_tls::Credentials;
 use cairn_tls::scrape::Connection;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -57,6 +59,14 @@ impl Metrics {
         let texts = pages.iter().map(|page| page().trim_end_matches(NOTHING).to_owned());
         texts.collect::<String>() + NOTHING
     }
+}
+
+/// The metrics of a registry, as a page for Prometheus.
+pub(crate) fn encoded(registry: &Registry) -> String {
+    let mut text = String::new();
+    // Writing to a `String` cannot fail.
+    let _ = encode(&mut text, registry);
+    text
 }
 
 /// A listener for clients with or without TLS.

@@ -1,8 +1,5 @@
 //! Rules shared by the pods that the operator creates: their security context, and which taints decide their placement.
 
-use k8s_openapi::api::core::v1::Pod;
-use kube::Client;
-use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
 
 /// The labels of a pod template, for another component. An admission policy may require those that the user has added.
@@ -32,20 +29,4 @@ pub(crate) fn is_transient(key: &str) -> bool {
         "cairn.storage/",
     ];
     PREFIXES.iter().any(|prefix| key.starts_with(prefix))
-}
-
-/// The pods of a namespace that name a PVC.
-pub(crate) async fn of_claim(client: &Client, namespace: &str, claim: &str) -> Result<Vec<Pod>, kube::Error> {
-    let mut pods: Vec<Pod> = Api::namespaced(client.clone(), namespace)
-        .list(&ListParams::default())
-        .await?
-        .items;
-    pods.retain(|pod| {
-        pod.spec
-            .iter()
-            .flat_map(|spec| spec.volumes.iter().flatten())
-            .filter_map(|volume| volume.persistent_volume_claim.as_ref())
-            .any(|source| source.claim_name == claim)
-    });
-    Ok(pods)
 }

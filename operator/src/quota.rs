@@ -154,15 +154,11 @@ async fn set(engines: &Engines, tenant: &api::Tenant, quota: Option<api::Quota>)
 /// The limits go first, because engines refuse allowed pools until all of them are upgraded.
 async fn set_in_steps(engines: &Engines, tenant: &api::Tenant, wanted: api::Quota) -> Result<(), Failure> {
     if wanted.allowed_pools.is_some() && tenant.quota.as_ref().is_none_or(|own| own.allowed_pools.is_none()) {
-        set(
-            engines,
-            tenant,
-            Some(api::Quota {
-                allowed_pools: None,
-                ..wanted.clone()
-            }),
-        )
-        .await?;
+        let limits = api::Quota {
+            allowed_pools: None,
+            ..wanted.clone()
+        };
+        set(engines, tenant, Some(limits)).await?;
     }
     set(engines, tenant, Some(wanted)).await
 }

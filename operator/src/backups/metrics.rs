@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_backup::replication::{INTERVAL_METRIC, STANDBY_METRIC};
 use kube::ResourceExt as _;
-use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::crds::{BackupSchedule, BackupScheduleStatus, BackupTarget, VolumeCopy, VolumeCopyStatus};
+use crate::metrics::encoded;
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -84,9 +84,6 @@ impl Metrics {
     }
 
     pub(super) fn text(&self) -> String {
-        let mut text = String::new();
-        // A string takes everything.
-        let _ = encode(&mut text, &self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        text
+        encoded(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

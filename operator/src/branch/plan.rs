@@ -141,16 +141,11 @@ async fn check(client: &Client, branch: &VolumeBranch, volumes: &[BranchedVolume
                 volume.claim
             ));
         }
-        match claims
-            .create(
-                &PostParams {
-                    dry_run: true,
-                    field_manager: None,
-                },
-                &claim,
-            )
-            .await
-        {
+        let dry_run = PostParams {
+            dry_run: true,
+            field_manager: None,
+        };
+        match claims.create(&dry_run, &claim).await {
             Err(kube::Error::Api(status)) if [403, 409, 422].contains(&status.code) => {
                 return refuse(format!("nothing was created: {}", status.message));
             }

@@ -1,6 +1,6 @@
 //! Applies the built objects, and executes the step that was decided.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_client::{Failure, bootstrap, joining};
@@ -12,8 +12,7 @@ use serde_json::{Value, json};
 
 use super::build::Built;
 use super::formation::{self, Formation};
-use super::observed::ENGINE;
-use super::observed::ObservedCluster;
+use super::observed::{ENGINE, ObservedCluster};
 use super::replacement::Replacement;
 use super::{MANAGER, NAME, upgrade};
 use crate::conditions::Finding;
@@ -110,15 +109,11 @@ async fn form(context: &Context, seen: &ObservedCluster, formation: &Formation) 
 
 /// Makes a `StorageNode` for each node that has an engine and none yet. It goes when the node is deleted from Kubernetes.
 async fn show_nodes(context: &Context, seen: &ObservedCluster) -> Result<(), Error> {
-    let missing: BTreeMap<&str, ()> = seen
-        .pods
-        .iter()
-        .filter(|pod| !seen.shown.contains(&pod.node))
-        .map(|pod| (pod.node.as_str(), ()))
-        .collect();
+    let nodes = seen.pods.iter().map(|pod| pod.node.as_str());
+    let missing: BTreeSet<&str> = nodes.filter(|node| !seen.shown.contains(*node)).collect();
     let nodes: Api<Node> = Api::all(context.client.clone());
     let shown: Api<StorageNode> = Api::all(context.client.clone());
-    for name in missing.keys() {
+    for name in missing {
         let Some(node) = nodes.get_opt(name).await? else {
             continue;
         };

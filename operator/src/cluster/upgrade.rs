@@ -132,13 +132,11 @@ async fn key_obstacle(context: &Context, seen: &ObservedCluster, name: &str) -> 
         .find(|engine| engine.name == name)?
         .control_address
         .clone();
-    let (engine, request): (Engines, GetKeyStatusRequest) = (
-        context.certificates.engines(vec![address], KEY_CHECK_TIME_MAX),
-        GetKeyStatusRequest {
-            everywhere: false,
-            before_restart: true,
-        },
-    );
+    let engine: Engines = context.certificates.engines(vec![address], KEY_CHECK_TIME_MAX);
+    let request = GetKeyStatusRequest {
+        everywhere: false,
+        before_restart: true,
+    };
     match engine
         .call_once("its master keys cannot be checked", async move |client| {
             client.get_key_status(request).await

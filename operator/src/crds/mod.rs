@@ -35,10 +35,9 @@ pub(crate) use backup::{
     OrphanedBackups, TargetIdentity,
 };
 pub(crate) use branch::{BranchedVolume, VolumeBranch, VolumeBranchSpec, VolumeBranchStatus, VolumeGrant};
-pub(crate) use cluster::StorageClusterSpec;
 #[cfg(test)]
 pub(crate) use cluster::Vault;
-pub(crate) use cluster::{Encryption, StorageCluster, StorageClusterStatus};
+pub(crate) use cluster::{Encryption, StorageCluster, StorageClusterSpec, StorageClusterStatus};
 pub(crate) use copy::{InitialRole, VolumeCopy, VolumeCopyStatus};
 pub(crate) use engine::{EngineSpec, FailoverSpec};
 pub(crate) use kind::{Decoder, Kind, Shape};

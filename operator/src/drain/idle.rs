@@ -103,10 +103,7 @@ impl<'a> Maker<'a> {
 
 /// A name that is no other node's. That of a guard is short enough for a label.
 pub(super) fn name(component: &str, node: &str) -> String {
-    let mut end: usize = node.len().min(NAME_BYTES_MAX);
-    while !node.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end: usize = node.floor_char_boundary(NAME_BYTES_MAX);
     let begin: &str = node[..end].trim_end_matches(['.', '-']);
     if begin.len() == node.len() {
         return format!("cairn-{component}-{node}");

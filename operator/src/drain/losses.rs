@@ -34,11 +34,7 @@ pub(crate) struct Absences {
 
 impl Absences {
     /// The ids of those that are gone for good.
-    pub(super) fn gone(&mut self, members: &[MemberView]) -> Vec<String> {
-        self.gone_at(members, Instant::now())
-    }
-
-    fn gone_at(&mut self, members: &[MemberView], now: Instant) -> Vec<String> {
+    pub(super) fn gone_at(&mut self, members: &[MemberView], now: Instant) -> Vec<String> {
         let is_absent = |member: &&MemberView| !member.is_reachable && (!member.has_node || member.is_succeeded);
         if self.looked.is_some_and(|looked| now.duration_since(looked) > PAUSE_MAX) {
             self.since.clear();

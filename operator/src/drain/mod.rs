@@ -92,7 +92,7 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     let Some(seen) = observe::observe(context).await? else {
         return Ok(());
     };
-    for id in absences.gone(&seen.members) {
+    for id in absences.gone_at(&seen.members, Instant::now()) {
         // One that cannot be removed now must not hold the others up.
         if let Err(error) = remove(context, &seen, &id).await {
             tracing::info!(node = id, %error, "a node that seems to be gone is not removed yet");

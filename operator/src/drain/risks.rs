@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cairn_api::control::Health;
-use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -22,6 +21,7 @@ use super::node::NodeView;
 use crate::conditions::Finding;
 use crate::drain_verdict::Verdict;
 use crate::health::{self, Holder};
+use crate::metrics::encoded;
 
 /// How long a new guard may take to run.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -147,10 +147,7 @@ impl Risks {
         registry.register("cairn_node_expires", help, by_node(&self.expiring));
         let help: &str = "The node's replicas take longer to move than its provider waits for a drain";
         registry.register("cairn_node_evacuation_too_slow", help, by_node(&self.slow));
-        let mut text: String = String::new();
-        // A string takes everything.
-        let _ = encode(&mut text, &registry);
-        text
+        encoded(&registry)
     }
 }
 

@@ -231,10 +231,9 @@ mod tests {
                 "metadata": {"uid": name, "deletionTimestamp": deleted}, "status": {"phase": "Running"},
             }))
             .unwrap(),
-            volumes: Vec::new(),
             shares: vec![name.to_owned()],
             written_shares: vec![name.to_owned()],
-            keeps_a_share: false,
+            ..User::default()
         }
     }
 

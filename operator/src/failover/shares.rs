@@ -111,10 +111,8 @@ mod tests {
         ] {
             let user: User = User {
                 pod: serde_json::from_value(json!({"status": {"phase": phase}})).unwrap(),
-                volumes: Vec::new(),
                 shares: vec!["files".to_owned()],
-                written_shares: Vec::new(),
-                keeps_a_share: false,
+                ..User::default()
             };
             let volume: Volume = Volume {
                 name: "files".to_owned(),

@@ -16,6 +16,7 @@ use crate::context::Error;
 const SHARED_FILESYSTEM: &str = "sharedFilesystem";
 
 /// A pod that uses Cairn volumes.
+#[derive(Default)]
 pub(crate) struct User {
     pub(crate) pod: Pod,
     /// The names of those that are attached to its node.
@@ -63,13 +64,7 @@ pub(crate) async fn users(client: &Client, node: &str) -> Result<Vec<User>, Erro
 
 async fn user(client: &Client, pod: Pod) -> Result<Option<User>, Error> {
     let namespace: String = pod.namespace().unwrap_or_default();
-    let mut user: User = User {
-        pod,
-        volumes: Vec::new(),
-        shares: Vec::new(),
-        written_shares: Vec::new(),
-        keeps_a_share: false,
-    };
+    let mut user: User = User { pod, ..User::default() };
     // Each fence of a share interrupts its other nodes.
     let has_ended: bool = matches!(user.phase(), Some("Succeeded" | "Failed"));
     for volume in user.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {

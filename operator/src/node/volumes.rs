@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cairn_api::control::Device;
-use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeSpec};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::ResourceExt as _;
@@ -71,8 +71,8 @@ impl Volumes {
             return vec![None; devices.len()];
         }
         let listed = [
-            self.volumes.wait_until_ready().map_ok(|()| ()).now_or_never(),
-            self.attachments.wait_until_ready().map_ok(|()| ()).now_or_never(),
+            self.volumes.wait_until_ready().now_or_never(),
+            self.attachments.wait_until_ready().now_or_never(),
         ];
         if listed.iter().any(|listed| !matches!(listed, Some(Ok(())))) {
             let unknown = "Kubernetes has not reported yet which volumes are attached here";

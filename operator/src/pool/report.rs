@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_api::units::ByteSize;
-use cairn_api::units::counted;
+use cairn_api::units::{ByteSize, counted};
 
 use super::plan::{Plan, listed};
 use super::{Applied, LATER, MANAGER, ObservedPool, SOON};

@@ -48,18 +48,13 @@ impl Selector {
         &self.wish.devices
     }
 
-    /// Whether it names any device at all.
-    pub(super) fn has_names(&self) -> bool {
-        !self.wish.devices.is_empty()
-    }
-
     /// What speaks against the device; `None` if it matches.
     pub(super) fn objection(&self, node: &str, device: &DeviceStatus) -> Option<&'static str> {
         let wish = &self.wish;
         if !self.selects_node(node) {
             return Some("its node is not selected");
         }
-        if self.has_names() && !self.names(device) {
+        if !wish.devices.is_empty() && !self.names(device) {
             return Some("it is not named");
         }
         if !wish.models.is_empty() && !wish.models.iter().any(|pattern| matches(pattern, &device.model)) {

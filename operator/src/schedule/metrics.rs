@@ -5,13 +5,13 @@ use std::sync::Arc;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::{Calendar, served_until};
 use crate::crds::{SnapshotSchedule, SnapshotScheduleStatus};
+use crate::metrics::encoded;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct ScheduleLabels {
@@ -53,10 +53,7 @@ pub(super) fn text(schedules: &[Arc<SnapshotSchedule>]) -> String {
         "The first scheduled Unix time for which a PVC has no ready snapshot yet",
         dues,
     );
-    let mut text = String::new();
-    // A string takes everything.
-    let _ = encode(&mut text, &registry);
-    text
+    encoded(&registry)
 }
 
 #[cfg(test)]

@@ -323,12 +323,10 @@ mod tests {
                 .iter()
                 .map(|at| ScheduledSnapshot {
                     name: at.to_string(),
-                    claim: String::new(),
-                    instant: None,
                     at: *at,
                     is_good: true,
                     is_cut: true,
-                    problem: None,
+                    ..ScheduledSnapshot::default()
                 })
                 .collect();
             let texts: BTreeSet<&str> = all.iter().map(|own| own.spec.schedule.as_str()).collect();

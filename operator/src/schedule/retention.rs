@@ -46,13 +46,11 @@ impl Calendar {
         now: Timestamp,
     ) -> Vec<&'a str> {
         let new = claims.iter().map(|claim| ScheduledSnapshot {
-            name: String::new(),
             claim: (*claim).to_owned(),
-            instant: None,
             at: now,
             is_good: true,
             is_cut: true,
-            problem: None,
+            ..ScheduledSnapshot::default()
         });
         let after: Vec<ScheduledSnapshot> = new.chain(all.iter().cloned()).collect();
         let gone: Vec<&ScheduledSnapshot> = self.surplus(&after, keep, now);
@@ -129,11 +127,10 @@ mod tests {
         ScheduledSnapshot {
             name: at.to_string(),
             claim: "data".to_owned(),
-            instant: None,
             at,
             is_good,
             is_cut: is_good,
-            problem: None,
+            ..ScheduledSnapshot::default()
         }
     }
 

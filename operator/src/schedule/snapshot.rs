@@ -3,7 +3,7 @@
 use k8s_openapi::jiff::Timestamp;
 
 /// A snapshot that a schedule has made.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ScheduledSnapshot {
     pub(crate) name: String,
     pub(crate) claim: String,

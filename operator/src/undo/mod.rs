@@ -28,16 +28,17 @@ use std::sync::Arc;
 
 use crate::context::Context;
 use crate::crds::{VolumeUndelete, WorkloadRollback};
+use crate::decoding;
 
 /// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     tokio::join!(
-        crate::decoding::control(
+        decoding::control(
             context.watching.clone(),
             context.clone(),
             request::reconcile::<WorkloadRollback>
         ),
-        crate::decoding::control(
+        decoding::control(
             context.watching.clone(),
             context.clone(),
             request::reconcile::<VolumeUndelete>

@@ -84,23 +84,12 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
     };
     let mut annotations: BTreeMap<String, String> = claim.annotations().clone();
     annotations.retain(|key, _| is_carried_over(key));
-    let requested = claim
-        .spec
-        .as_ref()?
-        .resources
-        .as_ref()?
-        .requests
-        .as_ref()?
-        .get("storage");
+    let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+    let requested: Option<&Quantity> = requests.get("storage");
     // During an expansion it asks for more than the volume has, and could not be bound.
     let bytes_of = |size: &Quantity| bytes(&size.0);
-    let capacity: Option<i64> = volume
-        .spec
-        .as_ref()?
-        .capacity
-        .as_ref()?
-        .get("storage")
-        .and_then(bytes_of);
+    let capacities = volume.spec.as_ref()?.capacity.as_ref()?;
+    let capacity: Option<i64> = capacities.get("storage").and_then(bytes_of);
     // A manifest that has one of these cannot be applied to a PVC without it.
     let mut immutable: Map<String, Value> = serde_json::from_value(json!(claim.spec)).ok()?;
     immutable.retain(|key, _| ["dataSource", "dataSourceRef", "selector"].contains(&key.as_str()));

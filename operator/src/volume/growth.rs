@@ -67,20 +67,12 @@ pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) ->
 
 /// Never asks for less than somebody else has: the claim must still be the one that was read.
 async fn enlarge(context: &Context, claim: &PersistentVolumeClaim, bytes: u64) -> Result<(), kube::Error> {
-    let asked = || {
-        quantity(
-            &claim
-                .spec
-                .as_ref()?
-                .resources
-                .as_ref()?
-                .requests
-                .as_ref()?
-                .get("storage")?
-                .0,
-        )
-    };
-    if asked().is_some_and(|asked| asked >= bytes) {
+    let requests = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
+    let asked: Option<u64> = requests.and_then(|all| quantity(&all.get("storage")?.0));
+    if asked.is_some_and(|asked| asked >= bytes) {
         return Ok(());
     }
     let patch = json!({
@@ -101,16 +93,8 @@ fn quantity(text: &str) -> Option<u64> {
 
 /// Up to where it may grow; 0 if nobody allows it to.
 fn limit_bytes(object: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<u64, String> {
-    let of_class = || {
-        object
-            .spec
-            .as_ref()?
-            .csi
-            .as_ref()?
-            .volume_attributes
-            .as_ref()?
-            .get(CLASS_LIMIT)
-    };
+    let source = object.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    let of_class = || source?.volume_attributes.as_ref()?.get(CLASS_LIMIT);
     claim
         .annotations()
         .get(CLAIM_LIMIT)

@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
 use crate::context::{Context, Error};
+use crate::groups;
 use crate::health::HealthReport;
-use crate::pods;
 
 /// Of the pods of StatefulSets, and of Deployments.
 pub(crate) const REVISION_LABELS: [&str; 2] = ["controller-revision-hash", "pod-template-hash"];
@@ -33,10 +33,8 @@ pub(crate) fn known(volume: &Volume) -> Rollout {
 
 /// Whether every pod that has started on the volume was considered.
 pub(crate) fn is_noted(volume: &Volume) -> bool {
-    let (seen, mut statuses) = (
-        known(volume).seen.get(),
-        volume.replicas.iter().filter_map(|replica| replica.status.as_ref()),
-    );
+    let seen = known(volume).seen.get();
+    let mut statuses = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
     (!volume.recovery_points || ROLLOUT.is_set(&volume.labels))
         && statuses.all(|status| status.latest_start_point <= seen)
 }
@@ -92,23 +90,17 @@ pub(super) async fn note(
         return Ok(());
     }
     let known: Rollout = known(volume);
-    let (engines, request): (Engines, GetVolumeRequest) = (
-        health_report.engines(context),
-        GetVolumeRequest {
-            name: volume.name.clone(),
-        },
-    );
+    let engines: Engines = health_report.engines(context);
+    let request = GetVolumeRequest {
+        name: volume.name.clone(),
+    };
     let listed = engines
         .call_once("its recovery points were not listed", async |client| {
             client.list_points(request.clone()).await
         })
         .await?;
-    let pods: Vec<Pod> = pods::of_claim(
-        &context.client,
-        &claim.namespace().unwrap_or_default(),
-        &claim.name_any(),
-    )
-    .await?;
+    let mut pods: Vec<Pod> = groups::pods(&context.client, &claim.namespace().unwrap_or_default()).await?;
+    pods.retain(|pod| groups::names(pod, &claim.name_any()));
     let new = listed
         .get_ref()
         .points

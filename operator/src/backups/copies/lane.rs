@@ -73,15 +73,12 @@ impl Lane {
             let end_leases = || match copy.journal.last_role()? {
                 Some(role) if role.phase_of(copy.site.id()) == Some(Phase::Primary) => {
                     if role.settings.fence_after_s > 0 {
-                        configure(
-                            copy,
-                            Settings {
-                                volumes: [].into(),
-                                fence_after_s: 0,
-                                ..role.settings
-                            },
-                            false,
-                        )?;
+                        let settings = Settings {
+                            volumes: [].into(),
+                            fence_after_s: 0,
+                            ..role.settings
+                        };
+                        configure(copy, settings, false)?;
                     }
                     copy.guard().map(drop)
                 }

@@ -14,7 +14,7 @@ use cairn_backup::replication::{CopyWorker, Placement, Settings, Status};
 use cairn_backup::{Cluster, Location, Target, now_unix_s};
 use futures::future::join_all;
 use kube::ResourceExt as _;
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 
 use self::lane::{Lane, Shared};
 use super::metrics::Metrics;
@@ -23,6 +23,7 @@ use crate::claims::{Claim, find};
 use crate::conditions::Finding;
 use crate::context::write_status;
 use crate::crds::{InitialRole, VolumeCopy, VolumeCopyStatus};
+use crate::decoding;
 
 /// A step that fails is soon repeated.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,12 +38,9 @@ pub(super) async fn run(pod: &Pod, metrics: &Metrics) {
     let mut lanes: BTreeMap<Option<String>, Running> = BTreeMap::new();
     let mut retiring: Vec<Lane> = Vec::new();
     loop {
-        match Api::<VolumeCopy>::all(pod.client.clone())
-            .list(&ListParams::default())
-            .await
-        {
+        match decoding::list::<VolumeCopy>(&Api::all(pod.client.clone())).await {
             Ok(copies) => {
-                metrics.set_copies(&copies.items);
+                metrics.set_copies(&copies);
                 let looks = copies
                     .iter()
                     .map(|copy| look(pod, copy, lanes.remove(&copy.uid()).flatten()));
@@ -132,17 +130,12 @@ async fn reconcile(
             CopyWorker::new(&cluster, target.open(runtime, TIMEOUT)?, &name, placement, &folder)
         })
         .await?;
-        *running = Some((
-            Lane::start(
-                worker,
-                Shared {
-                    wanted,
-                    may_create,
-                    ..Shared::default()
-                },
-            ),
-            setup,
-        ));
+        let shared = Shared {
+            wanted,
+            may_create,
+            ..Shared::default()
+        };
+        *running = Some((Lane::start(worker, shared), setup));
         return Ok(judge(None));
     };
     let seen: Shared = {

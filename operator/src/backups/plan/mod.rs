@@ -415,12 +415,10 @@ impl Plan {
     fn beyond_keep(&self, backups: &[&Listed], counts_damaged: bool) -> BTreeSet<String> {
         let dated = |backup: &&Listed| ScheduledSnapshot {
             name: backup.id.name.clone(),
-            claim: String::new(),
-            instant: None,
             at: time(backup.id.created_unix_s).0,
             is_good: counts_damaged || backup.is_good(),
             is_cut: true,
-            problem: None,
+            ..ScheduledSnapshot::default()
         };
         let dates: Vec<ScheduledSnapshot> = backups.iter().map(dated).collect();
         let gone: Vec<&ScheduledSnapshot> =

@@ -133,12 +133,10 @@ impl Scene {
         for volume in &scene.volumes {
             deleted.extend(scene.rescuable(pass, volume, wanted).await?);
         }
-        let (engines, request): (Engines, ListBinRequest) = (
-            pass.engines().await?,
-            ListBinRequest {
-                tenant: pass.namespace.clone(),
-            },
-        );
+        let engines: Engines = pass.engines().await?;
+        let request = ListBinRequest {
+            tenant: pass.namespace.clone(),
+        };
         let bin = engines
             .call("cannot list the bin", async move |client| {
                 client.list_bin(request.clone()).await
