@@ -31,6 +31,11 @@ fn template(values: &[&str]) -> Option<Output> {
     helm(&["template", "cairn"], &after)
 }
 
+fn objects(output: Output) -> Vec<Value> {
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap()
+}
+
 #[test]
 fn the_chart_makes_what_is_checked_in() {
     // The definitions have a test of their own.
@@ -113,8 +118,7 @@ fn abort_finds_the_kubelet_s_directory() {
     ]) else {
         return skip("it needs Helm");
     };
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+    let objects: Vec<Value> = objects(output);
     let plugin: &Value = objects.iter().find(|object| object["kind"] == "DaemonSet").unwrap();
     let variables: &Value = &plugin["spec"]["template"]["spec"]["containers"][0]["env"];
     let wanted: Value = json!({"name": "CAIRN_KUBELET_DIR", "value": "/var/lib/k0s/kubelet"});
@@ -135,8 +139,7 @@ fn volume_copies_are_left_to_administrators_unless_tenants_are_allowed() {
         let Some(output) = template(&["--set", values, "--set", "crds.install=false"]) else {
             return skip("it needs Helm");
         };
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+        let objects: Vec<Value> = objects(output);
         let find = |kind: &str| {
             let is_it = |object: &&Value| object["kind"] == kind && object["metadata"]["name"] == "cairn-quota-writers";
             objects.iter().find(is_it).cloned().unwrap_or_default()
@@ -183,8 +186,7 @@ fn every_pod_takes_the_common_values_and_its_own() {
     let Some(output) = template(&["--set-json", &values, "--set", own, "--set", "crds.install=false"]) else {
         return skip("it needs Helm");
     };
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+    let objects: Vec<Value> = objects(output);
     let mut pods: usize = 0;
     for object in &objects {
         if object["kind"] == "ServiceAccount" {
@@ -240,7 +242,7 @@ fn network_policies_admit_every_port_that_a_pod_or_a_service_declares() {
     let Some(output) = template(&["--api-versions", api, "--set", values]) else {
         return skip("it needs Helm");
     };
-    let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+    let objects: Vec<Value> = objects(output);
     let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
     let (mut declared, mut admitted): (BTreeSet<String>, BTreeSet<String>) = Default::default();
     for object in &objects {
@@ -276,7 +278,7 @@ fn snapshot_classes_are_made_by_helm_or_else_by_the_snapshot_controller() {
         let Some(output) = template(&["--api-versions", apis, "--set", values]) else {
             return skip("it needs Helm");
         };
-        let objects: Vec<Value> = serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap();
+        let objects: Vec<Value> = objects(output);
         let pod = |name: &str| {
             let is_it = |object: &&Value| object["kind"] == "Deployment" && object["metadata"]["name"] == name;
             &objects.iter().find(is_it).unwrap()["spec"]["template"]["spec"]

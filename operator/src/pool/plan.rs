@@ -198,16 +198,20 @@ mod tests {
         node
     }
 
-    fn plan_of(claim: bool, names: &[&str]) -> Plan {
-        let wish = DeviceSelector {
+    fn naming(names: &[&str]) -> Selector {
+        let spec = DeviceSelector {
             devices: names.iter().map(|name| (*name).to_owned()).collect(),
             ..DeviceSelector::default()
         };
+        Selector::new(&spec, &[])
+    }
+
+    fn plan_of(claim: bool, names: &[&str]) -> Plan {
         let nodes = [
             node("a", &[("/dev/x", true), ("/dev/y", false)], &[]),
             node("b", &[("/dev/z", false)], &[("/dev/z", "default")]),
         ];
-        plan("default", claim, &Selector::new(&wish, &[]), &nodes, &[])
+        plan("default", claim, &naming(names), &nodes, &[])
     }
 
     #[test]
@@ -234,27 +238,14 @@ mod tests {
         let mut nodes = [node("a", &[("/dev/x", true)], &[])];
         let device = &mut nodes[0].status.as_mut().unwrap().devices[0];
         (device.claimable, device.reason) = (false, "is volume v".to_owned());
-        let plan_of = |names: &[&str]| {
-            let devices = names.iter().map(|name| (*name).to_owned()).collect();
-            let wish = DeviceSelector {
-                devices,
-                ..DeviceSelector::default()
-            };
-            plan("default", true, &Selector::new(&wish, &[]), &nodes, &[])
-        };
+        let plan_of = |names: &[&str]| plan("default", true, &naming(names), &nodes, &[]);
         let all = plan_of(&[]);
         assert_eq!(
             (all.claims.len(), all.doubtful),
             (0, vec!["/dev/x of a (1 GiB): is volume v".to_owned()])
         );
         assert!(plan_of(&["/dev/x"]).claims[0].named);
-        let preview: Plan = plan(
-            "default",
-            false,
-            &Selector::new(&DeviceSelector::default(), &[]),
-            &nodes,
-            &[],
-        );
+        let preview: Plan = plan("default", false, &naming(&[]), &nodes, &[]);
         assert_eq!((preview.candidates.len(), preview.doubtful.len()), (0, 1));
     }
 
@@ -262,12 +253,8 @@ mod tests {
     fn a_claimed_partition_of_a_system_disk_stays_and_is_reported_unless_it_is_named() {
         let mut nodes = [node("a", &[("/dev/sda4", false)], &[("/dev/sda4", "default")])];
         nodes[0].status.as_mut().unwrap().devices[0].system_partition = "sda9".to_owned();
-        for (devices, reported) in [(Vec::new(), 1), (vec!["/dev/sda4".to_owned()], 0)] {
-            let wish: DeviceSelector = DeviceSelector {
-                devices,
-                ..DeviceSelector::default()
-            };
-            let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes, &[]);
+        for (devices, reported) in [(&[][..], 1), (&["/dev/sda4"][..], 0)] {
+            let plan: Plan = plan("default", true, &naming(devices), &nodes, &[]);
             assert_eq!((plan.disks.len(), plan.on_system_disks.len()), (1, reported));
         }
     }
@@ -288,11 +275,7 @@ mod tests {
         let mut nodes: [StorageNode; 1] = [node("a", &[("/dev/y", false)], &[("/dev/y", "default")])];
         let disk: &mut DiskStatus = &mut nodes[0].status.as_mut().unwrap().disks[0];
         (disk.missing_id, disk.failed) = (std::mem::take(&mut disk.id), true);
-        let named: DeviceSelector = DeviceSelector {
-            devices: vec!["/dev/y".to_owned()],
-            ..DeviceSelector::default()
-        };
-        let plan: Plan = plan("default", false, &Selector::new(&named, &[]), &nodes, &[]);
+        let plan: Plan = plan("default", false, &naming(&["/dev/y"]), &nodes, &[]);
         assert_eq!((plan.blocked.len(), plan.failed.len()), (0, 1));
     }
 
@@ -300,11 +283,7 @@ mod tests {
     fn a_disk_that_was_taken_out_is_no_problem_although_it_is_named() {
         let mut nodes = [node("a", &[("/dev/y", false)], &[])];
         nodes[0].status.as_mut().unwrap().devices[0].removed = true;
-        let wish = DeviceSelector {
-            devices: vec!["/dev/y".to_owned()],
-            ..DeviceSelector::default()
-        };
-        let plan: Plan = plan("default", true, &Selector::new(&wish, &[]), &nodes, &[]);
+        let plan: Plan = plan("default", true, &naming(&["/dev/y"]), &nodes, &[]);
         assert_eq!((plan.claims.len(), plan.blocked.len(), plan.others.len()), (0, 0, 1));
     }
 

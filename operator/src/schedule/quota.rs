@@ -54,19 +54,25 @@ mod tests {
 
     use super::*;
 
+    fn tenant(resource: &str, limit: u64, used: &[(&str, u64)]) -> Tenant {
+        let quota = Quota {
+            limits: [(resource.to_owned(), limit)].into(),
+            ..Quota::default()
+        };
+        Tenant {
+            quota: Some(quota),
+            used: used.iter().map(|own| (own.0.to_owned(), own.1)).collect(),
+            ..Tenant::default()
+        }
+    }
+
     #[test]
     fn snapshot_space_is_passed_by_less_than_the_volumes_hold() {
         let at = |used: u64| {
-            let quota = Quota {
-                limits: [(SNAPSHOT_SPACE.to_owned(), 100)].into(),
-                ..Quota::default()
-            };
-            let tenant = Tenant {
-                quota: Some(quota),
-                used: [(SNAPSHOT_SPACE.to_owned(), used), (CAPACITY.to_owned(), 30)].into(),
-                ..Tenant::default()
-            };
-            decide(&tenant, 1)
+            decide(
+                &tenant(SNAPSHOT_SPACE, 100, &[(SNAPSHOT_SPACE, used), (CAPACITY, 30)]),
+                1,
+            )
         };
         assert_eq!(
             [99, 100, 129, 130].map(at),
@@ -76,18 +82,7 @@ mod tests {
 
     #[test]
     fn a_limit_is_passed_only_once() {
-        let at = |used: u64| {
-            let quota = Quota {
-                limits: [(SNAPSHOTS.to_owned(), 4)].into(),
-                ..Quota::default()
-            };
-            let tenant = Tenant {
-                quota: Some(quota),
-                used: [(SNAPSHOTS.to_owned(), used)].into(),
-                ..Tenant::default()
-            };
-            decide(&tenant, 2)
-        };
+        let at = |used: u64| decide(&tenant(SNAPSHOTS, 4, &[(SNAPSHOTS, used)]), 2);
         assert_eq!(
             [2, 3, 4, 5].map(at),
             [None, Some(Actor::Cairn), Some(Actor::Cairn), Some(Actor::Unspecified)]

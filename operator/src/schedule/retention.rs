@@ -134,6 +134,13 @@ mod tests {
         }
     }
 
+    fn newest(latest: u32) -> Keep {
+        Keep {
+            latest,
+            ..Keep::default()
+        }
+    }
+
     fn left(snapshots: &[ScheduledSnapshot], keep: &Keep) -> Vec<String> {
         let calendar = Calendar::new("0 * * * *", None).unwrap();
         let expired = calendar.expired(snapshots.iter().collect(), keep, at("2027-01-01T00:00:00Z"));
@@ -147,10 +154,7 @@ mod tests {
         let begin = at("2026-11-01T00:30:00Z").as_second();
         let hour = |hour: i64| Timestamp::from_second(begin + hour * 3600).unwrap();
         let snapshots: Vec<ScheduledSnapshot> = (0..24 * 30).map(|number| taken(hour(number), true)).collect();
-        let none = Keep {
-            latest: 0,
-            ..Keep::default()
-        };
+        let none = newest(0);
         assert_eq!(left(&snapshots, &none), ["2026-11-30T23"], "the newest good one");
         let keep = Keep {
             hourly: 2,
@@ -167,10 +171,7 @@ mod tests {
     #[test]
     fn one_from_a_clock_that_was_ahead_takes_nobodys_place() {
         let times = ["2026-11-01T00:00:00Z", "2026-11-01T01:00:00Z", "2036-11-01T02:00:00Z"];
-        let keep = Keep {
-            latest: 1,
-            ..Keep::default()
-        };
+        let keep = newest(1);
         let snapshots: [ScheduledSnapshot; 3] = times.map(|time| taken(at(time), true));
         assert_eq!(left(&snapshots, &keep), ["2026-11-01T01", "2036-11-01T02"]);
     }
@@ -178,10 +179,7 @@ mod tests {
     #[test]
     fn one_that_failed_takes_nobodys_place_and_goes_with_the_next_good_one() {
         let times = ["2026-11-01T00:00:00Z", "2026-11-01T01:00:00Z", "2026-11-01T02:00:00Z"].map(at);
-        let keep = Keep {
-            latest: 1,
-            ..Keep::default()
-        };
+        let keep = newest(1);
         let [first, second, third] = times;
         let snapshots = [taken(first, true), taken(second, false), taken(third, false)];
         assert_eq!(left(&snapshots, &keep).len(), 3, "nothing newer is good");
@@ -215,10 +213,7 @@ mod tests {
             ..taken(at(&format!("2026-11-01T0{hour}:00:00Z")), is_good)
         };
         let (calendar, now) = (Calendar::new("@hourly", None).unwrap(), at("2026-11-02T00:00:00Z"));
-        let keep = Keep {
-            latest: 1,
-            ..Keep::default()
-        };
+        let keep = newest(1);
         for (is_good, gone) in [(true, 2), (false, 0)] {
             let all = [
                 ("data", 1, true),
@@ -235,17 +230,7 @@ mod tests {
     fn a_claim_replaces_a_snapshot_once_it_has_all_that_it_keeps() {
         let all = [taken(at("2026-11-01T00:00:00Z"), true)];
         let (calendar, now) = (Calendar::new("@hourly", None).unwrap(), at("2026-11-02T00:00:00Z"));
-        let replacing = |latest: u32| {
-            calendar.replacing(
-                &["data", "new"],
-                &all,
-                &Keep {
-                    latest,
-                    ..Keep::default()
-                },
-                now,
-            )
-        };
+        let replacing = |latest: u32| calendar.replacing(&["data", "new"], &all, &newest(latest), now);
         assert_eq!([1, 2].map(replacing), [vec!["data"], vec![]]);
     }
 }

@@ -88,18 +88,21 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
 mod tests {
     use super::*;
 
+    fn limited(iops_explicit: Option<bool>) -> Volume {
+        Volume {
+            limits: Some(cairn_api::control::VolumeLimits {
+                iops: 1000,
+                ..Default::default()
+            }),
+            iops_explicit,
+            ..Volume::default()
+        }
+    }
+
     #[test]
     fn a_limit_that_equals_the_tenants_default_is_asked_for_once() {
         let count = |iops_explicit: Option<bool>, spec: &str| {
-            let volume = Volume {
-                limits: Some(cairn_api::control::VolumeLimits {
-                    iops: 1000,
-                    ..Default::default()
-                }),
-                iops_explicit,
-                ..Volume::default()
-            };
-            changes(&volume, &serde_json::from_str(spec).unwrap()).len()
+            changes(&limited(iops_explicit), &serde_json::from_str(spec).unwrap()).len()
         };
         let states: [Option<bool>; 3] = [Some(false), Some(true), None];
         assert_eq!(states.map(|state| count(state, r#"{"iops": 1000}"#)), [1, 0, 0]);
@@ -108,14 +111,7 @@ mod tests {
 
     #[test]
     fn a_limit_of_zero_lifts_the_limit() {
-        let volume = Volume {
-            limits: Some(cairn_api::control::VolumeLimits {
-                iops: 1000,
-                ..Default::default()
-            }),
-            ..Volume::default()
-        };
-        let all = changes(&volume, &serde_json::from_str(r#"{"iops": 0}"#).unwrap());
+        let all = changes(&limited(None), &serde_json::from_str(r#"{"iops": 0}"#).unwrap());
         let [Change::Limits(limits)] = &all[..] else {
             panic!("{all:?}")
         };

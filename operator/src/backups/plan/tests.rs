@@ -175,14 +175,17 @@ fn plan_of_pod(day: u64) -> Plan {
     plan
 }
 
-/// That of day 4, on which `a` was backed up with these volumes.
-fn plan_after(together: &[&str], all: &[Listed]) -> Plan {
-    let subject = Subject {
+fn subject(together: &[&str]) -> Subject {
+    Subject {
         together: together.iter().map(|volume| (*volume).to_owned()).collect(),
         ..Subject::default()
-    };
+    }
+}
+
+/// That of day 4, on which `a` was backed up with these volumes.
+fn plan_after(together: &[&str], all: &[Listed]) -> Plan {
     let mut plan = plan_of_pod(4);
-    plan.subjects = Subjects::with(&all[4].id, subject).into();
+    plan.subjects = Subjects::with(&all[4].id, subject(together)).into();
     plan.group(&[pod()], all);
     plan
 }
@@ -195,10 +198,7 @@ fn a_newcomer_has_its_whole_group_backed_up_once() {
     assert_eq!(plan.instant(&all, &plan.claims), 4 * DAY_S + 1);
 
     let [a, b] = ["a", "b"].map(|volume| extra(volume, 1));
-    let together = Subject {
-        together: vec!["a".to_owned(), "b".to_owned()],
-        ..Subject::default()
-    };
+    let together = subject(&["a", "b"]);
     plan.subjects = Subjects::with(&a.id, together.clone()).and(&b.id, together).into();
     let mut all = [all, vec![a]].concat();
     plan.group(&[pod()], &all);
@@ -295,15 +295,7 @@ fn claims_stay_a_group_while_their_pod_is_away() {
     let (mut plan, all) = (plan_of_pod(4), backups("a", 3));
     plan.group(&[], &all);
     assert_eq!(plan.groups().len(), 2);
-    let together = vec!["a".to_owned(), "b".to_owned()];
-    plan.subjects = Subjects::with(
-        &all[3].id,
-        Subject {
-            together,
-            ..Subject::default()
-        },
-    )
-    .into();
+    plan.subjects = Subjects::with(&all[3].id, subject(&["a", "b"])).into();
     plan.group(&[], &all);
     assert_eq!(plan.groups().len(), 1);
 }
@@ -312,15 +304,7 @@ fn claims_stay_a_group_while_their_pod_is_away() {
 fn the_rest_of_a_pods_claims_is_backed_up_again_when_one_falls_asleep() {
     let (mut usual, all) = (plan_of_pod(4), backups("a", 4));
     (usual.claims[1].is_asleep, usual.claims[1].since) = (true, usual.now);
-    let together = vec!["a".to_owned(), "b".to_owned()];
-    let subjects = Subjects::with(
-        &all[4].id,
-        Subject {
-            together,
-            ..Subject::default()
-        },
-    )
-    .into();
+    let subjects = Subjects::with(&all[4].id, subject(&["a", "b"])).into();
     let plan = Plan::new(
         &usual.schedule,
         usual.calendar,
