@@ -2,8 +2,9 @@
 //!
 //! Every replica of the operator serves it. It allows every pod, and Kubernetes ignores its failures.
 //!
-//! Any pod can reach the port, and the API server has no client certificate by default. So the webhook answers only at a secret path,
-//! which the operator writes into the cluster-scoped configuration. The API server asks only for those who may create the pod.
+//! Any pod can reach the port, and the API server has no client certificate by default. So the webhook answers only at
+//! a secret path, which the operator writes into the cluster-scoped configuration. The API server calls it only for
+//! users who may create the pod.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -36,13 +37,13 @@ use crate::context::{Context, RETRY_PAUSE};
 use crate::crds::Volume;
 use crate::{binding, changed_blocks, volume};
 
-/// Of its Service, Secret, ClusterRole and configuration.
+/// The name of the webhook's Service, Secret, ClusterRole and MutatingWebhookConfiguration.
 const NAME: &str = "cairn-affinity";
 const PORT: u16 = 7413;
 const CERTIFICATE_PAUSE: Duration = Duration::from_secs(30);
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(3);
 const CONNECTIONS_MAX: usize = 256;
-/// So that a pod's idle connections leave places for the API server.
+/// The limit for each source address, so that one pod's idle connections cannot lock the API server out.
 const CONNECTIONS_EACH_MAX: usize = 32;
 const BODY_BYTES_MAX: usize = 512 << 10;
 const CLAIMS_MAX: usize = 10;
@@ -57,7 +58,7 @@ pub(crate) async fn run(context: &Context) {
     std::future::pending::<()>().await;
 }
 
-/// Derived from the server's key, so that all replicas have the same.
+/// The webhook's URL path. It is derived from the server's key, so that all operator replicas agree on it.
 fn secret_path(key: &[u8]) -> String {
     let tag: hmac::Tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), NAME.as_bytes());
     tag.as_ref()[..16]
@@ -65,7 +66,7 @@ fn secret_path(key: &[u8]) -> String {
         .fold("/".to_owned(), |path, byte| format!("{path}{byte:02x}"))
 }
 
-/// Tells the API server the CA and the secret path. Returns that path, too.
+/// Publishes the CA and the secret path in the webhook's configuration. Returns the TLS acceptor and that path.
 async fn acceptor(context: &Context) -> Result<(TlsAcceptor, String)> {
     let (secret, _) =
         changed_blocks::certificate(context, NAME, NAME, &format!("{NAME}.{}.svc", context.args.namespace)).await?;
@@ -163,7 +164,7 @@ fn preferring(mut affinity: Value, nodes: impl Iterator<Item = String>) -> Optio
 }
 
 async fn review(client: Client, path: String, request: Request<Body>) -> Result<Response<Body>> {
-    // The time that a comparison of digests takes says nothing about the path.
+    // Digests are compared instead of the paths, so that the timing reveals nothing about the secret path.
     if digest(&SHA256, request.uri().path().as_bytes()).as_ref() != digest(&SHA256, path.as_bytes()).as_ref() {
         return Ok(Response::builder().status(StatusCode::FORBIDDEN).body(Body::empty())?);
     }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A subject that was not asked about for so long starts over. It is longer than any pause.
+/// A subject that is not polled for this long restarts at the shortest pause. This exceeds every pause.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 struct Streak {
@@ -16,12 +16,11 @@ struct Streak {
     asked: Instant,
 }
 
-/// The state of each subject, and its age.
 #[derive(Default)]
 pub(crate) struct Backoff(Mutex<BTreeMap<String, Streak>>);
 
 impl Backoff {
-    /// The pause before the next look at `subject`, which is in `state` now.
+    /// The pause before the next poll of `subject`, whose current state is `state`.
     pub(crate) fn pause(&self, subject: &str, state: &str, range: RangeInclusive<Duration>, now: Instant) -> Duration {
         let mut streaks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         streaks.retain(|_, streak| now.duration_since(streak.asked) < FORGOTTEN_AFTER);

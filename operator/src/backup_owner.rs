@@ -14,7 +14,6 @@ use kube::{Api, Client, ResourceExt as _};
 use crate::binding;
 use crate::hash::hash;
 
-/// The parts of a scheduled backup's name.
 pub(crate) struct ScheduledName<'a> {
     /// `SCHEDULE-HASH`, which all backups of one schedule share.
     pub(crate) stem: &'a str,
@@ -37,16 +36,16 @@ impl<'a> ScheduledName<'a> {
         })
     }
 
-    /// Whether it has the former hash, so that only its manifest proves its namespace.
+    /// Whether the name uses the old, weak hash, so that only the backup's manifest proves its namespace.
     pub(crate) fn is_weak(&self) -> bool {
         !self.hash.starts_with('n')
     }
 }
 
-/// A namespace of one cluster, since it was last created.
+/// The owner of scheduled backups: a namespace of one cluster, from its latest creation on.
 pub(crate) struct BackupOwner {
     hash: String,
-    /// As releases up to abdf5d7 have written it. A namespace's name can be chosen to collide with that.
+    /// The weak hash that builds up to abdf5d7 wrote. A namespace's name can be chosen to collide with it.
     former_hash: String,
     created_unix_s: u64,
 }
@@ -55,20 +54,20 @@ impl BackupOwner {
     pub(crate) fn new(cluster: &str, namespace: &str, created_unix_s: u64) -> Self {
         let text: String = format!("{cluster}/{namespace}");
         Self {
-            // No former hash has this letter.
+            // The prefix `n` tells this hash from the weak one, which has only hexadecimal digits.
             hash: format!("n{}", &blake3::hash(text.as_bytes()).to_hex()[..15]),
             former_hash: hash(&text),
             created_unix_s,
         }
     }
 
-    /// The namespace that has this name now.
+    /// Like [`Self::find`], but fails if the namespace does not exist.
     pub(crate) async fn read(client: &Client, cluster: &str, namespace: &str) -> Result<Self> {
         let found: Option<Self> = Self::find(client, cluster, namespace).await?;
         found.with_context(|| format!("there is no namespace {namespace}"))
     }
 
-    /// The same, if there is one.
+    /// The owner that the namespace of this name is today, or `None` if there is no such namespace.
     pub(crate) async fn find(client: &Client, cluster: &str, namespace: &str) -> Result<Option<Self>> {
         let Some(object) = binding::get(&Api::<Namespace>::all(client.clone()), namespace).await? else {
             return Ok(None);
@@ -79,7 +78,7 @@ impl BackupOwner {
         Ok(Some(Self::new(cluster, namespace, created.0.as_second().try_into()?)))
     }
 
-    /// The name of the backups that one of its schedules makes for this time.
+    /// The name of the backups that one of this namespace's schedules creates for the given time.
     pub(crate) fn backup_name(&self, schedule: &str, unix_s: u64) -> String {
         format!("{schedule}-{}-{}", self.hash, name_at(unix_s))
     }

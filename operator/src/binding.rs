@@ -13,13 +13,13 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub(crate) const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
-/// The annotation that names the PVC of a snapshot which the operator has taken itself, and so has no PVC in its spec.
+/// The annotation that names the source PVC of a snapshot that the operator has imported, whose spec names none.
 pub(crate) const SOURCE_CLAIM: &str = "cairn.storage/source-claim";
 /// The longest name of an object, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 
-/// Reads an object whose name a tenant has written. The client puts a name into the URL as it is, so other text could change the
-/// request, or make it fail for ever.
+/// Reads an object by a name that a tenant has written. The client puts the name into the URL unescaped, so an invalid
+/// name could change the request or make it fail forever. Such a name counts as not found.
 pub(crate) async fn get<K: Clone + Debug + DeserializeOwned>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
     if is_name(name) {
         api.get_opt(name).await
@@ -51,7 +51,7 @@ pub(crate) async fn volume_of(
     Ok(volume.filter(|volume| volume.spec.as_ref().is_some_and(is_bound)))
 }
 
-/// The same by the PVC's name.
+/// Like [`volume_of`], but takes the PVC's name and returns only the spec.
 pub(crate) async fn volume_of_claim(
     client: &Client,
     namespace: &str,
@@ -68,17 +68,14 @@ pub(crate) fn snapshot_kind(kind: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(SNAPSHOT_GROUP, "v1", kind))
 }
 
-/// The VolumeSnapshots of a namespace.
 pub(crate) fn snapshots(client: &Client, namespace: &str) -> Api<DynamicObject> {
     Api::namespaced_with(client.clone(), namespace, &snapshot_kind("VolumeSnapshot"))
 }
 
-/// All VolumeSnapshotContents.
 pub(crate) fn contents(client: &Client) -> Api<DynamicObject> {
     Api::all_with(client.clone(), &snapshot_kind("VolumeSnapshotContent"))
 }
 
-/// All VolumeSnapshotClasses.
 pub(crate) fn snapshot_classes(client: &Client) -> Api<DynamicObject> {
     Api::all_with(client.clone(), &snapshot_kind("VolumeSnapshotClass"))
 }

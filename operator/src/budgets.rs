@@ -15,29 +15,27 @@ use kube::api::{Api, ListParams};
 
 use crate::context::{Context, Error};
 
-/// Marks pods and budgets of guards.
+/// The label selector for guard pods and their PDBs.
 pub(crate) const LABEL: &str = "app.kubernetes.io/component=guard";
-/// Names the node, which no label can: they are too short for some.
+/// The annotation with a guard's node. A label would be too short for some node names.
 pub(crate) const NODE: &str = "cairn.storage/node";
 
-/// The node that an object is the guard of.
 pub(crate) fn node_of(object: &impl ResourceExt) -> Option<String> {
     object.annotations().get(NODE).cloned()
 }
 
-/// Whether the budget lets the guard go.
+/// Whether the PDB is open, which means that it allows its guard pod to be evicted.
 pub(crate) fn is_open(budget: &PodDisruptionBudget) -> bool {
     let spec = budget.spec.as_ref();
     spec.and_then(|spec| spec.min_available.as_ref()) == Some(&IntOrString::Int(0))
 }
 
-/// All budgets of guards.
 pub(crate) async fn all(context: &Context) -> Result<Vec<PodDisruptionBudget>, Error> {
     let budgets: Api<PodDisruptionBudget> = context.namespaced();
     Ok(budgets.list(&ListParams::default().labels(LABEL)).await?.items)
 }
 
-/// The nodes that were let go and are not back yet.
+/// The nodes whose PDB is open, and which may therefore go offline at any moment.
 pub(crate) async fn let_go(context: &Context) -> Result<BTreeSet<String>, Error> {
     let budgets = all(context).await?;
     Ok(budgets

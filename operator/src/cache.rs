@@ -20,13 +20,12 @@ use serde::de::DeserializeOwned;
 
 const POD_LABELS: &str = "app.kubernetes.io/name=cairn,app.kubernetes.io/component in (engine,relay)";
 
-/// The pods that matter by being there, and their PDBs.
+/// The label selector for the idle pods that control drains and autoscaling, and for their PDBs.
 pub(crate) const IDLE_LABELS: &str =
     "app.kubernetes.io/name=cairn,app.kubernetes.io/component in (guard,drain-detector,placeholder)";
 
 type Subscribers = Arc<Mutex<Vec<Sender<()>>>>;
 
-/// See the module.
 pub(crate) struct Cache {
     pods: Store<Pod>,
     nodes: Store<Node>,
@@ -39,7 +38,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    /// Starts the watches, and returns once both have listed their objects.
+    /// Starts the watches, and returns once all of them have listed their objects.
     pub(crate) async fn start(watching: &Client, namespace: &str) -> Self {
         let subscribers: Subscribers = Subscribers::default();
         let told: Subscribers = Arc::clone(&subscribers);
@@ -75,12 +74,10 @@ impl Cache {
         }
     }
 
-    /// The pods of engines and relays.
     pub(crate) fn pods(&self) -> Vec<Arc<Pod>> {
         self.pods.state()
     }
 
-    /// All Nodes, sorted by name.
     pub(crate) fn nodes(&self) -> Vec<Arc<Node>> {
         let mut nodes: Vec<Arc<Node>> = self.nodes.state();
         nodes.sort_by(|left, right| left.metadata.name.cmp(&right.metadata.name));
@@ -146,7 +143,7 @@ where
         }
         std::future::ready(())
     }));
-    // It fails only if the writer is dropped, which the task never does.
+    // This fails only if the store's writer is dropped, which the spawned task never does.
     let _ = store.wait_until_ready().await;
     store
 }

@@ -19,14 +19,13 @@ use crate::pki::pods::{self, Applicant};
 use crate::pki::rotation::Step;
 use crate::pki::scrape_token::{self, DIGEST_FILE};
 
-/// The manager of the secrets' fields.
 const MANAGER: &str = "cairn-operator-certificates";
-/// The shortest and the longest pause between two rounds. In between, a change of a pod starts one.
+/// The shortest pause between two passes. After it, a change of a pod starts the next pass before [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(300);
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
-/// Runs until it is dropped. It is independent of the cluster's controller, which may be waiting for the very engines that need a
-/// certificate.
+/// Renews certificates until the future is dropped. This is independent of the `StorageCluster` controller, which may
+/// be waiting for the very engines that need a certificate.
 pub(crate) async fn run(context: &Context) {
     let mut changes = context.cache.pod_changes();
     loop {
@@ -40,7 +39,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Gives each engine, the CSI driver's controller and the dashboard a certificate, if they have none that will hold for a while.
+/// Issues a certificate to each engine, the CSI controller and the dashboard, unless they have one that is not due yet.
 pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
     let pods: Vec<Arc<Pod>> = context.cache.pods();
     let applicants: Vec<Applicant> = pods.iter().filter_map(|pod| Applicant::of(pod)).collect();
@@ -49,7 +48,7 @@ pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
     there.extend(applicants.iter().filter_map(Applicant::installed));
     let step: Step = context.certificates.step(&there);
     let owners: Result<Vec<OwnerReference>, Error> = owners::owners(&context.client, &context.args).await;
-    // No certificate waits for the token.
+    // A failure to get the metrics token must not delay any certificate.
     let token_digest: Option<String> = match &owners {
         Ok(owners) => scrape_token::digest(&context.client, &context.args.namespace, owners)
             .await
@@ -57,7 +56,7 @@ pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
             .ok(),
         Err(_) => None,
     };
-    // One pod that cannot be written holds up nobody else.
+    // A pod that cannot be patched must not block the others.
     let mut granted: Result<(), Error> = Ok(());
     for applicant in &applicants {
         granted = granted.and(grant(context, applicant, step, token_digest.as_deref()).await);
@@ -95,7 +94,7 @@ async fn grant(context: &Context, applicant: &Applicant, step: Step, token_diges
     Ok(())
 }
 
-/// A secret with certificates.
+/// The current content and owners of a Secret with a component's certificate.
 struct Kept {
     name: &'static str,
     data: Files,
@@ -117,7 +116,7 @@ fn ids(owners: &[OwnerReference]) -> BTreeSet<String> {
 }
 
 impl Kept {
-    /// Keeps a valid certificate for `whom` in it.
+    /// Ensures that the Secret has a valid certificate for `whom`, and the given owners.
     async fn complete(
         self,
         context: &Context,

@@ -1,8 +1,8 @@
 //! Issues the certificate of the changed block tracking sidecar, and publishes its CA in the `SnapshotMetadataService`.
 //!
-//! A chart that did this would render differently each time. The CA signs one certificate and its key is discarded, so the sidecar is
-//! nobody to the engines. Every replica runs this, because the CSI controller waits for the Secret: the first one to create it wins, and
-//! each publishes what it reads back.
+//! A chart that did this would render differently each time. The CA signs one certificate and its key is discarded, so
+//! the engines do not trust the sidecar. Every replica runs this, because the CSI controller waits for the Secret: the
+//! first one to create it wins, and each publishes what it reads back.
 //!
 //! Both objects belong to the ClusterRole that permits this, which the chart has only with the feature. They are deleted with it.
 
@@ -24,20 +24,18 @@ use crate::context::{Context, Error, RETRY_PAUSE};
 use crate::error::ignoring;
 use crate::pki::certificates::{identity, secret};
 
-/// The ClusterRole.
 const OWNER: &str = "cairn-changed-blocks";
 /// Not `cairn-changed-blocks`: earlier charts had that Secret, so Helm deletes it in an upgrade.
 const SECRET: &str = "cairn-snapshot-metadata";
 const MANAGER: &str = "cairn-operator-certificates";
 const CA: &str = "ca.crt";
-/// That of the chart's Service.
+/// The port of the sidecar's Service in the chart.
 const PORT: u16 = 7425;
-/// As long as the CA holds.
+/// The lifetime of the sidecar's certificate, which equals that of its CA.
 const DAYS: u32 = 3650;
-/// How long a deleted object stays away.
+/// The interval at which a deleted Secret or `SnapshotMetadataService` is recreated.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// Never returns.
 pub(crate) async fn run(context: &Context) {
     let Some(host) = &context.args.changed_blocks else {
         return std::future::pending().await;

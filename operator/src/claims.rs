@@ -23,15 +23,15 @@ use crate::{binding, field_managers};
 pub(crate) struct Claim {
     pub(crate) name: String,
     pub(crate) volume: String,
-    /// When it got its volume, or when that last fell asleep or woke.
+    /// When the PVC got its volume, or when that volume last fell asleep or woke.
     pub(crate) since: Timestamp,
-    /// See [`cairn_api::notes::OBJECTS`].
+    /// The PVC's and PersistentVolume's manifests, as stored with a backup ([`cairn_api::notes::OBJECTS`]).
     pub(crate) objects: Value,
-    /// It ends with its pod, or is being deleted.
+    /// Whether a pod owns the PVC, or the PVC is being deleted.
     pub(crate) is_temporary: bool,
     pub(crate) attributes_class: Option<String>,
     pub(crate) is_asleep: bool,
-    /// Its volume was created for it, without a source.
+    /// Whether the volume was provisioned for this PVC without a data source.
     pub(crate) began_empty: bool,
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn is_ephemeral_of(claim: &str, pod: &str) -> bool {
     claim.strip_prefix(pod).is_some_and(|rest| rest.starts_with('-'))
 }
 
-/// Creates an object, unless one has its name.
+/// Creates an object. It is no error if one of that name exists.
 pub(crate) async fn create<K: Clone + Debug + Serialize + DeserializeOwned>(api: &Api<K>, object: Value) -> Result<()> {
     let params = PostParams {
         dry_run: false,
@@ -76,7 +76,7 @@ pub(crate) async fn recreate(client: &Client, namespace: &str, claim: Value) -> 
     Ok(field_managers::release(&Objects::claims(client, namespace), &own).await?)
 }
 
-/// When its volume last fell asleep or woke; long ago if never.
+/// When the PVC's volume last fell asleep or woke; the Unix epoch if never.
 fn sleep_changed(claim: &PersistentVolumeClaim) -> Timestamp {
     claim
         .annotations()
@@ -85,10 +85,11 @@ fn sleep_changed(claim: &PersistentVolumeClaim) -> Timestamp {
         .unwrap_or_default()
 }
 
-/// Without ids and sources, which hold in this cluster only. Nodes and the attributes class are there for a restore to warn of.
+/// Describes a PVC without the ids and data sources that are valid only in this cluster. The node affinity and the
+/// attributes class are included so that a restore can warn about them.
 fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Claim> {
     let spec = volume.spec.as_ref()?;
-    // Half a copy would count as the latest backup of the claim that takes its volume over.
+    // A migration's partly copied PVC would count as the latest backup of the PVC that takes its volume over.
     if claim.name_any().starts_with(MIGRATION_PREFIX) {
         return None;
     }

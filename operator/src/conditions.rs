@@ -4,29 +4,29 @@ use cairn_client::problems;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
-/// The longest message that is written, in bytes: a condition may have 32 KiB, but people read this.
+/// The longest message that is written. A condition may have 32 KiB, but messages are for people to read.
 const MESSAGE_BYTES_MAX: usize = 2000;
 
-/// How something is.
+/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
-    /// As it should be.
+    /// The condition is true.
     Good,
-    /// Not yet, but it needs nobody.
+    /// The condition is false, but is expected to become true without intervention.
     Underway,
-    /// Not, until somebody does what the message says.
+    /// The condition is false until somebody does what the message says.
     Bad,
 }
 
-/// One thing that a controller has judged.
+/// A controller's result for one status condition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Finding {
     /// The type of the condition.
     pub(crate) about: &'static str,
     pub(crate) state: State,
-    /// In CamelCase, for programs and for tables.
+    /// The condition's machine-readable reason, in CamelCase.
     pub(crate) reason: &'static str,
-    /// For people: what is the matter, and what to do.
+    /// The human-readable description of the problem and its remedy.
     pub(crate) message: String,
 }
 
@@ -52,12 +52,12 @@ impl Finding {
         Self::new(about, State::Bad, reason, message)
     }
 
-    /// The same about something else.
+    /// A copy of this finding for another condition type.
     pub(crate) fn about(&self, about: &'static str) -> Self {
         Self { about, ..self.clone() }
     }
 
-    /// The message in at most so many bytes. One that needs somebody ends with its runbook.
+    /// The message, truncated to `bytes_max`. If the finding needs intervention, it ends with the name of its runbook.
     pub(crate) fn text(&self, bytes_max: usize) -> String {
         let runbook = problems::named(self.reason).filter(|_| self.state == State::Bad);
         let end: String = runbook
@@ -74,7 +74,7 @@ impl Finding {
     }
 }
 
-/// `Ready`: the first of the findings that is not good, or `good`.
+/// The condition `Ready`: the first bad finding, else the first that is underway, else `good`.
 pub(crate) fn ready(findings: &[Finding], good: Finding) -> Finding {
     let worst = findings
         .iter()
@@ -83,7 +83,7 @@ pub(crate) fn ready(findings: &[Finding], good: Finding) -> Finding {
     worst.map_or(good, |finding| finding.about("Ready"))
 }
 
-/// The conditions to write. The time of the last change stays where nothing changed.
+/// The conditions to write. A condition whose status is unchanged keeps its `lastTransitionTime`.
 pub(crate) fn conditions(old: &[Condition], findings: &[Finding], generation: i64) -> Vec<Condition> {
     findings
         .iter()
@@ -107,7 +107,8 @@ pub(crate) fn conditions(old: &[Condition], findings: &[Finding], generation: i6
         .collect()
 }
 
-/// The findings that are news, each reason once. That something was well from the start is none.
+/// The findings that differ from the old conditions and so deserve an event, one for each reason. A new condition that
+/// is already good gets none.
 pub(crate) fn news<'a>(old: &[Condition], findings: &'a [Finding]) -> Vec<&'a Finding> {
     let mut news: Vec<&Finding> = Vec::new();
     for finding in findings {
@@ -123,7 +124,7 @@ pub(crate) fn news<'a>(old: &[Condition], findings: &'a [Finding]) -> Vec<&'a Fi
     news
 }
 
-/// Cuts a text that is longer than so many bytes, at a character's end.
+/// Truncates text to `bytes_max` at a character boundary, and marks the cut with an ellipsis.
 pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();

@@ -30,30 +30,29 @@ use crate::pki::certificates::Certificates;
 /// The longest note of an event, in bytes.
 const NOTE_BYTES_MAX: usize = 1000;
 
-/// What every controller has.
 pub(crate) struct Context {
     pub(crate) client: Client,
-    /// The client for watches, which may be silent for longer.
+    /// The client for watches, which has a longer read timeout.
     pub(crate) watching: Client,
     /// The client for leader election and failure detection, which times out early.
     pub(crate) urgent: Client,
     pub(crate) args: OperatorArgs,
-    /// The way to engines, and who else gets one.
+    /// Issues certificates, and creates authenticated clients of the engines.
     pub(crate) certificates: Certificates,
     pub(crate) cache: Cache,
     pub(crate) volumes: Mutex<VolumeWatch>,
     pub(crate) backoff: Backoff,
     pub(crate) hooks: Hooks,
     pub(crate) metrics: Metrics,
-    /// Held by who decides that an engine may be away, until that shows ([`crate::budgets`]).
+    /// Held from the decision that an engine may go offline until that decision is visible ([`crate::budgets`]).
     pub(crate) stopping: Mutex<()>,
     /// The address of the engine that is asked before others ([`crate::health`]).
     pub(crate) asked_first: std::sync::Mutex<String>,
-    /// What was last decided about each node that is to leave, for its StorageNode.
+    /// The latest condition `MayLeave` of each leaving node, for its StorageNode.
     pub(crate) leaving: Mutex<BTreeMap<String, Finding>>,
-    /// What was last found about risks from leaving nodes, for the StorageCluster.
+    /// The latest condition `Protected`, about risks from leaving nodes, for the StorageCluster.
     pub(crate) protection: Mutex<Option<Finding>>,
-    /// The last diagnosis, for the StorageCluster.
+    /// The latest condition `Healthy`, for the StorageCluster.
     pub(crate) diagnosis: Mutex<Option<Finding>>,
     recorder: Recorder,
 }
@@ -94,7 +93,7 @@ impl Context {
         Api::namespaced(self.client.clone(), &self.args.namespace)
     }
 
-    /// Applies an object of the operator's namespace, as the one manager of the fields that it names.
+    /// Writes an object in the operator's namespace by server-side apply, taking over the fields that it sets.
     pub(crate) async fn apply<K>(&self, manager: &str, object: &Value) -> Result<K, Error>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
@@ -106,7 +105,7 @@ impl Context {
             .await?)
     }
 
-    /// By name: from the cache, or from the API server before a step that cannot be undone.
+    /// All StorageNodes, sorted by name. Before an irreversible step, pass `false` to bypass the cache.
     pub(crate) async fn storage_nodes(&self, is_cached: bool) -> Result<Vec<StorageNode>, Error> {
         let mut nodes: Vec<StorageNode> = match is_cached {
             true => self
@@ -121,7 +120,8 @@ impl Context {
         Ok(nodes)
     }
 
-    /// The pause before the next look at an object: the longest while all is well, and otherwise by how long its findings have lasted.
+    /// The pause before an object's next reconciliation: the longest while all is well, and otherwise growing with the
+    /// time for which its findings have been unchanged.
     pub(crate) fn pause<K: Resource<DynamicType = ()>>(
         &self,
         object: &K,
@@ -137,7 +137,7 @@ impl Context {
         if is_well { longest } else { pause }
     }
 
-    /// Makes an event of each finding.
+    /// Emits a Kubernetes event for each finding.
     pub(crate) async fn tell<K: Resource<DynamicType = ()>>(&self, object: &K, news: &[&Finding]) {
         tell(&self.recorder, object, news).await;
     }
@@ -168,7 +168,7 @@ where
     Ok(())
 }
 
-/// Makes an event of each finding. What cannot be told is logged: the conditions say it, too.
+/// Emits a Kubernetes event for each finding. A failure is only logged, since the conditions have the same information.
 pub(crate) async fn tell<K: Resource<DynamicType = ()>>(recorder: &Recorder, object: &K, news: &[&Finding]) {
     for finding in news {
         let note = finding.text(NOTE_BYTES_MAX);

@@ -17,13 +17,13 @@ use crate::conditions::Finding;
 use crate::context::Context;
 use crate::owners::WISHES;
 
-/// The manager of the fields that the values name. Who changes one by hand owns it from then on.
+/// The field manager for the Helm values. Whoever changes such a field by hand owns it from then on.
 const MANAGER: &str = "cairn-chart";
 
 /// The pauses between attempts double from the first to the last.
 const RETRY_PAUSES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(300);
 
-/// Tries once to make them all. Returns those that were refused, for [`retry`].
+/// Tries once to apply all objects of the Helm values. Returns those that were refused, for [`retry`].
 pub(crate) async fn make(context: &Context) -> Vec<Value> {
     match context.args.wishes.as_deref().map(read).transpose() {
         Ok(wishes) => apply_all(context, wishes.unwrap_or_default()).await,
@@ -34,7 +34,7 @@ pub(crate) async fn make(context: &Context) -> Vec<Value> {
     }
 }
 
-/// Goes on until none is refused. One that was made is not made again, so it can be deleted.
+/// Retries the refused objects until all are applied. None is applied twice, so an administrator can delete it.
 pub(crate) async fn retry(context: &Context, mut refused: Vec<Value>) {
     let mut pause: Duration = *RETRY_PAUSES.start();
     while !refused.is_empty() {
@@ -69,7 +69,7 @@ async fn apply_all(context: &Context, wishes: Vec<Value>) -> Vec<Value> {
     refused
 }
 
-/// The event is about the ConfigMap with the values, since the refused object may not exist.
+/// Logs a refusal and emits an event for it on the values' ConfigMap, since the refused object may not exist.
 async fn report(context: &Context, message: String) {
     tracing::error!(error = message, "an object of the installation was not applied");
     let maps: Api<ConfigMap> = context.namespaced();
@@ -79,7 +79,8 @@ async fn report(context: &Context, message: String) {
     }
 }
 
-/// Applies a wish without the fields that others have changed since; returns these. Kubernetes refuses the whole object for one of them.
+/// Applies an object without the fields that other managers have changed, and returns those fields. Kubernetes would
+/// refuse the whole object for one such conflict.
 async fn apply_what_is_ours(context: &Context, wish: &mut Value) -> Result<Vec<String>, kube::Error> {
     let mut left = Vec::new();
     loop {
@@ -99,7 +100,8 @@ async fn apply_what_is_ours(context: &Context, wish: &mut Value) -> Result<Vec<S
     }
 }
 
-/// Takes a field, as Kubernetes names it in a conflict, out of an object. Names may have dots themselves. Of a list the whole is taken.
+/// Removes a field, named as in a server-side apply conflict, from an object. Keys may contain dots. For a list item,
+/// the whole list is removed.
 fn without(object: &mut Value, path: &str) -> bool {
     let Some(fields) = object.as_object_mut() else {
         return false;

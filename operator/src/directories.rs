@@ -16,11 +16,12 @@ use serde_json::{Value, json};
 
 use crate::crds::{PoolDirectory, StorageNode, StoragePool};
 
-/// Not in the engine's data directory, which people delete to reset a node.
+/// The default parent of pool directories. It is outside the engine's data directory, which people delete to reset a
+/// node.
 pub(crate) const DEFAULT_PARENT: &str = "/var/lib/cairn-pools";
-/// Directories of the image, whose other entries can be mounted.
+/// Directories that the engine's image needs, so that only their subdirectories can be mounted from the host.
 const SHARED: [&str; 3] = ["/", "/var", "/var/lib"];
-/// What is mounted anyway, or must not be hidden.
+/// Directories that are never mounted for a pool: they are mounted anyway, or the image's own must stay visible.
 pub(crate) const OWN: [&str; 14] = [
     "/bin",
     "/dev",
@@ -37,10 +38,9 @@ pub(crate) const OWN: [&str; 14] = [
     "/var/lock",
     "/var/lib/cairn",
 ];
-/// How the names of these volumes begin.
+/// The name prefix of the pod volumes for pool directories.
 const VOLUME: &str = "pool-directory-";
 
-/// The directory of a pool.
 pub(crate) fn path(pool: &str, directory: &PoolDirectory) -> PathBuf {
     match &directory.path {
         Some(path) => Path::new(path).components().collect(),
@@ -48,7 +48,7 @@ pub(crate) fn path(pool: &str, directory: &PoolDirectory) -> PathBuf {
     }
 }
 
-/// The directories of all pools, and those in which disks are.
+/// The directories of all pools, and all others that still contain a disk.
 pub(crate) fn in_use(pools: &[Arc<StoragePool>], nodes: &[Arc<StorageNode>]) -> Vec<String> {
     let wanted = pools
         .iter()
@@ -62,14 +62,14 @@ pub(crate) fn in_use(pools: &[Arc<StoragePool>], nodes: &[Arc<StorageNode>]) -> 
     all.iter().map(|path| path.display().to_string()).collect()
 }
 
-/// What a pod must mount for this directory.
+/// The host path that an engine's pod must mount to see this directory, or `None` if it cannot be mounted.
 pub(crate) fn mount_point(directory: &Path) -> Option<&str> {
     let outwards = directory.ancestors().filter_map(Path::to_str);
     let point: &str = outwards.take_while(|path| !SHARED.contains(path)).last()?;
     (directory.is_absolute() && !OWN.contains(&point)).then_some(point)
 }
 
-/// The volumes of a pod, and the mounts of its container.
+/// The pod volumes and container mounts that give an engine access to these directories.
 pub(crate) fn volumes(directories: &[String]) -> (Vec<Value>, Vec<Value>) {
     let points: BTreeSet<&str> = directories
         .iter()

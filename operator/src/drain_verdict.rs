@@ -1,19 +1,18 @@
 //! The decision whether a node may go offline.
 
-/// What is decided about a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// Nothing of any volume is there.
+    /// The node has no replicas, and needs no guard.
     Free,
-    /// Nobody wants it to go; who might is to ask first.
+    /// The node is not leaving, and its guard blocks any drain until that is approved.
     Held,
-    /// It may go now.
+    /// The node has drain approval, and may go offline now.
     Permitted,
-    /// It is the only node, and may restart whenever somebody wants it to.
+    /// The node is the cluster's only one, and may restart at any time.
     Alone,
-    /// It leaves for good, and still has replicas: what the engines say of them.
+    /// The node is leaving permanently and still has replicas. The text is the engines' progress report.
     Emptying(String),
-    /// It has to wait, for this reason.
+    /// The drain has to wait, for this reason.
     Refused(String),
 }
 

@@ -17,51 +17,50 @@ use tonic::Response;
 use crate::context::Context;
 use crate::pki::pods::WAIT;
 
-/// The port of the control API.
 pub(crate) const CONTROL_PORT: u16 = 7400;
-/// Engines that one controller asks at a time. Each takes a descriptor, of which a container may have only 1,024.
+/// The most engines that one controller queries concurrently. Each takes a file descriptor, of which a container may
+/// have only 1,024.
 pub(crate) const ASKED_MAX: u16 = 256;
-/// See [`paced`].
+/// How much each running engine adds to the pause in [`paced`].
 const PAUSE_PER_ENGINE: Duration = Duration::from_millis(5);
-/// The labels of engines' pods.
 pub(crate) const ENGINE_LABELS: &str = "app.kubernetes.io/name=cairn,app.kubernetes.io/component=engine";
-/// The annotation that says which template a pod was made from.
+/// The annotation with the hash of the template that an engine's pod was created from.
 pub(crate) const TEMPLATE_ANNOTATION: &str = "cairn.storage/template";
-/// An engine that answers at all answers such a question sooner.
+/// The timeout for a status query. A working engine responds sooner.
 const QUESTION_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// A container that is not there after so long is worth a word. Without a network a node tries for minutes to pull an image.
+/// A container that has not started after this long is reported. Without a network, a node tries for minutes to pull an
+/// image.
 const CREATION_TIME_MAX: Duration = Duration::from_secs(20);
-/// The exit code of a process that a signal has ended is this and the signal's number.
+/// A process that a signal has killed exits with this plus the signal's number.
 const SIGNAL_BASE: i32 = 128;
 
-/// The annotation of an engine's pod that is its configuration. It belongs to the pod, so that an engine that starts again while others are
-/// replaced by a newer release finds what it knows.
+/// The pod annotation that contains an engine's configuration. It is on the pod, so that an engine that restarts during
+/// an upgrade still finds a configuration of its own release.
 pub(crate) const CONFIG_ANNOTATION: &str = "cairn.storage/engine.toml";
 
-/// The pod of an engine.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct EnginePod {
     pub(crate) name: String,
     pub(crate) uid: String,
     pub(crate) node: String,
-    /// Where its control API answers, once the pod has an address.
+    /// The address of the engine's control API, once the pod has one.
     pub(crate) address: Option<String>,
-    /// The hash of its template.
+    /// The hash of the template that the pod was created from.
     pub(crate) template: String,
-    /// The prefixes of its replication network.
+    /// The IP prefixes of the engine's replication network.
     pub(crate) network: Option<Vec<String>>,
-    /// Whether its container runs.
+    /// Whether the engine's container is running.
     pub(crate) running: bool,
-    /// Whether it was deleted, and hands over before it stops.
+    /// Whether the pod is terminating. The engine then hands over its leaderships before it stops.
     pub(crate) leaving: bool,
-    /// What it asks of its node, in thousandths.
+    /// The engine's resource requests, in thousandths of their units.
     pub(crate) requests: BTreeMap<String, u64>,
-    /// Why it does not run, as far as Kubernetes knows.
+    /// Why the engine is not running, as far as Kubernetes knows.
     pub(crate) problem: Option<String>,
     /// The DaemonSet's generation when the pod was created.
     pub(crate) generation: u64,
-    /// The directories of its node that it sees.
+    /// The host directories that the pod mounts.
     pub(crate) host_paths: Vec<String>,
 }
 
@@ -116,7 +115,7 @@ impl EnginePod {
     }
 }
 
-/// A setting of the data port, in a configuration that the operator has written.
+/// A value from the `[data]` section of an engine configuration that the operator has written.
 pub(crate) fn data_setting<'a>(configuration: &'a str, key: &str) -> Option<&'a str> {
     configuration
         .split_once("[data]")?
@@ -126,12 +125,13 @@ pub(crate) fn data_setting<'a>(configuration: &'a str, key: &str) -> Option<&'a 
         .find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))
 }
 
-/// The prefixes of its replication network.
+/// The IP prefixes of the replication network in an engine configuration.
 pub(crate) fn network_in(configuration: &str) -> Option<Vec<String>> {
     serde_json::from_str(data_setting(configuration, "network")?).ok()
 }
 
-/// The node that a DaemonSet's pod is for. Until it is scheduled, only its affinity has it: such a pod is an engine that is missing.
+/// The node that a DaemonSet's pod is for. Before the pod is scheduled, only its affinity names the node, and it still
+/// has to count as a missing engine.
 fn node_of(spec: &PodSpec) -> Option<String> {
     let meant = || {
         let required = spec.affinity.as_ref()?.node_affinity.as_ref()?;
@@ -146,12 +146,12 @@ fn node_of(spec: &PodSpec) -> Option<String> {
     spec.node_name.clone().or_else(meant)
 }
 
-/// A Kubernetes quantity in thousandths. Larger than any machine is large enough.
+/// Parses a Kubernetes quantity into thousandths of its unit, saturating at `u64::MAX`.
 pub(crate) fn thousandths(quantity: &str) -> Option<u64> {
     cairn_api::units::thousandths(quantity).map(|amount| u64::try_from(amount).unwrap_or(u64::MAX))
 }
 
-/// Why no node takes the pod.
+/// Why the scheduler cannot place the pod, if it cannot.
 fn unscheduled(status: &PodStatus) -> Option<String> {
     let conditions = status.conditions.as_ref()?;
     let refusal = conditions
@@ -173,19 +173,19 @@ fn address(ip: &str) -> String {
     }
 }
 
-/// Whether volumes are placed on a disk. What an engine without disks serves volumes of others with is a disk, too, in no pool.
+/// Whether volumes are placed on a disk. An engine without disks has an internal one for its gateway, which is in no
+/// pool.
 pub(crate) fn takes_volumes(disk: &control::Disk) -> bool {
     !disk.pool.is_empty()
 }
 
-/// How long a pod has been there.
 fn age(pod: &Pod) -> Duration {
     let made = pod.metadata.creation_timestamp.as_ref().map(|made| made.0);
     let age = made.map(|made| Timestamp::now().duration_since(made));
     age.map(|age| age.unsigned_abs()).unwrap_or_default()
 }
 
-/// Why a container does not run: what its image or its last end says.
+/// Why a container is not running, from its image pull or its last termination.
 fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<String> {
     let state = container.state.as_ref()?;
     if let Some(running) = &state.running {
@@ -205,7 +205,7 @@ fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<Stri
         .or_else(|| container.last_state.as_ref()?.terminated.as_ref());
     if let Some(end) = ended {
         let words = end.message.as_deref().unwrap_or_default().trim();
-        // The last lines of its log: the last one says why it ended.
+        // The termination message has the end of the log, whose last line says why the engine exited.
         let last = words.lines().last().unwrap_or_default();
         return Some(match last {
             "" => format!("the engine ended with exit code {}; see its log", end.exit_code),
@@ -233,7 +233,7 @@ fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<Stri
     }
 }
 
-/// The engines' pods from the cache, sorted by node, those that leave last.
+/// The engine pods from the cache, sorted by node, with terminating pods last.
 pub(crate) fn pods(context: &Context) -> Vec<EnginePod> {
     let cached: Vec<Arc<Pod>> = context.cache.pods();
     sorted(cached.iter().map(Arc::as_ref))
@@ -251,7 +251,7 @@ pub(crate) async fn paced<T>(context: Arc<Context>, reconciliation: impl Future<
     result
 }
 
-/// The same from the API server, for decisions that must not rest on a stale watch.
+/// Like [`pods`], but read from the API server, for decisions that must not rest on a stale watch.
 pub(crate) async fn fresh_pods(context: &Context) -> Result<Vec<EnginePod>, kube::Error> {
     let api: Api<Pod> = context.namespaced();
     Ok(sorted(
@@ -259,7 +259,7 @@ pub(crate) async fn fresh_pods(context: &Context) -> Result<Vec<EnginePod>, kube
     ))
 }
 
-/// The engine's pod of a node, from the cache. One that stays comes before one that leaves.
+/// A node's engine pod from the cache, preferring one that is not terminating.
 pub(crate) fn pod_of(context: &Context, node: &str) -> Option<EnginePod> {
     let cached: Vec<Arc<Pod>> = context.cache.pods();
     let is_there = |pod: &&Pod| pod.spec.as_ref().and_then(node_of).is_some_and(|own| own == node);
@@ -268,7 +268,8 @@ pub(crate) fn pod_of(context: &Context, node: &str) -> Option<EnginePod> {
         .next()
 }
 
-/// Any kubelet can create a mirror pod with any labels. If one passed for an engine, it could hold up an upgrade.
+/// Whether the pod is an engine's. Mirror pods are excluded: any kubelet can create one with any labels, and so could
+/// block an upgrade.
 fn is_engine(pod: &Pod) -> bool {
     let component: Option<&String> = pod.labels().get("app.kubernetes.io/component");
     component.is_some_and(|own| own == "engine") && !pod.annotations().contains_key("kubernetes.io/config.mirror")
@@ -281,7 +282,7 @@ fn sorted<'a>(pods: impl Iterator<Item = &'a Pod>) -> Vec<EnginePod> {
     pods
 }
 
-/// What an engine says of itself, with the regions of each disk summed up.
+/// An engine's report about itself, with the regions of each disk summed up.
 pub(crate) async fn ask(context: &Context, address: &str) -> Result<NodeInfo, Failure> {
     let engines = context.certificates.engines(Vec::new(), QUESTION_TIME_MAX);
     engines
@@ -298,7 +299,6 @@ pub(crate) async fn ask(context: &Context, address: &str) -> Result<NodeInfo, Fa
         })
 }
 
-/// The block devices of an engine's machine.
 pub(crate) async fn devices(context: &Context, address: &str) -> Result<control::ListDevicesReply, Failure> {
     let engines = context.certificates.engines(Vec::new(), QUESTION_TIME_MAX);
     engines
@@ -311,7 +311,7 @@ pub(crate) async fn devices(context: &Context, address: &str) -> Result<control:
         .await
 }
 
-/// What each of several engines says of itself; those that do not answer are left out.
+/// Each engine's report about itself, with its address. Unreachable engines are left out.
 pub(crate) async fn ask_all(context: &Context, addresses: &[String]) -> Vec<(String, NodeInfo)> {
     let turns: Semaphore = Semaphore::new(ASKED_MAX.into());
     let questions = addresses.iter().map(|address| async {

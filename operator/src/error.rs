@@ -5,7 +5,7 @@ use std::time::Duration;
 /// How long a controller waits after an error before it tries again.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
-/// Why a reconciliation ended early. Each is tried again.
+/// Why a reconciliation has failed. It is retried after any of these.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("the Kubernetes API: {0}")]

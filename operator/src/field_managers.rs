@@ -1,4 +1,5 @@
-//! Gives up the fields that Cairn has written in a user's object, so that the next server-side apply meets no conflict.
+//! Releases ownership of the fields that Cairn has written in a user's object, so that the next server-side apply meets
+//! no conflict.
 //!
 //! A pod template's fields go to whoever applies its containers, who can then also remove them. The other fields that a manifest may
 //! change are left without a manager. A PVC's immutable fields stay ours: the first apply to an object without any manager conflicts on
@@ -9,9 +10,9 @@ use serde_json::{Value, json};
 use crate::error::Error;
 use crate::objects::{MANAGER, Objects, items};
 
-/// Of a workload's or PVC's spec.
+/// The fields of a workload's or PVC's spec that a manifest may change, as `managedFields` names them.
 const MUTABLE: [&str; 4] = ["f:template", "f:replicas", "f:resources", "f:volumeAttributesClassName"];
-/// Kubernetes' controllers write to an object just after it was created or scaled.
+/// Conflicts are retried, because Kubernetes' controllers write to an object just after it was created or scaled.
 const ATTEMPTS: usize = 5;
 
 fn merge(into: &mut Value, fields: &Value) {

@@ -1,4 +1,4 @@
-//! Decides which of a schedule's PVCs are taken at one instant.
+//! Decides which of a schedule's PVCs are snapshotted together, as a crash-consistent group.
 //!
 //! An application may order its writes across all PVCs of its pod, as a database does with its data and its log. So those are one group,
 //! and pods that share a PVC join their groups. PVCs that no pod uses stay with those that they were last taken with, since their pod
@@ -16,19 +16,19 @@ use kube::{Client, ResourceExt as _};
 
 use crate::conditions::Finding;
 
-/// As many as a group snapshot can have.
+/// The most volumes that a group snapshot can have.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
-/// Places in a list of PVCs.
+/// A set of indices into a list of PVCs.
 pub(crate) type Set = BTreeSet<usize>;
 
-/// Also those that have finished.
+/// All pods of a namespace, including those that have finished.
 pub(crate) async fn pods(client: &Client, namespace: &str) -> kube::Result<Vec<Pod>> {
     let all: ListParams = ListParams::default();
     Ok(Api::namespaced(client.clone(), namespace).list(&all).await?.items)
 }
 
-/// A schedule's `Ready` condition if pods connect more of these PVCs than can be taken at one instant.
+/// A schedule's failed `Ready` condition, if pods connect more of these PVCs than fit into one group snapshot.
 pub(crate) async fn too_large(client: &Client, namespace: &str, claims: &[&str]) -> kube::Result<Option<Finding>> {
     if claims.len() <= MEMBERS_MAX {
         return Ok(None);
@@ -81,8 +81,8 @@ pub(crate) fn join(sets: impl Iterator<Item = Set>) -> Vec<Set> {
     joined
 }
 
-/// `earlier` names the PVCs of each group that was last taken. If shared PVCs would make a group too large, each of them is taken alone,
-/// which [`too_large`] reports.
+/// Splits PVCs into the groups that are snapshotted together. `earlier` has the PVC names of the previous groups. If
+/// shared PVCs would make a group too large, each of them is taken alone, which [`too_large`] reports.
 pub(crate) fn split<'a, T>(
     pods: &[Pod],
     earlier: &[Vec<&str>],

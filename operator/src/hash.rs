@@ -1,6 +1,6 @@
 //! A short, stable hash (FNV-1a) of a text.
 
-/// FNV-1a: the same text has the same hash in every version of the operator, or engines would be replaced for nothing.
+/// The FNV-1a hash in hexadecimal. It must never change between operator versions, or all engines would be replaced.
 pub(crate) fn hash(text: &str) -> String {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

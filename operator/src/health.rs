@@ -14,21 +14,20 @@ use tonic::Response;
 use crate::context::Context;
 use crate::engines::{self, EnginePod};
 
-/// The meta leader answers from memory; an election takes about a second.
+/// The timeout for a health query. The meta leader responds from memory, and an election takes about a second.
 const QUESTION_TIME_MAX: Duration = Duration::from_millis(2500);
-/// After so long without an answer the next engine is asked beside the first, which may be the one that has died.
+/// After this long without a response, the next engine is queried in parallel, since the first may have died.
 const NEXT_AFTER: Duration = Duration::from_millis(500);
-/// Engines that are asked in one look at most. The next look begins behind them.
+/// The most engines that one health query tries. After a failure, the next query starts with those that follow.
 const ASKED_MAX: u32 = 4;
-/// The time for a change of the catalogue, or for a page of volumes: engines wait a while for those that are silent.
+/// The timeout for a catalogue change or a page of volumes. Engines wait a while for unreachable peers.
 const CALL_TIME_MAX: Duration = Duration::from_secs(10);
-/// Volumes in one answer.
+/// The most volumes in one page of a listing.
 const PAGE_VOLUMES_MAX: u32 = 2000;
 
-/// What one call has found out.
 pub(crate) struct HealthReport {
     pub(crate) health: Health,
-    /// Where to ask on: the engine that answered first, and none that is silent.
+    /// The addresses for further calls: the engine that responded comes first, and unreachable ones are left out.
     pub(crate) engines: Vec<String>,
 }
 
@@ -42,7 +41,7 @@ pub(crate) async fn engines(context: &Context) -> Result<Engines, Failure> {
     Ok(current(context).await?.engines(context))
 }
 
-/// Asks the engine that answered last time, and others only if that one does not.
+/// Queries the cluster's health from the engine that responded last time, and from others only if that one does not.
 pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<HealthReport, Failure> {
     let there = pods.iter().filter(|pod| pod.running && !pod.leaving);
     let mut there: Vec<(String, String)> = there
@@ -64,7 +63,7 @@ pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<HealthR
         .inspect_err(|_| first().clone_from(&there[behind].0))?;
     first().clone_from(&answering);
     let is_silent = |name: &str| node(&health, name).is_some_and(|node| node.silent_ms > 0);
-    // One that is cut off from the replication network answers, but can reach no volume.
+    // An engine that is cut off from the replication network responds, but can reach no volume.
     let is_usable: bool = there
         .iter()
         .all(|(address, name)| *address != answering || !is_silent(name));
@@ -90,21 +89,22 @@ async fn ask_one(context: &Context, address: String, after: Duration) -> Result<
     Ok((address, health.into_inner()))
 }
 
-/// The node that has this name now: one that is gone may have had it before.
+/// The current member with this name. A lost node may have had the same name before.
 pub(crate) fn node<'a>(health: &'a Health, name: &str) -> Option<&'a NodeHealth> {
     health.nodes.iter().find(|node| node.name == name && !node.gone)
 }
 
-/// For what the operator holds a permit. Each is given back by itself, and those of people are never touched.
+/// The purpose for which the operator holds a drain approval. Each is released separately, and approvals that people
+/// have requested are never touched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Holder {
-    /// The node will be back.
+    /// The node goes offline temporarily.
     Drain,
-    /// It leaves for good.
+    /// The node leaves permanently.
     Retire,
-    /// Beside `Retire`: its drain has begun, so it is emptied before others.
+    /// Held in addition to `Retire` once the node's drain has begun, so that it is evacuated before others.
     Evict,
-    /// Its engine is replaced.
+    /// The node's engine is being upgraded.
     Upgrade,
 }
 
@@ -118,26 +118,27 @@ impl Holder {
         }
     }
 
-    /// Whether it has asked for the node's permit, granted or not.
+    /// Whether the node's drain approval was requested for this purpose, granted or not.
     pub(crate) fn has_asked(self, node: &NodeHealth) -> bool {
         node.holders.iter().any(|holder| holder == self.name())
     }
 }
 
 impl HealthReport {
-    /// The engines, for one call from now.
+    /// A client of the reachable engines, with the deadline for one call.
     pub(crate) fn engines(&self, context: &Context) -> Engines {
         context.certificates.engines(self.engines.clone(), CALL_TIME_MAX)
     }
 
-    /// Asks for a node's permit, or renews it for half an hour.
+    /// Requests a node's drain approval, or renews it for half an hour.
     pub(crate) async fn drain(&self, context: &Context, node: &NodeHealth, holder: Holder) -> Result<Drain, Failure> {
         let request = api::DrainNodeRequest {
             node: node.node_id.clone(),
             holder: holder.name().to_owned(),
             retire: matches!(holder, Holder::Retire | Holder::Evict),
             valid_s: 0,
-            // The node goes whether or not there is room: what can move should, and the rest waits for new nodes.
+            // The node leaves even if capacity is short, so replicas that can move should, and the rest wait for new
+            // nodes.
             check_room: false,
         };
         self.engines(context)
@@ -147,7 +148,8 @@ impl HealthReport {
             .await
     }
 
-    /// Gives a permit back or withdraws the request, if there is one. What fails is still listed at the next look.
+    /// Releases a drain approval or withdraws its request, if there is one. After a failure, the next poll still lists
+    /// it.
     pub(crate) async fn give_back(&self, context: &Context, node: &NodeHealth, holder: Holder) {
         if !holder.has_asked(node) {
             return;
@@ -228,7 +230,7 @@ impl HealthReport {
         Ok(cluster)
     }
 
-    /// All volumes as of about a second ago, at the cost of those that have changed. They are listed if the engines cannot tell.
+    /// All volumes as of about a second ago, transferring only those that have changed. Falls back to a full listing.
     pub(crate) async fn watched_volumes(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {
         match self.watch(context).await {
             Err(_) => self.list(context).await,

@@ -16,19 +16,18 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 
-/// The name of the lease.
 pub(crate) const LEASE: &str = "cairn-operator";
-/// One time in three the leader is on the node that dies. Its successor has to be there before that node counts as dead.
+/// The lease's duration. It is short, because the leader may be on the node that dies, and its successor has to be in
+/// place before that node counts as dead.
 const DURATION: Duration = Duration::from_secs(6);
-/// Who could not renew the lease for so long stops before another one begins.
+/// A leader that could not renew the lease for this long steps down, before another replica can take over.
 const RENEWED_MAX: Duration = Duration::from_secs(5);
-/// How often each replica looks at it.
+/// How often each replica reads the lease.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What renews the lease, and gives it back at its end.
+/// The task that renews the lease, and releases it when it ends.
 pub(crate) type Holder = JoinHandle<()>;
 
-/// What to do with the lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Move {
     Make,
@@ -37,7 +36,7 @@ enum Move {
     Wait,
 }
 
-/// Tells whether this replica leads, from now on. The lease is given back once the receiver is dropped.
+/// Starts the election. The receiver tells whether this replica is the leader, and dropping it releases the lease.
 pub(crate) fn lease(context: &Context) -> (Receiver<bool>, Holder) {
     let (sender, leads) = watch::channel(false);
     let candidate = Candidate {
@@ -49,13 +48,12 @@ pub(crate) fn lease(context: &Context) -> (Receiver<bool>, Holder) {
     (leads, tokio::spawn(candidate.run(sender)))
 }
 
-/// This replica.
 struct Candidate {
     leases: Api<Lease>,
     name: String,
-    /// The version of the lease, and since when it is that one.
+    /// The lease's last seen `resourceVersion`, and when that was first seen.
     seen: Option<(String, Instant)>,
-    /// When this replica last had it.
+    /// When this replica last renewed the lease.
     renewed: Option<Instant>,
 }
 
@@ -66,7 +64,7 @@ impl Candidate {
                 () = leads.closed() => break,
                 () = tokio::time::sleep(PAUSE) => {}
             }
-            // An answer may be long in coming.
+            // A renewal counts from the time of the request, because the response may be delayed.
             let asked = Instant::now();
             match tokio::time::timeout(RENEWED_MAX / 2, self.look()).await {
                 Ok(Ok(true)) => self.renewed = Some(asked),
@@ -86,7 +84,7 @@ impl Candidate {
         }
     }
 
-    /// Looks at the lease and takes it if it can be had. Whether this replica has it now.
+    /// Reads the lease, and acquires or renews it if possible. Returns whether this replica holds it.
     async fn look(&mut self) -> Result<bool, kube::Error> {
         let there = self.leases.get_opt(LEASE).await?;
         let version = there.as_ref().and_then(|lease| lease.metadata.resource_version.clone());
@@ -109,7 +107,7 @@ impl Candidate {
             return Ok(false);
         }
         lease.spec = Some(self.held(spec.unwrap_or_default(), next));
-        // What was read has to be there still: of two replicas one succeeds.
+        // The write is conditional on the version that was read, so only one of two competing replicas succeeds.
         match next {
             Move::Make => self.leases.create(&PostParams::default(), &lease).await?,
             _ => self.leases.replace(LEASE, &PostParams::default(), &lease).await?,
@@ -140,7 +138,7 @@ impl Candidate {
     }
 }
 
-/// Decides. `unchanged_for` is how long the lease has been seen as it is.
+/// Decides what the replica `name` does with the lease, which it has seen unchanged for `unchanged_for`.
 fn next(name: &str, lease: Option<&LeaseSpec>, unchanged_for: Duration) -> Move {
     let Some(lease) = lease else { return Move::Make };
     match lease.holder_identity.as_deref() {

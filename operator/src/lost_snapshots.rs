@@ -1,9 +1,9 @@
 //! Marks a VolumeSnapshot as failed while the catalogue lacks its snapshot, as after a salvage or `cairn snapshot delete`.
 //!
-//! The snapshotter never looks at a ready snapshot again, so nobody else would. But it answers a content that is not ready with
-//! `CreateSnapshot`, which would put today's data under the old date. So the content first gets a class that does not exist, without which
-//! the snapshotter calls nothing, and only then the status. If the snapshot returns from the bin, so does the class, and the snapshotter
-//! finds it ready.
+//! The snapshotter never checks a ready snapshot again, so nobody else would. But it answers a content that is not
+//! ready with `CreateSnapshot`, which would put today's data under the old date. So the content first gets a class that
+//! does not exist, without which the snapshotter calls nothing, and only then the status. If the snapshot returns from
+//! the bin, so does the class, and the snapshotter finds it ready.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,13 +22,13 @@ use crate::context::Context;
 use crate::objects::{Objects, is_terminating, name, text};
 use crate::{health, snapshots};
 
-/// The annotation of a marked content. It has the class that the content had.
+/// The annotation that marks a VolumeSnapshotContent as lost. Its value is the content's original class.
 const LOST: &str = "cairn.storage/lost";
-/// The snapshotter's own error quotes it.
+/// The nonexistent class of a lost snapshot's content. The snapshotter quotes this name in its own error.
 const NO_CLASS: &str = "cairn-has-lost-this-snapshot";
 const MESSAGE: &str = "its snapshot was lost in a salvage, or deleted in Cairn: delete it (cairn runbook SnapshotLost)";
 const PAUSE: Duration = Duration::from_secs(15);
-/// The contents are also listed in one of so many passes in which no snapshot has gone.
+/// One pass in this many lists all VolumeSnapshotContents even if no snapshot has disappeared.
 const PASSES: u32 = 20;
 
 /// The snapshots that the catalogue has.
@@ -37,7 +37,8 @@ pub(crate) struct Existing {
     handles: BTreeSet<String>,
 }
 
-/// The handle of a content that is, or was, a ready snapshot in this cluster. A backup's has a slash.
+/// The handle of a VolumeSnapshotContent that is, or was, a ready snapshot in this cluster. Backups, whose handles have
+/// a slash, are excluded.
 fn handle(content: &Value) -> Option<&str> {
     let was_ready: bool = content["status"]["readyToUse"] == true || is_marked(content);
     let is_meant: bool = was_ready && content["spec"]["driver"] == DRIVER && !is_terminating(content);
@@ -59,7 +60,7 @@ impl Existing {
         Ok(Self { engines, handles })
     }
 
-    /// Whether a content's snapshot is there. `None` for a backup, and for one that has never been ready.
+    /// Whether a VolumeSnapshotContent's snapshot exists. `None` for a backup, and for one that has never been ready.
     pub(crate) async fn has(&self, content: &Value) -> Result<Option<bool>> {
         let Some((volume, name)) = handle(content).and_then(|own| own.split_once('@')) else {
             return Ok(None);
@@ -67,7 +68,7 @@ impl Existing {
         if self.is_listed(content) {
             return Ok(Some(true));
         }
-        // It may be newer than the list.
+        // The snapshot may have been created after the listing.
         let found: Option<Snapshot> = snapshots::find(&self.engines.renewed(), volume, name).await?;
         Ok(Some(found.is_some_and(|own| own.state() == SnapshotState::Ready)))
     }
@@ -77,7 +78,6 @@ impl Existing {
     }
 }
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: &Context) {
     let mut settled: Option<BTreeSet<String>> = None;
     for pass in (0..PASSES).cycle() {
@@ -91,7 +91,8 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Returns the catalogue's snapshots if no content lacks its own, and takes that result of the last pass.
+/// Marks and unmarks lost snapshots. Returns the catalogue's snapshots if none is lost. `settled` is that result from
+/// the last pass, which saves listing the contents.
 async fn look(context: &Context, settled: Option<BTreeSet<String>>) -> Result<Option<BTreeSet<String>>> {
     let existing: Existing = Existing::read(context).await?;
     if settled.is_some_and(|before| before.is_subset(&existing.handles)) {
@@ -110,7 +111,8 @@ async fn look(context: &Context, settled: Option<BTreeSet<String>>) -> Result<Op
     Ok(doubtful.is_empty().then_some(existing.handles))
 }
 
-/// The change of a content's mark and class, if it needs one. An imported one keeps its class: the snapshotter only looks it up.
+/// The patch that marks or unmarks a content as lost, if it needs one. An imported content keeps its class, because the
+/// snapshotter only looks its snapshot up.
 fn marking(content: &Value, is_lost: bool) -> Option<Value> {
     let spec: &Value = &content["spec"];
     let (mark, class): (Option<&str>, &str) = match is_lost {

@@ -19,10 +19,10 @@ use tokio::net::TcpListener;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Where engines serve their metrics.
+/// The port on which engines serve their metrics.
 pub(crate) const METRICS_PORT: u16 = 7402;
 
-/// Where the chart mounts the token.
+/// The path at which the chart mounts the scrapers' bearer token.
 const TOKEN_FILE: &str = "/etc/cairn-metrics/token";
 
 /// A page without metrics.
@@ -30,11 +30,11 @@ const NOTHING: &str = "# EOF\n";
 
 type Page = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// What there is to tell while this replica leads, by the controller that tells it.
+/// The metrics pages of the controllers that run while this replica is the leader, by controller.
 #[derive(Clone, Default)]
 pub(crate) struct Metrics(Arc<Mutex<BTreeMap<&'static str, Page>>>);
 
-/// Ends the telling when it is dropped: another replica knows better from then on.
+/// Removes a controller's metrics when it is dropped, since the next leader exports them from then on.
 pub(crate) struct Telling<'a>(&'a Metrics, &'static str);
 
 impl Drop for Telling<'_> {
@@ -48,7 +48,7 @@ impl Metrics {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers with this from now on, beside the pages of other controllers.
+    /// Adds a controller's page to the exported metrics, until the returned guard is dropped.
     pub(crate) fn tell(&self, who: &'static str, page: impl Fn() -> String + Send + Sync + 'static) -> Telling<'_> {
         self.pages().insert(who, Arc::new(page));
         Telling(self, who)
@@ -89,10 +89,7 @@ impl Listener for Scrapers {
     }
 }
 
-/// Answers for ever.
-///
-/// # Errors
-/// If the address cannot be had.
+/// Serves `/metrics` and `/healthz` forever. Fails if the address cannot be bound.
 pub(crate) async fn serve(
     address: SocketAddr,
     credentials: Arc<Credentials>,

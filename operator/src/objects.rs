@@ -10,16 +10,13 @@ use serde_json::{Value, json};
 use crate::binding;
 use crate::error::{Error, ignoring};
 
-/// The field manager of these edits.
 pub(crate) const MANAGER: &str = "cairn";
 const PAGE: u32 = 250;
 
-/// Empty for what is no string.
 pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Empty for what is no array.
 pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
@@ -50,7 +47,7 @@ pub(crate) fn has_ended(pod: &Value) -> bool {
     ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"]))
 }
 
-/// The objects of one kind whose API version is v1.
+/// A client for the objects of one kind whose API version is v1, as untyped JSON.
 #[derive(Clone)]
 pub(crate) struct Objects {
     api: Api<DynamicObject>,
@@ -75,7 +72,7 @@ impl Objects {
         Self::new(client, "", "Pod", Some(namespace))
     }
 
-    /// The API server admits its changes, and stores none.
+    /// A client whose changes the API server validates but does not store.
     pub(crate) fn dry_run(&self) -> Self {
         Self {
             is_dry_run: true,
@@ -83,7 +80,7 @@ impl Objects {
         }
     }
 
-    /// `Null` if there is none.
+    /// Reads an object. Returns `Null` if it does not exist.
     pub(crate) async fn get(&self, name: &str) -> Result<Value, Error> {
         Ok(json!(binding::get(&self.api, name).await?))
     }
@@ -92,7 +89,7 @@ impl Objects {
         self.list_where(|_| true).await
     }
 
-    /// In pages, so that a long list neither fills the memory nor holds up the operator's other work.
+    /// Lists the matching objects page by page, so that a long list neither fills memory nor blocks other work.
     pub(crate) async fn list_where(&self, is_meant: impl Fn(&Value) -> bool) -> Result<Vec<Value>, Error> {
         let (mut found, mut params): (Vec<Value>, ListParams) = (Vec::new(), ListParams::default().limit(PAGE));
         loop {
@@ -105,7 +102,7 @@ impl Objects {
         }
     }
 
-    /// Unless one has its name.
+    /// Creates an object. It is no error if one of that name exists.
     pub(crate) async fn create(&self, object: Value) -> Result<(), Error> {
         match self.api.create(&self.post(), &serde_json::from_value(object)?).await {
             Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
@@ -132,12 +129,12 @@ impl Objects {
         ))
     }
 
-    /// Never a later object of the same name.
+    /// Deletes exactly this object, by its uid, and never a later one of the same name.
     pub(crate) async fn delete(&self, object: &Value) -> Result<(), Error> {
         self.delete_at(object, None).await
     }
 
-    /// Does nothing if the object has changed since it was read.
+    /// Deletes an object, unless it has changed since it was read.
     pub(crate) async fn delete_unchanged(&self, object: &Value) -> Result<(), Error> {
         self.delete_at(object, Some(text(&object["metadata"]["resourceVersion"]).to_owned()))
             .await

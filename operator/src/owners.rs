@@ -15,14 +15,12 @@ use kube::{Client, Resource};
 use crate::args::OperatorArgs;
 use crate::error::Error;
 
-/// Objects of the chart, besides the operator's Deployment.
+/// The chart's ConfigMap with the default objects. It is one of the engines' owners, like the service account below.
 pub(crate) const WISHES: &str = "cairn-wishes";
 const ACCOUNT: &str = "cairn-operator";
 
-/// The owners that are there.
-///
-/// # Errors
-/// If there is none, since the chart is being uninstalled: what was made then would stay for ever.
+/// The owner references for the engines' objects. Fails if no owner exists, as during an uninstall, because an object
+/// created then would never be garbage-collected.
 pub(crate) async fn owners(client: &Client, args: &OperatorArgs) -> Result<Vec<OwnerReference>, Error> {
     let (client, namespace) = (|| client.clone(), &args.namespace);
     let deployments: Api<Deployment> = Api::namespaced(client(), namespace);

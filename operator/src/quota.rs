@@ -42,7 +42,7 @@ pub(crate) async fn run(context: &Context) {
     tokio::join!(looks, keep);
 }
 
-/// The lowest of each limit.
+/// Merges a namespace's quotas by taking the lowest value of each limit.
 fn combined(specs: &[&StorageQuotaSpec]) -> api::Quota {
     let bytes = |size: Option<&Size>| pool::bytes(&size?.0).map(i64::unsigned_abs);
     let mut all: api::Quota = api::Quota {
@@ -82,7 +82,7 @@ fn combined(specs: &[&StorageQuotaSpec]) -> api::Quota {
     all
 }
 
-/// Each of Cairn's classes with each pool that it names, if a quota needs them.
+/// The pairs of a Cairn class and a pool that it names. `None` unless a quota restricts classes.
 async fn class_pools(context: &Context, all: &[Arc<StorageQuota>]) -> Result<Option<Vec<[String; 2]>>, Error> {
     if !context.args.quota_classes || all.iter().all(|own| own.spec.classes.is_none()) {
         return Ok(None);
@@ -112,7 +112,7 @@ async fn class_pools(context: &Context, all: &[Arc<StorageQuota>]) -> Result<Opt
     Ok(Some(pools))
 }
 
-/// The pools that all of these allow.
+/// The pools that all of these quotas allow. `None` if none of them restricts pools.
 fn allowed_pools(specs: &[&StorageQuotaSpec], class_pools: Option<&[[String; 2]]>) -> Option<api::PoolNames> {
     let of_classes = |names: &Vec<String>| {
         Some(
@@ -151,7 +151,8 @@ async fn set(engines: &Engines, tenant: &api::Tenant, quota: Option<api::Quota>)
         .map(drop)
 }
 
-/// The limits go first, because engines refuse allowed pools until all of them are upgraded.
+/// Sets a quota's limits before its first list of allowed pools, so that they apply even if the engines refuse that
+/// list.
 async fn set_in_steps(engines: &Engines, tenant: &api::Tenant, wanted: api::Quota) -> Result<(), Failure> {
     if wanted.allowed_pools.is_some() && tenant.quota.as_ref().is_none_or(|own| own.allowed_pools.is_none()) {
         let limits = api::Quota {

@@ -17,18 +17,19 @@ use crate::{
     lost_snapshots, metrics, node, pool, quota, revert, schedule, scrapes, undo, volume,
 };
 
-/// A connection can die silently, such as one that was opened before the node had its routes. The limit includes the TLS handshake.
+/// The timeout for connecting, including the TLS handshake. A connection can die silently, for example if it was opened
+/// before the node had its routes.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// A write may wait 30 s for admission webhooks, and the API server cancels it when its client hangs up.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(35);
 /// Leader election and failure detection cannot wait that long on a dead connection.
 const URGENT_ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
-/// A watch hears something about once a minute.
+/// The read timeout for watches, which receive at least a bookmark about once a minute.
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(150);
-/// How often the authority is looked at.
+/// How often the CA's Secret is checked for a change.
 const AUTHORITY_PAUSE: Duration = Duration::from_secs(30);
 
-/// A client that gives up a connection which is silent for so long.
+/// A client of the API server that abandons a connection after `silence_max` without data.
 pub(crate) fn client(config: &Config, silence_max: Duration) -> anyhow::Result<Client> {
     let mut config = config.clone();
     config.connect_timeout = Some(CONNECT_TIME_MAX.min(silence_max / 2));
@@ -37,12 +38,11 @@ pub(crate) fn client(config: &Config, silence_max: Duration) -> anyhow::Result<C
     Ok(decoding::client(config)?)
 }
 
-/// Runs until a signal ends it.
 pub(crate) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
-    // The first process of a container dies of no signal that it does not listen to.
+    // As a container's first process, the operator is not ended by any signal that it does not handle.
     let mut ended = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;
-    // It asks for files to be read anew, which happens by itself: from here on it ends nobody.
+    // SIGHUP is ignored. It conventionally asks to reload files, which happens automatically.
     let _hangup = signal(SignalKind::hangup())?;
     let mut lease = None;
     tokio::select! {
@@ -50,7 +50,7 @@ pub(crate) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
         _ = interrupted.recv() => {}
         result = live(args, &mut lease) => result?,
     }
-    // No receiver is left: the lease is given back, and the other replica goes on at once.
+    // All receivers are dropped, so the task releases the lease, and another replica takes over at once.
     if let Some(lease) = lease {
         let _ = lease.await;
     }
@@ -74,7 +74,7 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
         .await
         .context("the operator has no certificate")?;
     let context = Arc::new(context);
-    // Pods that need them wait, and look again more and more rarely.
+    // Certificates are issued before the election, because pods that wait for them retry with a growing backoff.
     if let Err(error) = certificate_renewal::hand_out(&context).await {
         tracing::warn!(%error, "certificates could not be issued yet");
     }
@@ -92,7 +92,7 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
     Ok(())
 }
 
-/// Follows a change of the authority.
+/// Picks up changes of the CA, forever.
 async fn refresh(context: &Context) {
     loop {
         tokio::time::sleep(AUTHORITY_PAUSE).await;

@@ -1,4 +1,4 @@
-//! Tells Prometheus how to scrape Cairn's pods: which CAs to trust, and which pods cannot prove themselves.
+//! Tells Prometheus how to scrape Cairn's pods: which CAs to trust, and which pods have no certificate for it.
 //!
 //! The chart's monitors use TLS and send the token, except to pods whose [`SCHEME`] is `http`. Those are scraped plainly and without the
 //! token, so a wrong mark hides names but discloses nothing. They are engines of 0.1.0, and all pods if the CA may not sign
@@ -23,15 +23,14 @@ use crate::pki::certificates::CSI_CONTROLLER;
 use crate::pki::pods::CERTIFICATE;
 use crate::pki::scrape_token;
 
-/// The annotation by which the monitors choose an endpoint.
+/// The pod annotation that tells Prometheus' monitors whether to scrape by HTTP or HTTPS.
 const SCHEME: &str = "cairn.storage/metrics-scheme";
 const COMPONENT: &str = "app.kubernetes.io/component";
-/// The pods besides engines that get the token.
+/// The label selector for the pods other than engines that are scraped with the token.
 const OTHERS: &str = "app.kubernetes.io/name=cairn,app.kubernetes.io/component in (operator,backup)";
 const PAUSE: Duration = Duration::from_secs(10);
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: &Context) {
     loop {
         let marked: Result<(), Error> = mark_all(context).await;
@@ -47,7 +46,7 @@ pub(crate) async fn run(context: &Context) {
 
 async fn mark_all(context: &Context) -> Result<(), Error> {
     let secrets: Api<Secret> = context.namespaced();
-    // All certificates come from one CA, so this one stands for all.
+    // All certificates come from one CA, so the CSI controller's shows whether they have the scrapers' name.
     let sample: Option<Secret> = secrets.get_opt(CSI_CONTROLLER).await?;
     let Some(certificate) = sample.and_then(|secret| secret.data?.remove(CERTIFICATE)) else {
         return Ok(());
@@ -88,7 +87,7 @@ async fn mark(context: &Context, api: &Api<Pod>, pod: &Pod, has_name: bool) -> R
     ignoring(&[404], patched)
 }
 
-/// `None` if the engine cannot be reached.
+/// Whether an engine's metrics port completes a TLS handshake. `None` if it is unreachable.
 async fn speaks_tls(context: &Context, pod: &Pod) -> Option<bool> {
     let node: &str = pod.spec.as_ref()?.node_name.as_deref()?;
     let host: IpAddr = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;

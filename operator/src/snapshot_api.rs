@@ -16,11 +16,11 @@ use kube::runtime::wait::conditions::is_crd_established;
 use kube::{Client, ResourceExt as _};
 use tokio::time::timeout;
 
-/// The field manager, by which these CRDs are known again.
+/// The field manager, by which the CRDs that Cairn has installed are recognised.
 const MANAGER: &str = "cairn-snapshot-controller";
 const REMEDY: &str = "so this cluster may have a snapshot controller already. Set snapshots.controller.enabled=false. If it has \
     none, install the one of these CRDs' release";
-/// Kubernetes restarts the container after that.
+/// How long to wait for a CRD to be established. The container then fails, and Kubernetes restarts it.
 const ESTABLISHED_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Creates or updates the CRDs in `dir`. Then creates those of `classes` that are absent; Helm adopts them at the next upgrade.

@@ -67,7 +67,7 @@ impl Metrics {
     }
 
     pub(super) fn set_copies(&self, copies: &[VolumeCopy]) {
-        // A scrape must not find them cleared.
+        // The lock keeps a scrape from seeing the gauges between clearing and refilling them.
         let _registry = self.0.lock();
         self.1.iter().for_each(Family::clear);
         for copy in copies {

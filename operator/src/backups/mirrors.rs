@@ -13,7 +13,8 @@ use super::subjects::Subject;
 use crate::crds::{Backup, BackupSpec};
 
 const LABEL: &str = "cairn.storage/schedule";
-/// A tenant can give the label to any number of objects. The rest go after the next listing.
+/// The most `Backup` objects deleted in one pass, since a tenant can label any number of them. The rest follow after
+/// the next listing.
 const DELETIONS_MAX: usize = 500;
 
 pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {

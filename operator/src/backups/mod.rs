@@ -36,14 +36,13 @@ use sleep::Sleepers;
 use targets::Targets;
 use worker::Worker;
 
-/// The pause between two looks, unless a job ends.
+/// The pause between two reconciliations. The end of a job cuts it short.
 const PAUSE: Duration = Duration::from_secs(10);
-/// How long one look may dwell on the schedules of one namespace.
+/// How long one reconciliation may spend on the schedules of one namespace.
 const SHARE: Duration = Duration::from_secs(5);
-/// How long the API server may be silent.
+/// The timeout for a response from the API server.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Runs until a signal ends it.
 pub(crate) fn run(args: BackupArgs) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -59,7 +58,7 @@ pub(crate) fn run(args: BackupArgs) -> Result<()> {
             failed = Box::pin(live(args, &metrics)) => failed,
         }
     });
-    // A job is not waited for: the next pod goes on with it.
+    // Running jobs are abandoned: the next pod resumes them.
     runtime.shutdown_background();
     result
 }

@@ -20,9 +20,8 @@ use crate::conditions::{Finding, conditions, news};
 use crate::context::tell;
 use crate::hooks::Hooks;
 
-/// The manager of the fields that it writes.
 pub(super) const MANAGER: &str = "cairn-backup";
-/// How long a job waits for engines or a store that are away.
+/// How long a job waits for unreachable engines or an unreachable backup store.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone)]
@@ -31,7 +30,7 @@ pub(super) struct Pod {
     pub(super) namespace: String,
     pub(super) hooks: Hooks,
     pub(super) has_copies: bool,
-    /// Those that `cairn` finds in this pod.
+    /// The files that describe the backup targets to the `cairn` command in this pod.
     pub(super) files: cairn_backup::Targets,
     engines: Engines,
     recorder: Recorder,
@@ -57,7 +56,7 @@ impl Pod {
         })
     }
 
-    /// Fills volumes that are being restored, for as long as the result is kept.
+    /// Copies data into volumes that are being restored, in the background, until the returned handle is dropped.
     pub(super) fn attend_restores(&self) -> SyncSender<()> {
         cairn_backup::restore::attend(self.engines.clone(), self.files.clone(), Handle::current(), |text| {
             tracing::warn!("{text}");
@@ -69,7 +68,7 @@ impl Pod {
         blocking(move |runtime| Cluster::connect(&engines, runtime)).await
     }
 
-    /// The conditions to write, after an event for each that is news.
+    /// Emits an event for each finding that has changed, and returns the conditions to write.
     pub(super) async fn judge<K: Resource<DynamicType = ()> + Debug>(
         &self,
         object: &K,

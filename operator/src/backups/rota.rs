@@ -1,4 +1,5 @@
-//! Shares a pass over the schedules between namespaces. Jobs begin only between passes, so no namespace may make one long.
+//! Shares a pass over the schedules between namespaces. Jobs begin only between passes, so no namespace may prolong a
+//! pass.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,13 +9,13 @@ use tokio::time::Instant;
 
 use crate::crds::BackupSchedule;
 
-/// When each schedule was last looked at, by its uid.
+/// When each schedule was last reconciled, by its uid.
 #[derive(Default)]
 pub(super) struct Rota(BTreeMap<Option<String>, Instant>);
 
 impl Rota {
-    /// Looks at each namespace's schedules until they have taken more than `share`. The others come first in the next pass.
-    /// `look` also gets the time of the schedule's last look.
+    /// Reconciles each namespace's schedules until they have taken longer than `share`. The rest come first in the next
+    /// pass. The callback also gets the time of the schedule's last reconciliation.
     pub(super) async fn pass(
         &mut self,
         schedules: &[BackupSchedule],

@@ -13,7 +13,7 @@ use super::pod::TIMEOUT;
 use crate::claims::Claim;
 use crate::hooks::{Budget, Hooks, Quiesced};
 
-/// `due` are the PVCs that lacked a backup in the last listing.
+/// Runs a schedule's backups, verifications and deletions. `due` has the PVCs that lacked a backup in the last listing.
 pub(super) fn run(
     plan: &mut Plan,
     due: &[Claim],
@@ -68,7 +68,7 @@ pub(super) fn run(
     results.into_iter().collect()
 }
 
-/// The volumes that have replicas set aside, and those of which the engines do not say.
+/// The volumes whose replicas may have diverged: those with replicas set aside, and those that cannot be read.
 fn differing(claims: &[Claim], cluster: &Cluster) -> BTreeSet<String> {
     let may_differ = |name: &&String| match cluster.volume(name) {
         Ok(volume) => !volume.set_aside_nodes.is_empty(),
@@ -92,7 +92,7 @@ fn bytes_per_s(plan: &Plan) -> Option<u64> {
         .map(|mib| mib.min(u32::MAX.into()) << 20)
 }
 
-/// Opens a target for the backups of these PVCs, whose volumes show a failure.
+/// Opens a backup target. If that fails, the failure is recorded on the volumes of these PVCs.
 pub(super) fn open(claims: &[Claim], cluster: &Cluster, target: &Target, runtime: &Handle) -> Result<Repository> {
     let volumes: Vec<String> = claims.iter().map(|claim| claim.volume.clone()).collect();
     Ok(target
@@ -111,7 +111,7 @@ fn order(plan: &Plan, claims: &[Claim], unix_s: u64, replaces_one: bool) -> Orde
         name: plan.name(unix_s),
         locked_until_unix_s: (lock_days > 0).then(|| now_unix_s() + u64::from(lock_days) * 86_400),
         bytes_per_s: bytes_per_s(plan),
-        // Another pod may have made them.
+        // Another backup pod may have created these backups already.
         keeps_existing: true,
         replaces_one,
     }

@@ -25,7 +25,7 @@ use crate::groups;
 use crate::hooks::Hooks;
 use crate::schedule::Calendar;
 
-/// `looked` is when this was last done for the schedule.
+/// Reconciles one schedule. `looked` is the time of its previous reconciliation.
 pub(super) async fn look(
     pod: &Pod,
     schedule: &BackupSchedule,
@@ -55,7 +55,7 @@ pub(super) async fn look(
     Ok(write_status(&pod.client, MANAGER, schedule, &status).await?)
 }
 
-/// Has the volumes show that their backup is due, and that the target cannot be opened.
+/// Records on the schedule's volumes that a backup is due, and that the target cannot be opened.
 fn report_missed(pod: &Pod, schedule: &BackupSchedule, calendar: &Calendar, worker: &mut Worker) {
     let last: Option<&Time> = schedule.status.as_ref().and_then(|status| status.last_success.as_ref());
     let is_due: bool = last.is_none_or(|last| calendar.due(last.0, Timestamp::now()).is_some());
@@ -100,12 +100,12 @@ async fn plan(
     Ok(plan)
 }
 
-/// Since when every PVC has a backup, or a verified one.
+/// The oldest of the PVCs' latest backups, optionally counting only verified ones. `None` if a PVC has none.
 fn oldest(plan: &Plan, all: &[Listed], must_be_verified: bool) -> Option<Time> {
     if !plan.suspects.is_empty() {
         return None;
     }
-    // Each has a verified backup of its present content.
+    // A sleeping volume has a verified backup of its current content.
     if plan.is_all_asleep {
         return Some(Time(plan.due));
     }
@@ -161,7 +161,7 @@ async fn follow(
     Ok(findings)
 }
 
-/// `Ready`, `Recent` and `Verified`.
+/// The schedule's conditions `Ready`, `Recent` and `Verified`.
 fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Option<&str>) -> Vec<Finding> {
     let is_verifying: bool = !plan.unproved(all).is_empty();
     let verified: Finding = match &status.last_verified {

@@ -35,11 +35,12 @@ use crate::crds::{BackupTarget, TargetIdentity};
 const TARGETS: &str = "cairn-backup-targets";
 const DEFAULT: &str = "cairn-backup";
 const RECOVERY_KEY: &str = "recoveryKey";
-/// Before the name of a retired entry, it names an empty one that stays until the volumes' snapshots for that repository are deleted.
+/// The prefix of a marker entry in the shared Secret. Followed by a retired target's entry name, it records that the
+/// snapshots which volumes keep for that repository are still to be deleted.
 const SNAPSHOTS_LEFT: &str = "snapshots-of-";
 /// The annotation of a target that confirms a new repository at the URL or directory that is its value.
 const NEW_REPOSITORY: &str = "cairn.storage/new-repository";
-/// How long a look waits for a store that stops answering.
+/// How long a reconciliation waits for an unresponsive backup store.
 pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(15);
 
 struct Given(Api<Secret>, Secret);
@@ -117,23 +118,24 @@ pub(super) fn name_of(wished: &BackupTarget) -> &str {
     wished.spec.secret_name.as_deref().unwrap_or(DEFAULT)
 }
 
-/// The URL or directory of a target that was edited, unless a new repository is confirmed there. One that was recreated needs no confirmation.
+/// The URL or directory of an edited target, unless an annotation confirms a new repository there. A recreated target
+/// needs no confirmation.
 fn unconfirmed_place(wished: &BackupTarget) -> Option<&String> {
     let place: &String = wished.spec.url.as_ref().or(wished.spec.directory.as_ref())?;
     let is_confirmed: bool = wished.annotations().get(NEW_REPOSITORY) == Some(place);
     (wished.metadata.generation != Some(1) && !is_confirmed).then_some(place)
 }
 
-/// The entry with the recovery key, beside the entry of a target.
+/// The key in the shared Secret for the recovery key of the target that is stored under `file`.
 fn recovery_entry(file: &str) -> String {
     format!("{}.recovery-key", file.strip_suffix(".json").unwrap_or(file))
 }
 
-/// The targets that were opened before.
+/// The shared Secret, which stores every target that was opened before.
 pub(super) struct Kept(Api<Secret>, BTreeMap<String, ByteString>);
 
 impl Kept {
-    /// Forgets those that nobody wishes for any more.
+    /// Reads the shared Secret, and retires the targets whose `BackupTarget` was deleted.
     pub(super) async fn read(pod: &Pod, wished: &[BackupTarget]) -> Result<Self> {
         let api: Api<Secret> = Api::namespaced(pod.client.clone(), &pod.namespace);
         let kept = Self(api.clone(), api.get(TARGETS).await?.data.unwrap_or_default());
@@ -184,14 +186,14 @@ impl Kept {
         dropped.is_ok()
     }
 
-    /// Changes these entries at once. `null` removes one.
+    /// Changes these entries of the shared Secret atomically. `null` removes an entry.
     async fn set(&self, entries: Value) -> Result<()> {
         let patch: Patch<Value> = Patch::Merge(json!({"data": entries}));
         self.0.patch(TARGETS, &PatchParams::default(), &patch).await?;
         Ok(())
     }
 
-    /// Removes a target's entry, and keeps its key.
+    /// Removes a target's entry from the shared Secret, but keeps the key of its repository.
     async fn retire(&self, file: &str, has_snapshots: bool) -> Result<()> {
         let Some(target) = self.known(file) else {
             return self.set(json!({file: null, recovery_entry(file): null})).await;
@@ -209,7 +211,7 @@ impl Kept {
         self.set(json!({entry: ByteString(key.to_vec())})).await
     }
 
-    /// Gives a Secret that was replaced its recovery key back.
+    /// Restores the recovery key in a user's Secret that was replaced by one without it.
     async fn complete(&self, mut given: Given, file: &str) -> Given {
         if let Some(key) = self
             .1
@@ -219,7 +221,7 @@ impl Kept {
             match given.put_recovery_key(&key.0).await {
                 Ok(secret) => given.1 = secret,
                 Err(error) => {
-                    // It may be immutable. The key is safe all the same.
+                    // The user's Secret may be immutable. The key is still safe in the shared Secret.
                     tracing::warn!(%error, "cannot put back {given}");
                     given
                         .1
@@ -247,13 +249,13 @@ impl Kept {
                 );
             }
         }
-        // A target that was renamed is retired in this very look, and so still under its old name here.
+        // A renamed target is retired in this same reconciliation, so it is still listed under its old name here.
         let former: Vec<Target> = self.1.keys().filter_map(|file| self.known(file)).collect();
         blocking(move |runtime| Target::add(&location, &given, None, former, runtime, LOOK_TIMEOUT)).await
     }
 
-    /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository. With it comes
-    /// the recovery key that its Secret has now.
+    /// Opens a target, and returns it with the recovery key in its Secret. A target that is known at this location only
+    /// gets the current credentials, so a location that has become empty never turns into a new repository.
     pub(super) async fn open(&self, pod: &Pod, wished: &BackupTarget) -> Result<(Target, Option<Vec<u8>>)> {
         let (name, secret): (String, &str) = (wished.name_any(), name_of(wished));
         let given: Given = match self.0.get(secret).await {
@@ -292,7 +294,7 @@ impl Kept {
                 let is_another: bool = self.known(&file).is_some_and(|old| old.id() != added.target.id());
                 let has_snapshots: bool = is_another && !self.drop_snapshots(pod, &file).await;
                 self.retire(&file, has_snapshots).await?;
-                // It may have been written just now.
+                // Creating the repository may have just written the recovery key to the Secret.
                 recovery = Given(self.0.clone(), self.0.get(secret).await?)
                     .recovery_key()
                     .or(recovery);

@@ -1,4 +1,4 @@
-//! Puts the volumes to sleep that the engines find due. A failure is an event on the claim.
+//! Archives (puts to sleep) the idle volumes that the engines report as due. A failure is an event on the PVC.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use super::targets::Targets;
 use super::worker::{Job, Worker};
 use crate::conditions::Finding;
 
-/// The namespace of each volume that is due, by the volume's id, so that it is asked for only once.
+/// The namespace of each volume that is due to sleep, by volume id, cached so that it is looked up only once.
 pub(super) type Sleepers = BTreeMap<u64, String>;
 
-/// Empty for a volume without a PVC.
+/// The namespace of a volume's PVC, or an empty string if it has none.
 async fn namespace_of(cluster: Cluster, volume: String) -> Result<String> {
     let volume: Volume = blocking(move |_| cluster.volume(&volume)).await?;
     Ok(notes::claim(&volume.labels).unwrap_or_default().0.to_owned())

@@ -1,4 +1,4 @@
-//! What the manifests of scheduled backups say about their PVCs, which no listing shows.
+//! The PVC details in the manifests of scheduled backups, which a listing of the repository does not show.
 //!
 //! A manifest is large, so only the newest is read for each volume and schedule, and only once.
 
@@ -13,9 +13,9 @@ use crate::claims::Claim;
 use crate::crds::OrphanedBackups;
 use crate::objects::{name, text};
 
-/// The annotation of a PVC that confirms that it is meant to have other data than the earlier backups of its name.
+/// The PVC annotation that confirms that it is meant to have other data than earlier backups of the same PVC name.
 pub(super) const NEW_VOLUME: &str = "cairn.storage/new-volume";
-/// It bounds the size of a status.
+/// The most orphaned volumes that a target's status lists, which bounds its size.
 const ORPHANS_MAX: usize = 200;
 
 #[derive(Clone, Default)]
@@ -24,11 +24,11 @@ pub(super) struct Subject {
     pub(super) namespace: String,
     pub(super) claim: String,
     pub(super) volume_mode: Option<String>,
-    /// The volumes of its instant.
+    /// The volumes that were in the same group backup.
     pub(super) together: Vec<String>,
 }
 
-/// By volume and [`ScheduledName::stem`], each with the backup that it is from.
+/// The PVC details of the newest backup for each volume and schedule ([`ScheduledName::stem`]), with that backup's id.
 #[derive(Default)]
 pub(super) struct Subjects(BTreeMap<(String, String), (BackupId, Subject)>);
 
@@ -50,7 +50,7 @@ impl Subject {
 }
 
 impl Subjects {
-    /// Those of a new listing.
+    /// The details for a new listing of backups. Only manifests that are not known yet are read.
     pub(super) fn renewed(&self, repository: &Repository, all: &[Listed]) -> Result<Self, Error> {
         let mut new: Self = Self::default();
         for Listed { id, .. } in all.iter().rev() {
@@ -84,8 +84,8 @@ impl Subjects {
         self.0.get(&key(id)?).map(|(_, subject)| subject)
     }
 
-    /// Whether an empty PVC may have taken the place of one that should have been restored. A namesake that has been backed up
-    /// since is in use in another cluster.
+    /// Whether an empty PVC may have replaced one that should have been restored. A PVC of the same name that was
+    /// backed up after this one's creation does not count: it is in use in another cluster.
     pub(super) fn is_suspect(&self, namespace: &str, claim: &Claim) -> bool {
         let is_confirmed: bool = claim.objects[0]["metadata"]["annotations"][NEW_VOLUME] == "true";
         let is_predecessor = |(id, subject): &(BackupId, Subject)| {

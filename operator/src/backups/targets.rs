@@ -20,30 +20,30 @@ use crate::conditions::{Finding, State};
 use crate::context::write_status;
 use crate::crds::{BackupTarget, BackupTargetStatus, OrphanedBackups};
 
-/// How long a listing counts: stores charge for them.
+/// How long a listing of backups is reused, because object stores charge for each.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A target that answers.
+/// A backup target that was opened and listed successfully.
 pub(super) struct Open {
     pub(super) target: Target,
     pub(super) backups: Vec<Listed>,
     pub(super) subjects: Arc<Subjects>,
     pub(super) listed: Instant,
-    /// Whether a job has ended since.
+    /// Whether a job for this target has ended since the listing.
     is_outdated: bool,
-    /// The recovery key that was in its Secret then, and whether that opens it.
+    /// The recovery key that was in the target's Secret at the time of the listing.
     recovery: Option<Vec<u8>>,
     is_recoverable: bool,
 }
 
-/// What a job's garbage collection has found.
+/// The results of a maintenance job's garbage collection.
 struct Report {
     collected: Collected,
     woken_backups: u64,
 }
 
-/// By the jobs' owners, until they are in a status.
+/// Maintenance results that are not in a status yet, by the uid of their `BackupTarget`.
 type Reports = Arc<Mutex<BTreeMap<String, Report>>>;
 
 #[derive(Default)]
@@ -166,7 +166,7 @@ fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
     Finding::new("Ready", state, reason, message)
 }
 
-/// `Accounted`, by the last collection.
+/// The condition `Accounted`: whether the last garbage collection found data of missing backups.
 fn accounted(wished: &BackupTarget, status: &BackupTargetStatus) -> Finding {
     if (status.missing_backups, status.unaccounted_bytes) == (0, 0) {
         return Finding::good("Accounted", "Accounted", "no backup is known to be missing");
@@ -179,7 +179,8 @@ fn accounted(wished: &BackupTarget, status: &BackupTargetStatus) -> Finding {
     Finding::bad("Accounted", "BackupsMissing", message)
 }
 
-/// The last maintenance may be that of a release which did not record the check. A failure is left to the next one.
+/// Checks the backups of sleeping volumes once, because the last maintenance may have been run by a release that did
+/// not record this check. A failure is left to the next maintenance.
 fn check_sleepers_once(pod: &Pod, wished: &BackupTarget, target: &Target, worker: &mut Worker) {
     let uid: String = wished.uid().unwrap_or_default();
     let owner: String = format!("sleepers of {uid}");
@@ -202,8 +203,8 @@ fn check_sleepers_once(pod: &Pod, wished: &BackupTarget, target: &Target, worker
     });
 }
 
-/// Reads what is due of the days without maintenance, and records the scrub. `damage` is that of today's share, or `None` if the target's
-/// owner has turned scrubbing off, which is recorded too.
+/// Catches up on the scrubbing of days without maintenance, and records the result. `damage` has the corruption found
+/// in today's part, or is `None` if scrubbing is switched off for the target, which is recorded too.
 fn complete_scrub(
     pod: &Pod,
     repository: &Repository,
@@ -284,7 +285,7 @@ fn maintain(
                     .insert(reporter, report);
                 Ok(())
             }
-            // A store that is only fit for restores.
+            // The store supports only restores, so there is nothing to collect.
             Err(Error::Invalid(_)) => Ok(()),
             Err(error) => bail!("no space is freed: {error}"),
         }

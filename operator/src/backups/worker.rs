@@ -1,7 +1,7 @@
 //! Runs a few backup jobs at a time, which bounds memory, and shares them between namespaces.
 //!
-//! A job cannot be interrupted, and a tenant decides how slow it is. So a namespace runs only one at a time. A free place goes to the
-//! namespace that was served least recently, and within it to the owner that was.
+//! A job cannot be interrupted, and a tenant decides how slow it is. So a namespace runs only one at a time. A free
+//! slot goes to the namespace that was served least recently, and within it to the least recently served owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,20 +12,20 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The pauses before a job is tried again, each twice as long as the last.
+/// The first pause before a job is retried. It doubles with each attempt, up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_secs(15);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
-/// What is remembered of an owner who offers nothing for so long is dropped.
+/// How long the worker remembers the last job of an owner or a namespace.
 const MEMORY: Duration = Duration::from_secs(40 * 86_400);
 
 type Work = Box<dyn FnOnce(&Handle) -> Result<()> + Send>;
 
 pub(super) struct Job {
-    /// Whose turn it takes. Empty for the work of the cluster itself.
+    /// The namespace whose turn the job uses. Empty for cluster-wide maintenance.
     pub(super) namespace: String,
-    /// The uid of the object that asks for it.
+    /// The uid of the object that requests the job.
     pub(super) owner: String,
-    /// Another text as soon as the owner asks for something else, which is then tried at once.
+    /// Identifies the requested work. When it changes, the job runs at once instead of waiting for its retry pause.
     pub(super) occasion: String,
     pub(super) target: String,
     pub(super) work: Work,
@@ -50,7 +50,6 @@ pub(super) struct Worker {
     places: usize,
     offered: Vec<Job>,
     running: Vec<Running>,
-    /// By owner.
     last: BTreeMap<String, Last>,
     /// When each namespace's last job ended.
     served: BTreeMap<String, Instant>,
@@ -93,7 +92,7 @@ impl Worker {
             .is_some_and(|last| last.occasion == occasion && last.result.is_ok())
     }
 
-    /// Fills the free places, and forgets the other offers.
+    /// Starts offered jobs in the free slots, and discards the other offers.
     fn begin(&mut self) {
         self.offered.sort_by_key(|job| {
             (
@@ -118,7 +117,7 @@ impl Worker {
         }
     }
 
-    /// Begins jobs where there is room, and waits. Returns the target of one that ends meanwhile.
+    /// Starts jobs in the free slots, and waits up to `time`. If a job ends meanwhile, returns its backup target.
     pub(super) async fn work_for(&mut self, time: Duration) -> Option<String> {
         self.begin();
         if self.running.is_empty() {

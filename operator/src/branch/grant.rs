@@ -22,7 +22,7 @@ use crate::decoding;
 /// How often the namespaces that a grant waits for are looked up in the cache.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// An error that no retry cures.
+/// A permanent error, which fails the branch without a retry.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Refusal(pub(super) String);
@@ -31,7 +31,7 @@ pub(super) fn refuse<T>(why: impl Into<String>) -> Result<T> {
     Err(Refusal(why.into()).into())
 }
 
-/// Records the UIDs of the namespaces that are new to a grant, forgets those that it no longer names, and returns all.
+/// Records the UIDs of namespaces that are new to a grant, drops those that it does not name, and returns the result.
 async fn bind(
     client: &Client,
     grant: &VolumeGrant,
@@ -52,7 +52,6 @@ async fn bind(
     Ok(new)
 }
 
-/// Binds grants to their namespaces, until it is dropped.
 pub(super) async fn run(context: Arc<Context>) {
     let (namespaces, keep) = crate::volume::follow::<Namespace>(&context);
     let grants = decoding::control(context.watching.clone(), context, move |grant, context| {
@@ -79,7 +78,8 @@ async fn reconcile(
 pub(super) struct Granted(Option<Vec<String>>);
 
 impl Granted {
-    /// Refuses before anything else is read, so that no answer shows what the source namespace has.
+    /// Reads the grants that apply to a branch. It must be called before anything else is read, so that no error
+    /// reveals what the source namespace contains.
     pub(super) async fn read(client: &Client, branch: &VolumeBranch) -> Result<Self> {
         let (from, to): (&str, String) = (&branch.spec.from, branch.namespace().unwrap_or_default());
         if from == to {

@@ -12,9 +12,9 @@ use crate::binding::{self, SNAPSHOT_GROUP};
 use crate::claims::{DRIVER, create};
 use crate::crds::{BranchedVolume, VolumeBranch};
 
-/// On the VolumeSnapshotContent of an import: the uid of its branch.
+/// The label of an import's VolumeSnapshotContent. Its value is the uid of the branch.
 pub(super) const LABEL: &str = "cairn.storage/branch";
-/// Its annotation with the name of the source PVC, which a grant has to cover.
+/// The annotation of an import's VolumeSnapshotContent that names the source PVC, which a grant has to cover.
 pub(super) const SOURCE: &str = "cairn.storage/branch-source";
 
 /// The name of the engines' snapshots that a branch takes.
@@ -26,7 +26,7 @@ pub(super) fn import_name(branch: &VolumeBranch, index: usize) -> String {
     format!("{}-{index}", snapshot_name(branch))
 }
 
-/// The volume, if the handle is of a snapshot that the branch takes itself.
+/// The volume's name, if `handle` refers to a snapshot that this branch takes itself.
 pub(super) fn own_volume<'a>(branch: &VolumeBranch, handle: &'a str) -> Option<&'a str> {
     handle.strip_suffix(&snapshot_name(branch))?.strip_suffix('@')
 }
@@ -44,7 +44,7 @@ impl Imports {
         }
     }
 
-    /// Returns the data source for a PVC. No snapshot or backup is ever deleted through an import.
+    /// Imports a snapshot or backup, and returns the `dataSource` for a PVC. Deleting an import never deletes the data.
     pub(super) async fn create(
         &self,
         branch: &VolumeBranch,
@@ -78,7 +78,8 @@ impl Imports {
         Ok(json!({"apiGroup": SNAPSHOT_GROUP, "kind": "VolumeSnapshot", "name": name}))
     }
 
-    /// A pending PVC would keep the content, and the provisioner would go on using it. So its finalizers are removed.
+    /// Deletes an import. The content's finalizers are removed, because a pending PVC would otherwise keep it, and the
+    /// provisioner would go on using it.
     pub(super) async fn delete(&self, name: &str) -> kube::Result<()> {
         let unfinalized: Patch<Value> = Patch::Merge(json!({"metadata": {"finalizers": null}}));
         [

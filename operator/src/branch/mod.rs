@@ -42,7 +42,6 @@ const FAILED: &str = "BranchFailed";
 const TIMEOUT: SignedDuration = SignedDuration::from_mins(8);
 const LATER: Duration = Duration::from_secs(30);
 
-/// Runs until it is dropped, if branches are enabled.
 pub(crate) async fn run(context: Arc<Context>) {
     if !context.args.branches {
         return;
@@ -71,7 +70,7 @@ fn underway(what: impl Into<String>) -> Finding {
 async fn reconcile(cached: Arc<VolumeBranch>, context: Arc<Context>) -> Result<Action, Error> {
     let namespace: String = cached.namespace().unwrap_or_default();
     let branches: Api<VolumeBranch> = Api::namespaced(context.client.clone(), &namespace);
-    // The cache may lack the last status.
+    // The object is read from the API server, because the cache may lack its latest status.
     let Some(branch) = branches
         .get_opt(&cached.name_any())
         .await?

@@ -17,11 +17,12 @@ use crate::groups::MEMBERS_MAX;
 /// Argo CD prunes whatever has an Application's name in this label, in any namespace, if it tracks by label, as before version 3.
 const INSTANCE: &str = "app.kubernetes.io/instance";
 
-/// Volumes that a branch may read now. A plan cannot be made from a status, which a tenant may be able to write.
+/// The volumes that a branch is allowed to read. A plan is never built from a status, which a tenant may be able to
+/// write.
 pub(super) struct Plan(Vec<BranchedVolume>);
 
 impl Plan {
-    /// All that the spec asks for. `cluster` is the id of this cluster.
+    /// Plans all volumes that the branch's spec asks for. `cluster` is the id of this cluster.
     pub(super) async fn derive(
         client: &Client,
         branch: &VolumeBranch,
@@ -52,7 +53,7 @@ impl Plan {
         &self.0
     }
 
-    /// Puts it into the status, unless its PVCs cannot be created.
+    /// Writes the plan into `status`, after checking that its PVCs can be created.
     pub(super) async fn record(
         self,
         client: &Client,
@@ -83,7 +84,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Narrows it to the volumes that an earlier pass has recorded, in their order. Refuses any that it does not have.
+    /// Narrows the plan to the volumes that an earlier pass has recorded, in their order. Fails if it lacks one of
+    /// them.
     pub(super) fn confirm(mut self, recorded: &[BranchedVolume]) -> Result<Self> {
         let mut confirmed: Vec<BranchedVolume> = Vec::new();
         for volume in recorded {
@@ -175,7 +177,7 @@ fn restored(branch: &VolumeBranch, stored: Stored, sources: &[Claim]) -> Result<
     Ok(entry(branch, &stored.claim, stored.handle, claim))
 }
 
-/// Helm may adopt the new PVC, and no tool that manages the source may take it for its own.
+/// Builds the new PVC's manifest, such that Helm can adopt it and no GitOps tool mistakes it for the source PVC.
 fn entry(branch: &VolumeBranch, source: &str, handle: String, mut claim: Value) -> BranchedVolume {
     let name: &str = branch.spec.claim_name.as_deref().unwrap_or(source);
     let [mut labels, mut annotations]: [Map<String, Value>; 2] =

@@ -11,16 +11,16 @@ use crate::backup_owner::BackupOwner;
 use crate::binding;
 use crate::crds::Backup;
 
-/// A snapshot or a backup.
 pub(super) struct Stored {
-    /// The name of its PVC; empty if that is unknown.
+    /// The name of the source PVC; empty if that is unknown.
     pub(super) claim: String,
     pub(super) handle: String,
     pub(super) size_bytes: i64,
     pub(super) volume_mode: Option<String>,
 }
 
-/// Whoever can write a `Backup` can put any handle into it, so the backup's own name has to confirm the namespace.
+/// Looks up a `Backup`. A tenant may write any handle into it, so the name in the repository has to confirm the
+/// namespace.
 pub(super) async fn backup(client: &Client, cluster: &str, namespace: &str, name: &str) -> Result<Option<Stored>> {
     let owner: BackupOwner = BackupOwner::read(client, cluster, namespace).await?;
     let is_owned = |path: BackupPath| path.name.is_some_and(|name| owner.schedule_of(&name).is_some());
@@ -36,7 +36,8 @@ pub(super) async fn backup(client: &Client, cluster: &str, namespace: &str, name
         }))
 }
 
-/// The import of another branch does not count: a second import of it would outlive the grant.
+/// Looks up a ready VolumeSnapshot. Another branch's import is ignored, because importing it again would outlive the
+/// grant.
 pub(super) async fn snapshot(client: &Client, namespace: &str, name: &str) -> Result<Option<Stored>> {
     let snapshot: Option<DynamicObject> = binding::get(&binding::snapshots(client, namespace), name).await?;
     let Some(snapshot) = snapshot.filter(|own| own.data["status"]["readyToUse"] == true) else {

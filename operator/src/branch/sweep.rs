@@ -20,7 +20,7 @@ use crate::crds::VolumeBranch;
 use crate::{health, snapshots};
 
 const PAUSE: Duration = Duration::from_secs(10);
-/// The engines are also asked in one of so many passes that find no import.
+/// One sweep in this many checks the engines for leftover snapshots even if it finds no import to delete.
 const PASSES: u32 = 60;
 
 pub(super) async fn run(context: &Context) {
@@ -48,7 +48,8 @@ impl Needed {
         Ok(Self(needed))
     }
 
-    /// An import of an earlier release does not name its source, and stays under any grant.
+    /// Whether an import is still needed. One that an earlier release created names no source, and stays under any
+    /// grant.
     pub(super) fn has_import(&self, content: &DynamicObject) -> bool {
         let granted: Option<&Granted> = content.labels().get(LABEL).and_then(|uid| self.0.get(uid));
         granted.is_some_and(|granted| {

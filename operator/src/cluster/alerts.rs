@@ -1,6 +1,6 @@
 //! Finds the problems whose alerts are about Kubernetes' objects, of which engines know nothing.
 //!
-//! Objects are read untyped, so that a tenant's odd one hides no other. Only their names get into a sentence.
+//! Objects are read untyped, so that a tenant's odd one hides no other. Only their names appear in messages.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const HOUR_S: i64 = 3600;
 const NAMED_MAX: usize = 3;
 const SENTENCE_CHARS_MAX: usize = 1000;
 
-/// A sentence for each problem, by its runbook.
+/// A one-sentence description of each problem, by the id of its runbook.
 pub(super) type Problems = BTreeMap<&'static str, String>;
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ pub(super) async fn find(context: &Context) -> Result<Problems, Error> {
         .drivers
         .extend(get::<Deployment>(context, "cairn-csi-controller").await?);
     objects.snapshot_schedules = list::<SnapshotSchedule>(context).await?;
-    // Without the worker, the operator has no right to its objects.
+    // Without the backup pod, the operator has no permission to list backup targets and schedules.
     if let Some(worker) = get::<Deployment>(context, "cairn-backup").await? {
         objects.workers.push(worker);
         objects.targets = list::<BackupTarget>(context).await?;
@@ -133,7 +133,7 @@ fn judge(objects: &Objects, [backup_hours, verified_hours]: [u32; 2], now_s: i64
     found
 }
 
-/// For a DaemonSet or a Deployment.
+/// Whether a DaemonSet or Deployment has unavailable pods, or no ready one.
 fn lacks_pods(workload: &DynamicObject) -> bool {
     let count = |field: &str| workload.data["status"][field].as_u64().unwrap_or(0);
     count("numberUnavailable") + count("unavailableReplicas") > 0 || count("numberReady") + count("readyReplicas") == 0
@@ -144,7 +144,7 @@ fn condition<'a>(object: &'a DynamicObject, kind: &str) -> &'a Value {
     all.find(|own| own["type"] == kind).unwrap_or(&Value::Null)
 }
 
-/// The alert of a schedule without any backup fires an hour after its creation.
+/// When a schedule becomes overdue. For one without any backup, the alert fires an hour after its creation.
 fn due_s(schedule: &DynamicObject, field: &str, hours: u32) -> i64 {
     match schedule.data["status"][field]
         .as_str()

@@ -19,19 +19,18 @@ use crate::conditions::Finding;
 use crate::context::{Context, Error};
 use crate::crds::StorageNode;
 
-/// An election among engines that run takes about a second; what takes longer is tried again.
+/// The timeout for founding or joining a cluster. An election takes about a second; a slower attempt is retried.
 const FOUNDING_TIME_MAX: Duration = Duration::from_secs(20);
-/// An engine waits five seconds for a device that hangs.
+/// The timeout for a node to rejoin. It exceeds the five seconds that an engine waits for a hung device.
 const REJOINING_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// What the report is made from.
 pub(super) struct Applied {
     /// How many nodes should have an engine.
     pub(super) nodes_wanted: i32,
-    /// Whether engines are where they should be.
+    /// The condition `Placed`: whether engines run on the selected nodes.
     pub(super) placed: Finding,
     pub(super) formation: Formation,
-    /// Why the step of the formation failed.
+    /// Why founding the cluster, or adding a node to it, has failed.
     pub(super) refusal: Option<Failure>,
     pub(super) replacement: Replacement,
 }
@@ -59,7 +58,8 @@ pub(super) async fn apply(context: &Context, seen: &ObservedCluster, built: Buil
     })
 }
 
-/// Returns the DaemonSet, and why it is still the old one if Kubernetes or an admission policy refuses the new.
+/// Applies the engines' DaemonSet and returns it. If Kubernetes or an admission policy refuses the change, returns the
+/// old DaemonSet and the reason.
 async fn apply_engines(context: &Context, wanted: &Value) -> Result<(Option<DaemonSet>, Option<String>), Error> {
     match context.apply(MANAGER, wanted).await {
         Ok(engines) => Ok((Some(engines), None)),
@@ -71,7 +71,8 @@ async fn apply_engines(context: &Context, wanted: &Value) -> Result<(Option<Daem
     }
 }
 
-/// Lets reinstalled nodes find their identity. Most engines that are asked are new instead, and refuse.
+/// Asks engines outside the cluster to recover their node identity from their disks, as after a reinstallation. Most
+/// such engines are simply new, and refuse.
 async fn rejoin(context: &Context, seen: &ObservedCluster) {
     let Some(id) = &seen.known_id else { return };
     for address in formation::rejoining(&seen.answers, seen.cluster.as_ref()) {
@@ -85,7 +86,7 @@ async fn rejoin(context: &Context, seen: &ObservedCluster) {
     }
 }
 
-/// Takes the step towards one cluster.
+/// Founds the cluster or adds nodes to it, as `formation` says.
 async fn form(context: &Context, seen: &ObservedCluster, formation: &Formation) -> Result<(), Failure> {
     match formation {
         Formation::Whole | Formation::Wait { .. } => Ok(()),
@@ -96,7 +97,7 @@ async fn form(context: &Context, seen: &ObservedCluster, formation: &Formation) 
         Formation::Join(addresses) => {
             let Some(cluster) = &seen.cluster else { return Ok(()) };
             let engines = context.certificates.engines(addresses.clone(), FOUNDING_TIME_MAX);
-            // One that is refused must not hold up those behind it.
+            // A node that is refused must not block the nodes after it.
             let mut refusal = Ok(());
             for address in addresses {
                 let told = joining::tell(&engines, cluster, address, &seen.directories, joining::Retry::Never).await;
@@ -107,7 +108,7 @@ async fn form(context: &Context, seen: &ObservedCluster, formation: &Formation) 
     }
 }
 
-/// Makes a `StorageNode` for each node that has an engine and none yet. It goes when the node is deleted from Kubernetes.
+/// Creates a `StorageNode` for each node that has an engine and lacks one. It is garbage-collected with its Node.
 async fn show_nodes(context: &Context, seen: &ObservedCluster) -> Result<(), Error> {
     let nodes = seen.pods.iter().map(|pod| pod.node.as_str());
     let missing: BTreeSet<&str> = nodes.filter(|node| !seen.shown.contains(*node)).collect();

@@ -23,10 +23,9 @@ use crate::pki::scrape_token::DIGEST_FILE;
 
 /// The headless Service by whose name engines find each other.
 const SERVICE: &str = "cairn-engines";
-/// The ports of the data links and of metrics.
+/// The port of the engines' replication links.
 const DATA_PORT: u16 = 7401;
 
-/// What is to be written and done.
 pub(super) struct Built {
     pub(super) service: Value,
     pub(super) engines: Value,
@@ -48,7 +47,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
     };
     let surroundings = Surroundings {
         directories: &seen.directories,
-        // Where nodes have IPv6 first, as on clusters without IPv4. It takes IPv4, too.
+        // The IPv6 wildcard is used if a node's first address is IPv6. It accepts IPv4 connections, too.
         any_address: if seen.nodes.iter().any(prefers_ipv6) {
             "[::]"
         } else {
@@ -58,9 +57,9 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
     let mut template = template(settings, surroundings)?;
     let hash: String = template_hash(settings, surroundings)?;
     template["metadata"]["annotations"][TEMPLATE_ANNOTATION] = json!(hash);
-    // Where engines run is no reason to replace one.
+    // The affinity is added after hashing, because a change of the node selection must not replace engines.
     template["spec"]["affinity"] = placement::affinity(settings);
-    // Nor is this variable: the request that it repeats is part of the hash.
+    // The memory budget variable is not hashed either: it only repeats the memory request, which is.
     requests::pass_request(&mut template);
     let mut engines_meta: Value = meta(ENGINE);
     for (resource, default) in &seen.default_requests {
@@ -79,7 +78,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
         }}),
         engines: json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": engines_meta, "spec": {
             "selector": {"matchLabels": labels()},
-            // Only the operator knows when an engine may stop without a volume losing its majority.
+            // Only the operator knows when an engine may stop without a volume losing its quorum.
             "updateStrategy": {"type": "OnDelete"},
             "template": template,
         }}),
@@ -93,7 +92,8 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
     })
 }
 
-/// An upgrade of the operator alone replaces no engine whose image is pinned.
+/// The hash that decides whether an engine is outdated. It omits the operator's image, so that upgrading the operator
+/// replaces no engine whose image is pinned.
 fn template_hash(settings: &Settings, surroundings: Surroundings<'_>) -> Result<String, Error> {
     let settings: Settings = Settings {
         operator_image: String::new(),
@@ -106,12 +106,12 @@ fn labels() -> Value {
     json!({"app.kubernetes.io/name": "cairn", "app.kubernetes.io/component": "engine"})
 }
 
-/// What engines find around them.
+/// The facts about the nodes that the engines' pod template depends on.
 #[derive(Clone, Copy)]
 struct Surroundings<'a> {
-    /// Where to listen for everybody.
+    /// The wildcard address on which engines listen.
     any_address: &'static str,
-    /// Where pools have files.
+    /// The host directories that contain pools' disk files.
     directories: &'a [String],
 }
 
@@ -212,7 +212,7 @@ fn template(settings: &Settings, surroundings: Surroundings<'_>) -> Result<Value
             // An engine's address must outlive its pod, and its links should pass no address translation.
             "hostNetwork": true,
             "dnsPolicy": "ClusterFirstWithHostNet",
-            // One that is being emptied, or was silent for a while, still has replicas and mounts.
+            // A node that is being drained, or was unreachable for a while, still has replicas and mounts.
             "tolerations": [{"operator": "Exists"}],
             "priorityClassName": "system-node-critical",
             "imagePullSecrets": secrets,
@@ -244,7 +244,7 @@ fn container(settings: &Settings, pool_mounts: Vec<Value>) -> Result<Value, Erro
         json!({"name": "CAIRN_HOST", "valueFrom": {"fieldRef": {"fieldPath": "status.hostIP"}}}),
         // For `kubectl exec ds/cairn-engine -- cairn volume list`.
         json!({"name": "CAIRN_ENGINE", "value": "unix:/run/cairn/control.sock"}),
-        // Not in the configuration, which engines of 0.1.0 must accept too.
+        // This is a variable and no configuration key, because engines of 0.1.0 must accept the same configuration.
         json!({"name": "CAIRN_METRICS_TOKEN_FILE", "value": format!("/etc/cairn/{DIGEST_FILE}")}),
         json!({"name": "CAIRN_HAS_OPERATOR", "value": "true"}),
     ];
@@ -259,13 +259,13 @@ fn container(settings: &Settings, pool_mounts: Vec<Value>) -> Result<Value, Erro
         "command": ["/usr/local/bin/cairn-engine", "--config", "/etc/cairn/engine.toml"],
         "env": environment,
         "resources": serde_json::to_value(&settings.resources)?,
-        // The device cgroup of every other container forbids opening a disk. It also brings what else the engine needs: io_uring's
-        // calls, which the usual seccomp profile forbids, and locked memory for its buffers. Not needed, and not given: the
-        // host's processes, a writable root, a token.
+        // Only a privileged container may open disks. Privilege also allows the io_uring system calls, which the
+        // default seccomp profile forbids, and locked memory for buffers. The engine does not get the host's PID
+        // namespace, a writable root filesystem or a service account token.
         "securityContext": {"privileged": true, "readOnlyRootFilesystem": true},
-        // Why it ended is its last line, and is shown by `kubectl describe`.
+        // The engine's last log line says why it exited, and `kubectl describe` then shows it.
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        // No liveness probe: an engine that is slow because its disk is would only be made slower.
+        // There is no liveness probe, because restarting an engine whose disk is slow would only slow it further.
         "readinessProbe": {
             "httpGet": {"path": "/readyz", "port": METRICS_PORT},
             "periodSeconds": 5,

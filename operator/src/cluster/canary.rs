@@ -24,16 +24,17 @@ use crate::error::ignoring;
 use crate::hash::hash;
 use crate::pods;
 
-/// After so long a trial that failed is made anew: somebody may have brought the image.
+/// The age at which a failed canary pod is recreated, since the cause, such as a missing image, may have been fixed.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
-/// Names the engine's pod that a trial was made for.
+/// The annotation of a canary pod with the uid of the engine pod that it was created for.
 const FOR: &str = "cairn.storage/engine-pod";
 const TRIALS: &str = "app.kubernetes.io/name=cairn,app.kubernetes.io/component=trial";
 const AT_ONCE_MAX: usize = 20;
 
-/// Tries it, and returns why the engine cannot be replaced yet. `engines` is the new DaemonSet.
+/// Runs the canary for `pod`, and returns why that engine cannot be replaced yet. `engines` is the new DaemonSet.
 ///
-/// A new replication network is tried on the `others` too: a node without it could not reach the engines that have moved there.
+/// A new replication network is also tested on the nodes of `others`, because a node without it could not reach the
+/// engines that have moved there.
 pub(super) async fn hinders(
     context: &Context,
     engines: &Value,
@@ -104,7 +105,7 @@ async fn try_on(pods: &Api<Pod>, engines: &Value, pod: &EnginePod) -> Result<Opt
             remove(pods, name).await?;
             Ok(Some(underway(&pod.node)))
         }
-        // It stays as the record of that, for as long as the permit takes.
+        // The finished canary pod is kept as the record of its success while the drain approval is pending.
         Verdict::Passed => Ok(None),
     }
 }
@@ -117,9 +118,9 @@ fn successor(engines: &Value, node: &str) -> Value {
     pod
 }
 
-/// Whether validation, a LimitRange or a quota refuses a pod whoever creates it, and whenever. An exceeded quota does not, because it
-/// still counts the old engine. Nor does a policy, which may allow the DaemonSet what it denies the operator. Status codes do not tell
-/// these apart.
+/// Whether the message is a permanent refusal by validation, a LimitRange or a quota, which the DaemonSet would get
+/// too. An exceeded quota is none, because it still counts the old engine. Nor is a policy, which may allow the
+/// DaemonSet what it denies the operator. Status codes do not tell these apart.
 fn refuses_spec(message: &str) -> bool {
     [
         "\" is invalid: ",
@@ -131,7 +132,7 @@ fn refuses_spec(message: &str) -> bool {
     .any(|words| message.contains(words))
 }
 
-/// Creates the first variant that is admitted, and returns what the upgrade waits for.
+/// Creates the first variant of the canary pod that is admitted, and returns what the upgrade waits for.
 async fn start(pods: &Api<Pod>, variants: [Value; 3], node: &str) -> Result<String, Error> {
     let mut why: String = String::new();
     for variant in variants {
@@ -141,7 +142,7 @@ async fn start(pods: &Api<Pod>, variants: [Value; 3], node: &str) -> Result<Stri
         {
             Ok(_) => return Ok(underway(node)),
             Err(kube::Error::Api(status)) if refuses_spec(&status.message) => why.clone_from(&status.message),
-            // A policy or an exhausted quota, which the status has to name.
+            // An admission policy or an exhausted quota has refused the pod, which the status has to report.
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
                 return Ok(refused(node, &status.message));
             }
@@ -151,8 +152,8 @@ async fn start(pods: &Api<Pod>, variants: [Value; 3], node: &str) -> Result<Stri
     Ok(refused(node, &why))
 }
 
-/// The trial as it is; without its requests of zero, for which a LimitRange then sets defaults; and with all of the engine's resources.
-/// None requests less than the difference.
+/// The canary pods to try in order: as given; without zero requests, for which a LimitRange then sets defaults; and
+/// with all of the engine's resources. None requests less than the new engine needs beyond the old one.
 fn variants(trial: &Value, engines: &Value) -> [Value; 3] {
     let mut nonzero: Value = trial["spec"]["containers"][0]["resources"].clone();
     if let Some(requests) = nonzero["requests"].as_object_mut() {
@@ -178,7 +179,7 @@ fn refused(node: &str, why: &str) -> String {
     format!("{node} cannot run the new one, and keeps the old one: {why}")
 }
 
-/// Removes what is left of trials: what they were made for may have been taken back.
+/// Deletes all remaining canary pods, since the change that they were testing may have been reverted.
 pub(super) async fn end_all(context: &Context) -> Result<(), Error> {
     let pods: Api<Pod> = context.namespaced();
     let trials = ListParams::default().labels(TRIALS);
@@ -188,7 +189,7 @@ pub(super) async fn end_all(context: &Context) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes the trial of a node whose engine is replaced.
+/// Deletes the canary pod of a node whose engine has been replaced.
 pub(super) async fn end(context: &Context, node: &str) -> Result<(), Error> {
     remove(&context.namespaced(), &name_on(node)).await
 }
@@ -206,13 +207,12 @@ fn underway(node: &str) -> String {
     format!("{node} is testing whether it can run the new one")
 }
 
-/// What a trial says.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Passed,
-    /// Not now, for this reason.
+    /// The canary has not passed yet, for this reason.
     Waits(String),
-    /// It is to be made anew.
+    /// The canary pod has to be recreated.
     Obsolete,
 }
 
@@ -246,7 +246,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
     for key in ["namespace", "ownerReferences"] {
         metadata[key] = engines["metadata"][key].clone();
     }
-    // A limit counts as the request unless there is one.
+    // As in Kubernetes, a resource's limit counts as its request unless a request is set.
     let requests: BTreeMap<&str, String> = ["limits", "requests"]
         .into_iter()
         .filter_map(|kind| container["resources"][kind].as_object())
@@ -259,7 +259,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
         "tolerations": spec["tolerations"],
         "priorityClassName": spec["priorityClassName"],
         "imagePullSecrets": spec["imagePullSecrets"],
-        // OpenShift admits host paths and the host's network by the account.
+        // OpenShift allows host paths and host networking by service account.
         "serviceAccountName": spec["serviceAccountName"],
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
@@ -273,7 +273,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
         }],
     }});
     add_dependencies(&mut trial, spec);
-    // A pinned engine's pod also needs the operator's image.
+    // The pod of an engine with a pinned image also needs the operator's image, so the canary pulls that too.
     let helper: &Value = &spec["initContainers"][0]["image"];
     if *helper != container["image"] {
         let mut second: Value = trial["spec"]["containers"][0].clone();
@@ -291,7 +291,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
     trial
 }
 
-/// Gives the trial what the engine's pod `spec` cannot start without.
+/// Adds the Secrets, ConfigMaps and directories to the canary that the engine's pod `spec` needs in order to start.
 fn add_dependencies(trial: &mut Value, spec: &Value) {
     let container: &Value = &spec["containers"][0];
     // A container does not start without the Secrets and ConfigMaps that its environment names.
@@ -317,7 +317,7 @@ fn add_dependencies(trial: &mut Value, spec: &Value) {
     }
 }
 
-/// With a replication network, the node also needs an address in it.
+/// The canary's command if a replication network is configured: it checks that the node has an address in it.
 fn network_check(configuration: &str) -> Option<Vec<String>> {
     let prefixes: Vec<String> = network_in(configuration)?;
     let mut command: Vec<String> = vec![
@@ -331,7 +331,7 @@ fn network_check(configuration: &str) -> Option<Vec<String>> {
     Some(command)
 }
 
-/// What the new engine asks for beyond what the old one gives back.
+/// How much more of a resource the new engine requests than the old one frees, as a Kubernetes quantity.
 fn beyond(resource: &str, quantity: &str, old: &EnginePod) -> Option<String> {
     let wanted = crate::engines::thousandths(quantity)?;
     let freed = old.requests.get(resource).copied().unwrap_or_default();

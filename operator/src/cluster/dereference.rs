@@ -20,7 +20,7 @@ use crate::engines::{self, EnginePod};
 use crate::health::{self, HealthReport};
 use crate::{directories, owners};
 
-/// The time that engines have to say what cluster they are.
+/// The timeout for reading the cluster's status from the engines.
 const CLUSTER_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> Result<ObservedCluster, Error> {
@@ -100,7 +100,8 @@ async fn default_requests(context: &Context, object: &StorageCluster, nodes: &[N
     Ok(requests::new_defaults(is_founded, ranges.as_deref(), &selected))
 }
 
-/// From the cache, unless the spec has changed: a new selector must not reach the DaemonSet before every engine is pinned.
+/// The engine pods and Nodes. They come from the cache, unless the spec has changed: a new node selector must not reach
+/// the DaemonSet before every running engine's node is labelled.
 async fn pods_and_nodes(context: &Context, object: &StorageCluster) -> Result<(Vec<EnginePod>, Vec<Node>), Error> {
     if object.status.as_ref().map(|status| status.observed_generation) == object.metadata.generation {
         let nodes = context.cache.nodes().into_iter().map(Arc::unwrap_or_clone);
@@ -111,7 +112,7 @@ async fn pods_and_nodes(context: &Context, object: &StorageCluster) -> Result<(V
     Ok((pods, nodes.list(&ListParams::default()).await?.items))
 }
 
-/// What the controller of DaemonSets says of pods that it may not make. It says so in events alone.
+/// Why the DaemonSet controller cannot create engine pods. It reports that only in events.
 async fn refusal(context: &Context) -> Result<Option<String>, Error> {
     let events: Api<Event> = context.namespaced();
     let about = format!("involvedObject.kind=DaemonSet,involvedObject.name={ENGINE},reason=FailedCreate");

@@ -16,9 +16,10 @@ use crate::context::Context;
 use crate::health::{self, HealthReport};
 
 const HEALTHY: &str = "Healthy";
-/// Its message has ages, so each diagnosis of a problem may cost a write to the API server.
+/// The pause between diagnoses. Messages contain ages, so each diagnosis of a problem may cost a status write.
 const PAUSE: Duration = Duration::from_secs(60);
-/// A problem of Kubernetes' objects counts from this pass on: later than a pod's restart, and sooner than any of their alerts.
+/// A problem with Kubernetes objects is reported once this many passes in a row have found it. That is longer than a
+/// pod takes to restart, and sooner than any of the alerts fires.
 const PASSES_MIN: u32 = 3;
 /// The engines drop the operator's report after a few missed passes.
 const REPORT_VALID_S: u32 = 300;
@@ -27,7 +28,7 @@ const REPORT_VALID_S: u32 = 300;
 #[derive(Default)]
 struct OwnProblems {
     found: Problems,
-    /// For how many passes in a row each of them was found.
+    /// For each problem, the number of consecutive passes that have found it.
     passes: BTreeMap<&'static str, u32>,
     has_begun: bool,
     /// Whether a problem that was not found is over. The first pass cannot tell, because the loop that watches leaving nodes may not
@@ -36,7 +37,7 @@ struct OwnProblems {
 }
 
 impl OwnProblems {
-    /// Notes a pass, which has `None` if it could not read the objects.
+    /// Records the result of a pass. `found` is `None` if the objects could not be read.
     fn note(&mut self, found: Option<Problems>) {
         self.is_conclusive = self.has_begun && found.is_some();
         self.has_begun = true;
@@ -48,9 +49,10 @@ impl OwnProblems {
         self.passes = self.found.keys().map(count).collect();
     }
 
-    /// Replaces the report that the engines list, which may be from before a restart. Its problems stay until they are known to be over.
+    /// The report that replaces `listed`, the one that the engines have, which may predate an operator restart. Listed
+    /// problems stay until they are known to be over.
     fn report(&self, listed: Option<api::ReportProblemsRequest>) -> api::ReportProblemsRequest {
-        // What a meta leader lists in the operator's place has no validity.
+        // A report without a validity period is a placeholder from the meta leader, not the operator's own.
         let mut problems = listed.filter(|own| own.valid_s > 0).unwrap_or_default().problems;
         problems.retain(|id, _| !self.is_conclusive || self.found.contains_key(id.as_str()));
         for (&id, sentence) in &self.found {
@@ -66,7 +68,8 @@ impl OwnProblems {
     }
 }
 
-/// Runs until it is dropped. The condition is absent while the cluster does not answer, which `Ready` explains.
+/// Diagnoses the cluster until the future is dropped. While the cluster is unreachable, `Healthy` is absent and `Ready`
+/// explains why.
 pub(crate) async fn run(context: &Context) {
     let mut own: OwnProblems = OwnProblems::default();
     loop {
@@ -81,7 +84,8 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Also tells the engines the operator's own findings, for the command and the dashboard.
+/// Collects the cluster's state, and sends the operator's own findings to the engines for `cairn status` and the
+/// dashboard.
 async fn observe(context: &Context, own: &OwnProblems) -> Option<Observation> {
     let health_report: HealthReport = health::current(context).await.ok()?;
     let engines: Engines = health_report.engines(context);

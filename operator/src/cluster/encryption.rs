@@ -7,10 +7,10 @@ use crate::crds::Encryption;
 const KEYS_DIR: &str = "/etc/cairn-keys";
 const VAULT_DIR: &str = "/etc/cairn-vault";
 const KMS_DIR: &str = "/etc/cairn-kms";
-/// Only the owner may read master keys; the files of Secrets are everybody's unless a pod says so.
+/// The file mode of master keys. Files from Secrets are world-readable by default.
 const MODE: u32 = 0o400;
 
-/// The section of the engines' configuration; nothing without encryption.
+/// The `[encryption]` section of the engines' configuration; empty without encryption.
 pub(super) fn configuration(encryption: Option<&Encryption>) -> String {
     let Some(encryption) = encryption else {
         return String::new();
@@ -58,12 +58,13 @@ pub(super) fn configuration(encryption: Option<&Encryption>) -> String {
     text
 }
 
-/// As a string of TOML, which knows JSON's escapes.
+/// Quotes text as a TOML string, which uses the same escapes as JSON.
 fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-/// The pod's volumes, and where the engine's container has them. An engine starts without its keys, too: volumes that are not encrypted need none.
+/// The pod's volumes and the container's mounts for the key Secrets. They are optional, because unencrypted volumes
+/// must work without keys.
 pub(super) fn volumes(encryption: Option<&Encryption>) -> (Vec<Value>, Vec<Value>) {
     let vault = encryption.and_then(|encryption| encryption.vault.as_ref());
     let keys = encryption.and_then(|encryption| encryption.secret_name.as_ref());

@@ -4,27 +4,25 @@ use cairn_api::control::{ClusterStatus, NodeInfo};
 
 use crate::engines::takes_volumes;
 
-/// The next step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Formation {
     /// Every engine that answers is a member.
     Whole,
-    /// Nothing can be done before this is different.
+    /// No progress is possible until the situation described here changes.
     Wait {
-        /// In CamelCase.
         reason: &'static str,
         message: String,
-        /// Whether somebody has to do something.
+        /// Whether an administrator has to act.
         needs_somebody: bool,
     },
-    /// Make the engines at these addresses a cluster, or finish making them one.
+    /// Bootstrap a cluster from the engines at these addresses, or finish an interrupted bootstrap.
     Found(Vec<String>),
-    /// Add the engines at these addresses.
+    /// Add the engines at these addresses to the cluster.
     Join(Vec<String>),
 }
 
-/// Decides. `known_id` is the cluster that was founded here before, if there was one: while it exists, another must never be founded
-/// beside it, whoever answers now.
+/// Decides the next bootstrap step. `known_id` is the cluster that was founded here earlier, if any. While it is set, a
+/// second cluster must never be founded, whichever engines respond.
 pub(super) fn next(
     members: usize,
     known_id: Option<&str>,
@@ -73,8 +71,8 @@ pub(super) fn next(
     Formation::Found(with_disks.into_iter().map(|(address, _)| address.clone()).collect())
 }
 
-/// The addresses of the engines that are to look for their identity on their disks. They may be reinstalled nodes, without which the
-/// cluster has no quorum to ask.
+/// The addresses of the engines that should look for their identity on their disks. They may be reinstalled nodes,
+/// without which the cluster has no quorum.
 pub(super) fn rejoining<'a>(answers: &'a [(String, NodeInfo)], cluster: Option<&ClusterStatus>) -> Vec<&'a str> {
     let is_leaderless: bool = cluster.is_none_or(|cluster| cluster.meta_leader.is_empty());
     let outside = answers
@@ -83,7 +81,7 @@ pub(super) fn rejoining<'a>(answers: &'a [(String, NodeInfo)], cluster: Option<&
     outside.map(|(address, _)| address.as_str()).collect()
 }
 
-/// What a cluster that was founded needs: the rest of its members told, or newcomers added.
+/// The next step for an existing cluster: finish the bootstrap of its initial members, or add new nodes.
 fn grow(outside: &[&(String, NodeInfo)], cluster: Option<&ClusterStatus>) -> Formation {
     let Some(cluster) = cluster else {
         return Formation::Wait {

@@ -9,9 +9,9 @@ use crate::pki::rotation::BUNDLE;
 
 /// The volume from which the engine reads its certificate.
 pub(super) const VOLUME: &str = "certificates";
-/// Not `tls`, where an engine looks for a certificate that it manages itself.
+/// The host directory for certificates. It is not `tls`, where an engine looks for a self-managed certificate.
 const HOST_DIR: &str = "/var/lib/cairn/certificates";
-/// What the sidecar gets of each resource that is set for the engine.
+/// The sidecar's requests and limits. Each is set only if the engine's container sets it.
 const SIDECAR_RESOURCES: [(&str, &str); 2] = [("cpu", "20m"), ("memory", "48Mi")];
 
 pub(super) fn volumes() -> Vec<Value> {
@@ -23,12 +23,14 @@ pub(super) fn volumes() -> Vec<Value> {
     ]
 }
 
-/// They have the engine's resources, which costs nothing and keeps the pod's quality of service class.
+/// The init containers that obtain the certificate. They have the engine's resources, which costs nothing and keeps the
+/// pod's QoS class.
 pub(super) fn init_containers(image: &str, engine: &ResourceRequirements) -> [Value; 2] {
     [(REQUEST, "request"), (WAIT, "wait")].map(|(name, task)| container(name, task, image, &json!(engine)))
 }
 
-/// Its name sorts after the engine's, because the operator reads the first container's status.
+/// The sidecar that renews the certificate. Its name sorts after the engine's, because the operator reads the first
+/// container's status.
 pub(super) fn sidecar(image: &str, engine: &ResourceRequirements) -> Value {
     let mut resources: Value = json!({});
     for (kind, set) in [("requests", &engine.requests), ("limits", &engine.limits)] {
@@ -48,7 +50,7 @@ fn container(name: &str, task: &str, image: &str, resources: &Value) -> Value {
         "command": ["/usr/local/bin/cairn-operator", "certificate", task],
         "env": [{"name": "CAIRN_NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
         "resources": resources,
-        // SELinux lets no other container write to the host.
+        // SELinux lets only privileged containers write to the host.
         "securityContext": {"privileged": true, "readOnlyRootFilesystem": true},
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [

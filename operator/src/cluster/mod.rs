@@ -40,15 +40,13 @@ use kube::runtime::watcher;
 use crate::context::{Context, Error, RETRY_PAUSE};
 use crate::crds::{StorageCluster, StorageNode};
 
-/// The manager of the fields that this controller writes.
 const MANAGER: &str = "cairn-operator-cluster";
-/// The name that the one storage cluster has.
+/// The required name of the only `StorageCluster`.
 pub(crate) const NAME: &str = "cairn";
-/// How soon to look again while something is on its way, and when all is well or nothing changes.
+/// The requeue interval while a change is in progress. It grows to [`POLL_MAX`] when all is well or nothing changes.
 const SOON: Duration = Duration::from_secs(2);
 const LATER: Duration = Duration::from_secs(20);
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     let client = context.watching.clone();
     let the_one = || ObjectRef::<StorageCluster>::new(NAME);

@@ -1,4 +1,4 @@
-//! What a reconciliation has read of the cluster, for the stages that follow.
+//! The observed state of the cluster, which the later stages of a reconciliation work from.
 
 use std::collections::BTreeSet;
 
@@ -12,37 +12,34 @@ use crate::engines::EnginePod;
 use crate::failover;
 use crate::health::HealthReport;
 
-/// The name of the engines' DaemonSet.
 pub(super) const ENGINE: &str = "cairn-engine";
 
-/// What was there a moment ago.
 #[cfg_attr(test, derive(Default))]
 pub(super) struct ObservedCluster {
     pub(super) pods: Vec<EnginePod>,
-    /// Whom the engines go with.
+    /// The owner references for the engines' objects, which are garbage-collected with them.
     pub(super) owners: Vec<OwnerReference>,
-    /// Why Kubernetes makes no pod for an engine, as far as it said.
+    /// The DaemonSet controller's last reason for failing to create an engine pod.
     pub(super) pods_refused: Option<String>,
-    /// The engines' requests, unless the spec has them.
+    /// The engines' resource requests where the spec sets none.
     pub(super) default_requests: Defaults,
-    /// Where pools have, or are to have, files.
+    /// The host directories that contain, or will contain, pools' disk files.
     pub(super) directories: Vec<String>,
-    /// The nodes of Kubernetes.
     pub(super) nodes: Vec<Node>,
-    /// What each engine that answers says, by its address.
+    /// Each reachable engine's report about itself, with its address.
     pub(super) answers: Vec<(String, NodeInfo)>,
-    /// The cluster, if there is one and it answers.
+    /// The cluster's status, if a cluster exists and responds.
     pub(super) cluster: Option<ClusterStatus>,
-    /// Who is silent and who may be away, if the cluster says so.
+    /// Which nodes are unreachable and which have drain approval, if the meta group responds.
     pub(super) health_report: Option<HealthReport>,
     /// The id of the cluster that was founded here, as the status remembers it.
     pub(super) known_id: Option<String>,
-    /// Nodes that are shown already.
+    /// The nodes that already have a `StorageNode`.
     pub(super) shown: BTreeSet<String>,
 }
 
 impl ObservedCluster {
-    /// The engines that serve. Those whose pods were told to stop are not among them.
+    /// The engines that are ready. An engine that is shutting down is not.
     pub(super) fn serving(&self) -> impl Iterator<Item = &NodeInfo> {
         self.answers
             .iter()
@@ -50,7 +47,7 @@ impl ObservedCluster {
             .filter(|engine| engine.state() == NodeState::Ready)
     }
 
-    /// Whether the cluster is known, and has no part for this pod's node. No volume can depend on its engine then.
+    /// Whether the cluster's status is known and this pod's node is no member. No volume can depend on its engine then.
     pub(super) fn is_outsider(&self, pod: &EnginePod) -> bool {
         let is_its = |node: &NodeStatus| {
             (node.reachable || !node.gone) && node.spec.as_ref().is_some_and(|spec| spec.name == pod.node)
@@ -60,7 +57,8 @@ impl ObservedCluster {
             .is_some_and(|cluster| !cluster.nodes.iter().any(is_its))
     }
 
-    /// Why an outsider's engine cannot be expected to start, such as on a node without a kubelet or with too old a kernel.
+    /// Why the engine of a non-member cannot be expected to start, as on a node without a kubelet or with too old a
+    /// kernel.
     pub(super) fn why_stranded(&self, pod: &EnginePod) -> Option<String> {
         if pod.running || !self.is_outsider(pod) {
             return None;
@@ -75,7 +73,7 @@ impl ObservedCluster {
         pod.problem.clone().or_else(down)
     }
 
-    /// What the engines have decided, unless the meta group does not answer.
+    /// The engines' view of the nodes, or `None` if the meta group is unreachable.
     pub(super) fn health(&self) -> Option<&Health> {
         self.health_report.as_ref().map(|report| &report.health)
     }

@@ -30,28 +30,27 @@ use crate::error::ignoring;
 use crate::failover;
 use crate::pods;
 
-/// The label of nodes whose engine stays, whatever is selected.
+/// The Node label that keeps an engine running, whatever the node selector says.
 const LABEL: &str = "cairn.storage/engine";
 const STAYS: &str = "true";
-/// Its value where the engine was let go.
+/// The value of [`LABEL`] that stops a node's engine.
 const GONE: &str = "false";
 
-/// A node, as far as its engine is concerned.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Place {
     name: String,
     is_selected: bool,
-    /// The label's value.
+    /// The node's value of [`LABEL`].
     label: Option<String>,
     has_pod: bool,
-    /// It is not ready, and no kubelet has ever taken its engine's pod.
+    /// Whether the node is not ready, and no kubelet has ever started its engine's pod.
     lacks_kubelet: bool,
 }
 
-/// What is to be done about engines that run, or do not, where they should.
+/// The changes of Node labels that bring the running engines in line with the node selector.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Placement {
-    /// Nodes whose engine stays from now on.
+    /// The nodes to label, so that their engine keeps running.
     keep: Vec<String>,
     /// A node that may lose its engine, unless a pod there uses volumes.
     release: Option<String>,
@@ -60,11 +59,11 @@ pub(super) struct Placement {
     selected: usize,
 }
 
-/// The affinity of engines' pods to nodes.
+/// The node affinity of the engines' pods.
 pub(super) fn affinity(settings: &Settings) -> Value {
     let is = |key: &str, operator: &str, value: &str| json!({"key": key, "operator": operator, "values": [value]});
     let mut terms = vec![json!({"matchExpressions": [is(LABEL, "In", STAYS)]})];
-    // Only the operator can tell which taints are meant to keep engines away: then new nodes wait for its label.
+    // With tolerations, only the operator can tell which taints exclude a node, so new nodes wait for its label.
     if settings.tolerations.is_empty() {
         let mut wishes = vec![is(LABEL, "NotIn", GONE), is("kubernetes.io/os", "NotIn", "windows")];
         wishes.extend(settings.node_selector.iter().map(|(key, value)| is(key, "In", value)));
@@ -73,9 +72,8 @@ pub(super) fn affinity(settings: &Settings) -> Value {
     json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}})
 }
 
-/// Decides.
 pub(super) fn next(settings: &Settings, seen: &ObservedCluster) -> Placement {
-    // Without a kubelet, a pod never ends.
+    // Without a kubelet, a deleted pod never finishes terminating.
     let is_stuck = |pod: &EnginePod| pod.leaving && seen.why_stranded(pod).is_some();
     let places: Vec<Place> = seen
         .nodes
@@ -96,7 +94,7 @@ pub(super) fn next(settings: &Settings, seen: &ObservedCluster) -> Placement {
         })
         .collect();
     let is_founded = seen.known_id.is_some() || seen.answers.iter().any(|(_, node)| !node.cluster_id.is_empty());
-    // The next one is not told to go before the last one has gone.
+    // Engines are stopped one at a time, so none is released while another is terminating.
     let is_moving = seen.pods.iter().any(|pod| pod.leaving && !is_stuck(pod));
     decide(&places, is_moving, |node| {
         if is_founded {
@@ -136,7 +134,6 @@ fn decide(places: &[Place], is_moving: bool, need: impl Fn(&str) -> Option<Strin
     placement
 }
 
-/// The nodes on which the StorageCluster wants an engine.
 pub(super) fn selected(settings: &Settings, nodes: &[Node]) -> Vec<Node> {
     nodes
         .iter()
@@ -145,7 +142,6 @@ pub(super) fn selected(settings: &Settings, nodes: &[Node]) -> Vec<Node> {
         .collect()
 }
 
-/// Whether the StorageCluster wants an engine on a node.
 fn is_selected(settings: &Settings, node: &Node) -> bool {
     let labels: &BTreeMap<String, String> = node.labels();
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
@@ -162,7 +158,7 @@ fn is_selected(settings: &Settings, node: &Node) -> bool {
         && (settings.tolerations.is_empty() || !taints.into_iter().flatten().any(keeps_away))
 }
 
-/// Whether a toleration is for a taint, by the rules of Kubernetes.
+/// Whether a toleration matches a taint, by the rules of Kubernetes.
 fn bears(toleration: &Toleration, taint: &Taint) -> bool {
     let is_given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let is_any_value = toleration.operator.as_deref() == Some("Exists");
@@ -172,7 +168,7 @@ fn bears(toleration: &Toleration, taint: &Taint) -> bool {
             || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default())
 }
 
-/// What the cluster needs a node's engine for; also if nobody can tell.
+/// Why the cluster needs a node's engine, or `None` if it does not. If that cannot be determined, it counts as needed.
 fn need(node: &str, answers: &[(String, NodeInfo)], cluster: Option<&ClusterStatus>) -> Option<String> {
     let Some(cluster) = cluster else {
         return Some("the cluster does not answer".to_owned());
@@ -202,7 +198,7 @@ fn need(node: &str, answers: &[(String, NodeInfo)], cluster: Option<&ClusterStat
 }
 
 impl Placement {
-    /// Sets the label where engines are to stay. The DaemonSet must not change before.
+    /// Labels the nodes whose engine has to stay. This must happen before the DaemonSet changes.
     pub(super) async fn keep(&self, context: &Context) -> Result<(), Error> {
         for node in &self.keep {
             label(context, node, STAYS).await?;
@@ -210,7 +206,7 @@ impl Placement {
         Ok(())
     }
 
-    /// Lets go of a node that nobody needs.
+    /// Stops the engine of the unneeded node, unless a pod there uses volumes.
     pub(super) async fn release(&self, context: &Context) -> Result<(), Error> {
         let Some(node) = &self.release else { return Ok(()) };
         let users = failover::users(&context.client, node).await?;
@@ -230,7 +226,7 @@ impl Placement {
         Ok(())
     }
 
-    /// What is not as the selector wants it.
+    /// The condition `Placed`, which reports where engines differ from the node selector.
     pub(super) fn finding(&self, settings: &Settings) -> Finding {
         let about = "Placed";
         if self.selected == 0 {

@@ -17,14 +17,16 @@ use crate::context::{Context, Error};
 use crate::engines::CONFIG_ANNOTATION;
 use crate::hash::hash;
 
-/// How long a relay may take to end.
+/// How long a relay may take to shut down.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it may take to start. A node that is slow to start it is as slow to start the new engine, so its pods need it most.
+/// How long the upgrade waits for a relay to start. This is generous, because a node that starts it slowly also starts
+/// the new engine slowly, so its pods need the relay most.
 const START_TIME_MAX: Duration = Duration::from_secs(300);
-/// What it needs of the engine's volumes.
+/// The volumes of the engine's pod that the relay needs.
 const VOLUMES: [&str; 3] = ["config", identity::VOLUME, "sockets"];
 
-/// Ends the relays of all nodes whose engine serves, but for the one whose turn it is. Returns all that are there.
+/// Deletes the relays on all nodes whose engine is ready, except on `turn`, which is being upgraded. Returns all relay
+/// pods that existed.
 pub(super) async fn end_others(
     context: &Context,
     seen: &ObservedCluster,
@@ -75,11 +77,11 @@ pub(super) async fn hinders(
     Ok(relays.iter().find_map(|relay| awaited(relay, name, Timestamp::now())))
 }
 
-/// What a relay has to do before it is a node's turn.
+/// Why the upgrade of the node `turn` has to wait for this relay, if it has to.
 fn awaited(relay: &Pod, turn: &str, now: Timestamp) -> Option<String> {
     let (name, ends) = (node(relay), relay.metadata.deletion_timestamp.as_ref());
     let since: Timestamp = ends.or(relay.metadata.creation_timestamp.as_ref())?.0;
-    // In both directions: the time is the API server's, and a wrong clock must not hold the upgrade up.
+    // The age is an absolute value, so that a skewed API server clock cannot block the upgrade.
     let age: Duration = now.duration_since(since).unsigned_abs();
     match relay.status.as_ref().and_then(|status| status.phase.as_deref()) {
         _ if name != turn || ends.is_some() => {
@@ -98,7 +100,7 @@ fn node(relay: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// The engine's pod without its disks, master keys and requests. It uses the certificate of the engine that it stands in for.
+/// The relay's pod: the engine's without disks, master keys and resource requests. It uses the engine's certificate.
 fn pod(engines: &Value, node: &str) -> Value {
     let template: &Value = &engines["spec"]["template"];
     let needed = |all: &Value| -> Value {
@@ -121,7 +123,7 @@ fn pod(engines: &Value, node: &str) -> Value {
         "command": engine["command"],
         "args": ["--relay"],
         "env": engine["env"],
-        // SELinux lets no other container use the engine's sockets.
+        // SELinux lets only privileged containers use the engine's sockets.
         "securityContext": engine["securityContext"],
         "volumeMounts": needed(&engine["volumeMounts"]),
     }]);

@@ -7,22 +7,22 @@ use super::observed::ObservedCluster;
 use crate::engines::EnginePod;
 use crate::health::{self, Holder};
 
-/// The next step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Replacement {
-    /// Every engine runs as it is wished for.
+    /// Every engine runs the desired pod template.
     UpToDate,
-    /// It is this pod's turn: once it is deleted, its node gets a new one.
+    /// Delete this pod next, so that the DaemonSet recreates it from the new template.
     Replace(EnginePod),
-    /// So many are outdated, and none may stop now.
+    /// Some engines are outdated, but none may stop now.
     Wait { outdated: usize, why: String },
-    /// The spec allows no further one.
+    /// `pauseUpgradeAfter` allows no further replacement.
     Paused { outdated: usize },
     /// Kubernetes refuses the new DaemonSet, for this reason.
     Refused(String),
 }
 
-/// Decides. `template` is the hash that pods should have. Nobody waits for an engine that is no member, since it may never start or stop.
+/// Decides the next step of the upgrade. `template` is the hash that pods should have. The upgrade never waits for an
+/// engine that is no member, since it may never start or stop.
 pub(super) fn of(template: &str, seen: &ObservedCluster, pause_after: Option<u16>) -> Replacement {
     let outdated: usize = seen.pods.iter().filter(|pod| pod.template != template).count();
     if let Some(why) = too_old(seen).filter(|_| outdated > 0) {
@@ -37,7 +37,7 @@ pub(super) fn of(template: &str, seen: &ObservedCluster, pause_after: Option<u16
     next(template, &pods, is_founded, seen.cluster.as_ref(), seen.health()).unless_paused(template, &pods, pause_after)
 }
 
-/// Names a member beside which a new engine would never become ready. An engine in no cluster is not in its way.
+/// Describes a member that is too old for a new engine to become ready beside it. Engines in no cluster are ignored.
 fn too_old(seen: &ObservedCluster) -> Option<String> {
     seen.answers
         .iter()
@@ -57,7 +57,7 @@ fn next(
     let Some(first) = outdated.first() else {
         return Replacement::UpToDate;
     };
-    // One that does not run serves nobody: most likely the new template is its cure.
+    // An engine that is not running serves no I/O, and the new template may well fix it.
     if let Some(idle) = outdated.iter().find(|pod| !pod.running) {
         return Replacement::Replace((*idle).clone());
     }
@@ -65,7 +65,7 @@ fn next(
         outdated: outdated.len(),
         why,
     };
-    // An engine that was told to stop still answers for a while: the next one must not be told before the first is back.
+    // A terminating engine still responds for a while, so the next one must not be stopped before it is back.
     if let Some(other) = leaving.first().or_else(|| staying.iter().find(|pod| !pod.running)) {
         return wait(format!("the engine of {} is starting", other.node));
     }
@@ -82,8 +82,9 @@ fn next(
     Replacement::Replace((*next.unwrap_or(first)).clone())
 }
 
-/// The lowest goes first. A node that has a permit costs nothing more, and one that has asked keeps its turn. Volumes with one replica
-/// wait until last, so that one that has nowhere to go does not hold up the others.
+/// The sort key for the upgrade order, lowest first. A node with drain approval costs nothing more, and one that has
+/// requested it keeps its turn. Nodes with unreplicated volumes come last, so that a volume that cannot move does not
+/// block the others.
 fn rank(pod: &EnginePod, cluster: &ClusterStatus, health: &Health) -> [bool; 4] {
     let Some(node) = health::node(health, &pod.node) else {
         return [true; 4];
@@ -100,7 +101,8 @@ fn rank(pod: &EnginePod, cluster: &ClusterStatus, health: &Health) -> [bool; 4] 
 }
 
 impl Replacement {
-    /// Stops once so many engines have the template. One that had it before an outdated one was created shows a rollback, which goes on.
+    /// Pauses once `after` engines have the new template. A rollback is not paused: it shows as a pod with this
+    /// template that is older than an outdated one.
     fn unless_paused(self, template: &str, pods: &[EnginePod], after: Option<u16>) -> Self {
         let (new, old): (Vec<&EnginePod>, Vec<&EnginePod>) = pods.iter().partition(|pod| pod.template == template);
         let latest: u64 = old.iter().map(|pod| pod.generation).max().unwrap_or(0);

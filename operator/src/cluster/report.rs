@@ -17,7 +17,7 @@ use crate::context::{Context, Error, write_status};
 use crate::crds::{StorageCluster, StorageClusterStatus};
 use crate::engines::EnginePod;
 
-/// Writes the status; returns the pause before the next look.
+/// Writes the status, and returns the pause before the next reconciliation.
 pub(super) async fn report(
     context: &Context,
     object: &StorageCluster,
@@ -33,9 +33,9 @@ pub(super) async fn report(
         up_to_date(&applied.replacement),
     ];
     let good = Finding::good("Ready", "Serving", "volumes can be created and used");
-    // Outdated engines serve.
+    // `Ready` ignores `UpToDate`, because outdated engines still serve I/O.
     let ready = ready(&findings[..3], good);
-    // Volumes do without nodes that have never joined, so only this condition tells of them.
+    // No volume depends on a node that has never joined, so its failure shows in this condition but not in `Ready`.
     if findings[0].state == State::Good
         && let Some(stranded) = stranded_engines(seen)
     {
@@ -44,7 +44,7 @@ pub(super) async fn report(
     let is_ready = findings.iter().all(|finding| finding.state == State::Good);
     let mut pause: Duration = context.pause(object, &findings, SOON..=LATER);
     if applied.replacement != Replacement::UpToDate {
-        // An upgrade goes through many steps under one reason.
+        // An upgrade has many steps with the same reason, so its backoff follows the message.
         let step: &str = &findings[3].message;
         pause = pause.min(context.backoff.pause("upgrade", step, SOON..=LATER, Instant::now()));
     }
@@ -73,7 +73,7 @@ pub(super) async fn report(
     Ok(pause)
 }
 
-/// The id is remembered once the meta group is led: from then on there may be data.
+/// The cluster's id, once the meta group has a leader. From then on there may be data, so the status keeps the id.
 fn cluster_id(seen: &ObservedCluster) -> Option<String> {
     let cluster = seen.cluster.as_ref()?;
     (!cluster.meta_leader.is_empty()).then(|| cluster.cluster_id.clone())
@@ -98,12 +98,12 @@ fn stranded_engines(seen: &ObservedCluster) -> Option<Finding> {
     (!message.is_empty()).then(|| Finding::bad(ENGINES_RUNNING, "EngineFailed", format!("{message}. {remedy}")))
 }
 
-/// Without the stranded ones.
+/// The condition `EnginesRunning`, ignoring engines that are no members and cannot start.
 fn engines_running(seen: &ObservedCluster, applied: &Applied) -> Finding {
     let about = ENGINES_RUNNING;
     let (stranded, pods): (Vec<&EnginePod>, Vec<&EnginePod>) =
         seen.pods.iter().partition(|pod| seen.why_stranded(pod).is_some());
-    // The DaemonSet no longer counts the stranded pod of a node that was deselected.
+    // The DaemonSet does not count a stuck pod on a node that was deselected.
     let wanted = usize::try_from(applied.nodes_wanted)
         .unwrap_or_default()
         .saturating_sub(stranded.len())
@@ -158,7 +158,6 @@ fn founded(seen: &ObservedCluster, applied: &Applied) -> Finding {
     }
 }
 
-/// Whether every volume has all its replicas, and what is done about it if not.
 fn volumes_whole(seen: &ObservedCluster) -> Finding {
     seen.cluster.as_ref().map_or_else(
         || Finding::good(VOLUMES_WHOLE, "NoCluster", "there are no volumes yet"),

@@ -15,17 +15,16 @@ use serde_json::{Value, json};
 
 use crate::engines::thousandths;
 
-/// Quantities by the names of their resources.
+/// Default request quantities, by resource name.
 pub(super) type Defaults = BTreeMap<&'static str, String>;
 
-/// A resource that has a default.
 struct Resource {
     name: &'static str,
     unit: &'static str,
     unit_thousandths: u64,
-    /// Nodes without disks reserve the default too, and smaller nodes may join later.
+    /// The largest default. Nodes without disks reserve it too, and smaller nodes may join later.
     units_max: u64,
-    /// The default if no node reports how much it has.
+    /// The default if no node reports its allocatable amount.
     units_unknown: u64,
 }
 
@@ -45,7 +44,7 @@ const RESOURCES: [Resource; 2] = [
         units_unknown: 250,
     },
 ];
-/// A default is this part of what the smallest node can allocate, as a divisor.
+/// A default request is the smallest node's allocatable amount divided by this.
 const NODE_PART: u64 = 8;
 const BUDGET_VARIABLE: &str = "CAIRN_MEMORY_BUDGET";
 
@@ -103,7 +102,8 @@ impl Resource {
     }
 }
 
-/// Fills in the defaults. With only a limit, Kubernetes requests as much as that.
+/// Adds the default requests for resources that have neither a request nor a limit. Kubernetes uses a lone limit as the
+/// request.
 pub(super) fn with_defaults(mut resources: ResourceRequirements, defaults: &Defaults) -> ResourceRequirements {
     for (name, default) in defaults {
         if !resources

@@ -15,7 +15,7 @@ fn lines<const N: usize>(settings: [(&str, Option<u32>); N], value: fn(u32) -> S
     settings.into_iter().filter_map(line).collect()
 }
 
-/// The keys before the first section.
+/// The top-level keys of the engine's TOML configuration.
 pub(super) fn top_level(spec: &EngineSpec) -> String {
     let settings = [
         ("full_wait_s", spec.full_wait_seconds.or(Some(FULL_WAIT_S))),
@@ -28,7 +28,7 @@ pub(super) fn top_level(spec: &EngineSpec) -> String {
     lines(settings, |number| number.to_string())
 }
 
-/// The end of `[log]`, and further sections.
+/// The remaining keys of the configuration's `[log]` section, and the sections that follow it.
 pub(super) fn after_log(spec: &EngineSpec) -> String {
     let format: Option<String> = spec
         .log_format
@@ -49,7 +49,7 @@ pub(super) fn after_log(spec: &EngineSpec) -> String {
     format!("{}{heading}{disks}", format.unwrap_or_default())
 }
 
-/// Adds labels, annotations and environment to a pod template. What it has stays.
+/// Adds the user's labels, annotations and environment to a pod template, without overwriting existing entries.
 pub(super) fn apply_to_pod(spec: &EngineSpec, template: &mut Value) {
     for (field, added) in [("labels", &spec.labels), ("annotations", &spec.annotations)] {
         for (key, value) in added {

@@ -23,11 +23,11 @@ use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod, TEMPLATE_ANNOTATION};
 use crate::health::{self, HealthReport, Holder};
 
-/// How long the cache may take to show a deletion, just after it was found current.
+/// How long to wait for the cache to show a pod's deletion, just after the cache was found to be current.
 const CACHE_LAG_MAX: Duration = Duration::from_secs(3);
 const KEY_CHECK_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// Takes the step if it can be taken, and returns what came of it. `engines` is the new DaemonSet.
+/// Executes the next upgrade step if it is safe, and returns the outcome. `engines` is the new DaemonSet.
 pub(super) async fn step(
     context: &Context,
     seen: &ObservedCluster,
@@ -74,7 +74,7 @@ pub(super) async fn step(
     Ok(next)
 }
 
-/// Whether the API server confirms the cached pods from which the turn was chosen.
+/// Whether the API server confirms the cached pods from which the next engine was chosen.
 async fn is_current(context: &Context, cached: &[EnginePod]) -> Result<bool, Error> {
     let states = |pods: &[EnginePod]| -> BTreeSet<(String, bool, bool)> {
         pods.iter()
@@ -84,7 +84,7 @@ async fn is_current(context: &Context, cached: &[EnginePod]) -> Result<bool, Err
     Ok(states(&engines::fresh_pods(context).await?) == states(cached))
 }
 
-/// Gives back the permits of all engines that serve, but for the one whose turn it is.
+/// Releases the upgrade's drain approvals of all ready engines, except that of the node `turn`.
 async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>) {
     let Some(health_report) = &seen.health_report else {
         return;
@@ -100,7 +100,7 @@ async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>
 
 /// Why a node's engine may not stop now.
 async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Result<Option<String>, Error> {
-    // An engine's turn comes without a cluster only before there is one.
+    // An engine is chosen without a cluster status only before the cluster is founded.
     if seen.cluster.is_none() {
         return Ok(None);
     }
@@ -110,7 +110,7 @@ async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Resul
     if let Some(why) = key_obstacle(context, seen, name).await {
         return Ok(Some(format!("{name} cannot stop now: {why}")));
     }
-    // The only node could never have a permit, and would take no new volumes while it asks.
+    // The only node can never get drain approval, and would take no new volumes while the request is pending.
     if health_report
         .health
         .nodes
@@ -125,7 +125,8 @@ async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Resul
     Ok(ask(context, health_report, name, &away).await)
 }
 
-/// A drain approval checks master keys, too. But the only node gets none, and another may have had its own for long.
+/// Why the engine could not get its master keys after a restart. A drain approval checks that too, but the only node
+/// gets none, and another node's approval may be old.
 async fn key_obstacle(context: &Context, seen: &ObservedCluster, name: &str) -> Option<String> {
     let address: String = seen
         .serving()
@@ -148,10 +149,10 @@ async fn key_obstacle(context: &Context, seen: &ObservedCluster, name: &str) -> 
     }
 }
 
-/// Asks for the permit, and returns why it is not granted. The budgets of those in `away` are open.
+/// Requests drain approval for a node, and returns why it is refused. `away` has the nodes whose PDB is open.
 async fn ask(context: &Context, health_report: &HealthReport, name: &str, away: &BTreeSet<String>) -> Option<String> {
     let health: &Health = &health_report.health;
-    // One that is no member has nothing that anybody needs.
+    // A node that is no member has no replicas, and needs no approval.
     let node = health::node(health, name)?;
     let mut let_go = away.iter().filter_map(|other| health::node(health, other));
     if let Some(other) = let_go.find(|other| !other.permitted) {
@@ -171,12 +172,12 @@ async fn delete(context: &Context, pod: &EnginePod) {
         resource_version: None,
     });
     tracing::info!(pod = pod.name, node = pod.node, "replacing an outdated engine");
-    // Gone already is as good.
+    // A failure is only logged: the pod may be gone already.
     if let Err(error) = pods.delete(&pod.name, &this_one).await {
         tracing::info!(%error, pod = pod.name, "an engine's pod was not deleted");
         return;
     }
-    // Whoever takes the lock next must see that this engine leaves.
+    // The next holder of the `stopping` lock must see in the cache that this engine is terminating.
     let shown = async {
         let mut changes = context.cache.pod_changes();
         while engines::pods(context)

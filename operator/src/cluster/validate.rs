@@ -8,7 +8,7 @@ use super::requests::{self, Defaults};
 use crate::args::OperatorArgs;
 use crate::crds::{Encryption, EngineSpec, StorageCluster};
 
-/// What engines are to be like.
+/// The desired configuration of the engines, with defaults filled in.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Settings {
     pub(super) members: usize,
@@ -17,7 +17,7 @@ pub(super) struct Settings {
     pub(super) operator_image: String,
     pub(super) image_pull_secrets: Vec<String>,
     pub(super) node_selector: BTreeMap<String, String>,
-    /// Which taints do not keep engines away; none does if empty.
+    /// The taints that engines tolerate. If this is empty, they tolerate all.
     pub(super) tolerations: Vec<Toleration>,
     pub(super) resources: ResourceRequirements,
     pub(super) log_level: String,

@@ -8,12 +8,9 @@ use cairn_api::units::counted;
 
 use crate::conditions::Finding;
 
-/// The type of the condition.
 pub(super) const VOLUMES_WHOLE: &str = "VolumesWhole";
-/// Volumes that a message names.
 const NAMED_MAX: usize = 3;
 
-/// Judges the volumes of a cluster.
 pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
     let with = |health: VolumeHealth| -> Vec<&Volume> {
         let volumes = cluster.volumes.iter();
@@ -55,7 +52,7 @@ pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
     }
 }
 
-/// What keeps the engines from putting replicas where they should be, in their own words.
+/// The condition `SelfHealing`: the engines' reasons why replicas cannot be placed or rebuilt.
 pub(super) fn healing(health: &Health) -> Finding {
     let about: &str = "SelfHealing";
     if !health.outage.is_empty() {
@@ -89,7 +86,7 @@ fn names(volumes: &[&Volume]) -> String {
     }
 }
 
-/// Which nodes their replicas are missed on, and what becomes of these.
+/// Describes the unreachable nodes that have replicas of these volumes, and what happens to those replicas.
 fn missing(cluster: &ClusterStatus, volumes: &[&Volume]) -> String {
     let ids: BTreeSet<&str> = volumes
         .iter()
@@ -120,7 +117,7 @@ fn missing(cluster: &ClusterStatus, volumes: &[&Volume]) -> String {
     }
 }
 
-/// A volume with a replica on a node that is gone, and no other node to make it anew on.
+/// A volume that has a replica on a lost node, and no other node to rebuild it on.
 fn without_place<'a>(cluster: &ClusterStatus, volumes: &[&'a Volume]) -> Option<&'a Volume> {
     let gone: BTreeSet<&str> = cluster.nodes.iter().filter(|node| node.gone).map(id).collect();
     let has_disk = |node: &&NodeStatus| {

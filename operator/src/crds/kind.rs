@@ -6,7 +6,7 @@ use kube::api::{ObjectList, WatchEvent};
 use serde::de::DeserializeOwned;
 use serde_json::from_str;
 
-/// How a reply of the API server holds its objects.
+/// Whether a reply of the API server is one object, a list or a watch event.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
     Object,

@@ -57,12 +57,13 @@ pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
 pub(crate) use undelete::{DeletedVolume, Deletions, VolumeUndelete, VolumeUndeleteSpec, VolumeUndeleteStatus};
 pub(crate) use volume::{IscsiSpec, IscsiStatus, ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
-/// All definitions, each with the name of its file.
+/// All CRDs, each with the name of its file.
 fn all() -> impl Iterator<Item = (&'static str, CustomResourceDefinition)> {
     kinds().into_iter().map(|kind| (kind.file, kind.definition))
 }
 
-/// A row here gives a kind its file, its place in [`crate::decoding`], and the test with generated objects.
+/// All of Cairn's kinds. Listing one here gives it a CRD file, its handling in [`crate::decoding`], and a test with
+/// generated objects.
 pub(crate) fn kinds() -> Vec<Kind> {
     vec![
         Kind::of::<Backup>("backups.yaml"),
@@ -83,7 +84,6 @@ pub(crate) fn kinds() -> Vec<Kind> {
     ]
 }
 
-/// Writes each definition to a file of its own in each of `dirs`.
 pub(crate) fn write(dirs: &[PathBuf]) -> anyhow::Result<()> {
     for (name, definition) in all() {
         let text = text(&definition)?;
@@ -122,7 +122,7 @@ fn tidy(value: &mut Value, is_theirs: bool) {
             if is_theirs && fields.get("description").is_some_and(Value::is_string) {
                 fields.remove("description");
             }
-            // Kubernetes knows no numbers without a sign, and warns of them. Each has its bounds beside it.
+            // Kubernetes warns about unsigned integer formats. The schema's minimum and maximum say the same.
             if fields
                 .get("format")
                 .is_some_and(|format| format.as_str().is_some_and(|format| format.starts_with("uint")))
@@ -134,7 +134,7 @@ fn tidy(value: &mut Value, is_theirs: bool) {
             }
             for (name, field) in fields {
                 match field {
-                    // The field's own description is ours.
+                    // The field's own description is kept, and only those nested in it are removed.
                     Value::Object(own) if !is_theirs && KUBERNETES_FIELDS.contains(&name.as_str()) => {
                         own.values_mut().for_each(|inner| tidy(inner, true));
                     }

@@ -39,7 +39,7 @@ pub(crate) async fn control<K, C, F>(
     .await;
 }
 
-/// The same for a controller that the caller has set up.
+/// Like [`control`], for a controller that the caller has set up.
 pub(crate) async fn drive<K, C, F>(
     controller: Controller<K>,
     context: Arc<C>,
@@ -61,7 +61,7 @@ pub(crate) async fn drive<K, C, F>(
         let (name, store, reconcile) = (ObjectRef::from_obj(&*object), store.clone(), reconcile.clone());
         async move {
             let _place = places.acquire().await;
-            // It may have changed during the wait.
+            // The object is read again, because it may have changed while it waited for a slot.
             let Some(object) = store.get(&name) else {
                 return Ok(Action::await_change());
             };

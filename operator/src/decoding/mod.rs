@@ -6,9 +6,9 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`repair`], [`times`] | mend times and deep nesting in objects of any kind; no pod or PVC is ever left out |
+//! | [`repair`], [`times`] | fix times and deep nesting in objects of any kind; no pod or PVC is ever left out |
 //! | [`resources`] | decodes Cairn's resources one by one, and leaves out those that stay unreadable |
-//! | [`report`] | says so in their status |
+//! | [`report`] | reports unreadable resources in their status |
 //! | [`controller`] | runs a controller in which no object or namespace holds up another |
 
 mod controller;
@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::controller::{control, drive, log};
 pub(crate) use crate::binding::get;
 
-/// The only way to the API server.
+/// Creates a client of the API server that filters unreadable objects. All clients must come from here.
 pub(crate) fn client(config: Config) -> kube::Result<Client> {
     Client::try_from(config).map(transport::around)
 }

@@ -1,4 +1,4 @@
-//! Mends JSON from the API server in one pass, without knowing its kind.
+//! Repairs JSON from the API server in one pass, without knowing its kind.
 //!
 //! Kubernetes' own kinds and all metadata are written from Go types, which differ from ours in two ways. Their times have
 //! a wider range, and `managedFields` can be nested more deeply than serde_json reads. The latter is why this works on text.
@@ -7,9 +7,10 @@ use std::ops::Range;
 
 use super::times;
 
-/// Half of serde_json's limit, and more than any typed field has.
+/// The deepest JSON nesting that is kept. It is half of serde_json's limit, and more than any typed field has.
 const DEPTH_MAX: usize = 64;
-/// Members whose text, at any depth, is copied or compared, and never decoded as a time. A rollback writes templates back.
+/// JSON members whose content is only copied or compared, and never decoded as a time, so it must stay unchanged. A
+/// rollback writes pod templates back.
 const VERBATIM: [&str; 5] = [
     "annotations",
     "data",
@@ -18,7 +19,7 @@ const VERBATIM: [&str; 5] = [
     "volumeClaimTemplates",
 ];
 
-/// The same JSON with readable times, and with `null` for what is nested too deeply.
+/// The JSON with out-of-range times clamped, and with `null` for values that are nested too deeply.
 pub(super) fn repaired(json: String) -> String {
     let edits: Vec<(Range<usize>, String)> = edits(&json);
     if edits.is_empty() {

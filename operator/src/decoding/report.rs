@@ -1,4 +1,5 @@
-//! Says in a resource's status that it is unreadable. The writes happen in the background and in turn, so no list waits.
+//! Reports in a resource's status that it is unreadable. The writes happen in the background, one at a time, so no list
+//! waits.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(super) struct Reporter {
     client: Client,
-    /// The patches that wait for their turn, by their objects' paths.
+    /// The status patches that are not sent yet, by their objects' URL paths.
     waiting: Arc<Mutex<BTreeMap<String, Value>>>,
     turn: Arc<tokio::sync::Mutex<()>>,
 }
@@ -34,10 +35,10 @@ impl Reporter {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does nothing if the status says so already.
+    /// Queues a status update that marks the object as unreadable, unless its status says so already.
     pub(super) fn report(&self, path: String, object: &Value, error: &serde_json::Error, has_status: bool) {
         let error: String = error.to_string();
-        // The position is one in our own copy.
+        // The error's line and column are dropped, because they refer to our re-serialized copy.
         let why: &str = error.rsplit_once(" at line ").map_or(&error, |(why, _)| why);
         let message: String = format!("Cairn cannot read the spec, so correct it or delete the object: {why:.300}");
         let finding: Finding = Finding::bad("Ready", "Unreadable", message);
@@ -64,7 +65,8 @@ impl Reporter {
         for _ in 0..3 {
             match self.write(&path, &patch).await {
                 Ok(_) => return,
-                // It is another pod's to report, it is gone, or it has changed and will be seen again.
+                // 403: another of Cairn's pods reports this kind. 404: the object is gone. 409: it has changed, and is
+                // read again.
                 Err(kube::Error::Api(status)) if [403, 404, 409].contains(&status.code) => return,
                 Err(error) => tracing::warn!(path, %error, "cannot report an unreadable object"),
             }

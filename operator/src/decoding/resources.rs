@@ -1,7 +1,8 @@
 //! Decodes Cairn's resources one by one.
 //!
-//! An unreadable field of a status counts as absent, so its controller writes it anew. An unreadable spec is never guessed at.
-//! It is reported, and a namespaced object then counts as deleted, which harms only the namespace that has written it.
+//! An unreadable field of a status counts as absent, so its controller writes it again. An unreadable spec is never
+//! guessed at. It is reported, and a namespaced object then counts as deleted, which harms only the namespace that has
+//! written it.
 //!
 //! A cluster-scoped object stays in the reply and fails it. Only an administrator can write one, and its absence would be
 //! acted on: engines would lose a pool's directory, and the backup pod a target's key. A `Volume` is the exception:
@@ -16,9 +17,8 @@ use crate::crds::{self, Decoder, Shape};
 
 static ALL: LazyLock<Vec<Resource>> = LazyLock::new(|| crds::kinds().iter().map(Resource::new).collect());
 
-/// One of Cairn's kinds.
 pub(super) struct Resource {
-    /// The start of its URLs, up to the version.
+    /// The start of this kind's URL paths, up to and including the API version.
     prefix: String,
     plural: String,
     may_be_left_out: bool,
@@ -27,7 +27,7 @@ pub(super) struct Resource {
     decode: Decoder,
 }
 
-/// The least that decodes as a value of this schema.
+/// The minimal value that decodes under this schema.
 fn blank(schema: &Value) -> Value {
     match schema["type"].as_str() {
         _ if schema["enum"].is_array() => schema["enum"][0].clone(),
@@ -74,8 +74,8 @@ impl Resource {
         })
     }
 
-    /// The reply without what is unreadable, and whether it is about a single object that counts as deleted. Such an
-    /// object has a blank spec, because the event of a deletion and the reply to a write must decode, too.
+    /// Removes unreadable parts from a reply. Also returns whether the reply is a single object that counts as deleted.
+    /// Such an object gets a blank spec, because a deletion event and the reply to a write must decode, too.
     pub(super) fn sift(&self, json: String, shape: Shape, reporter: &Reporter) -> (String, bool) {
         if (self.decode)(&json, shape).is_ok() {
             return (json, false);
@@ -107,7 +107,8 @@ impl Resource {
         (self.decode)(&object.to_string(), Shape::Object)
     }
 
-    /// False if the object counts as deleted.
+    /// Drops the unreadable fields of an object's status, and reports an unreadable spec. Returns false if the object
+    /// counts as deleted.
     fn admit(&self, object: &mut Value, reporter: &Reporter) -> bool {
         // The API server's own `Status`, and the reply to a request for metadata, have no spec.
         if matches!(object["kind"].as_str(), None | Some("Status" | "PartialObjectMetadata"))

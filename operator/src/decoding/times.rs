@@ -3,12 +3,12 @@
 use k8s_openapi::jiff::Timestamp;
 
 const FIRST: &str = "0000-01-01T00:00:00Z";
-/// jiff's range ends 26 hours before the year does.
+/// The latest time that jiff can represent, 26 hours before the end of the year 9999.
 const LAST: &str = "9999-12-30T22:00:00Z";
-/// What follows the year.
+/// The pattern of an RFC 3339 time between the year and the fraction of a second.
 const DAY_AND_CLOCK: &str = "00-00T00:00:00";
 
-/// In a shape, 0 stands for any digit.
+/// Whether the text matches a pattern in which 0 stands for any digit.
 fn has_shape(text: &str, shape: &str) -> bool {
     let form = |byte: u8| {
         if byte.is_ascii_digit() {
@@ -24,7 +24,7 @@ fn after_digits(text: &str) -> &str {
     text.trim_start_matches(|letter: char| letter.is_ascii_digit())
 }
 
-/// `None` if the text is readable, is no time, or has no clear meaning.
+/// A replacement for a time that jiff cannot parse. `None` if the text is parsable, is no time, or is ambiguous.
 ///
 /// The API server converts the times of its own types to UTC, which can give the years -0001 and 10000.
 pub(super) fn repaired(text: &str) -> Option<String> {
@@ -36,7 +36,7 @@ pub(super) fn repaired(text: &str) -> Option<String> {
     if !is_time || text.parse::<Timestamp>().is_ok() {
         return None;
     }
-    // The separator and nine digits.
+    // The fraction of a second is cut to its separator and nine digits.
     let shorter: String = format!("{year}-{clock}{:.10}{zone}", rest.strip_suffix(zone)?);
     match year.parse::<i64>().ok()? {
         _ if shorter.parse::<Timestamp>().is_ok() => Some(shorter),

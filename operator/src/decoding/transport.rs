@@ -82,7 +82,7 @@ impl Transport {
     }
 }
 
-/// A line that the connection has cut off is dropped. The watch resumes before it.
+/// Applies `repair` to each line of a watch's body. A line that is cut off is dropped, and the watch resumes before it.
 fn by_line(body: KubeBody, mend: impl Fn(Vec<u8>) -> String + Send + 'static) -> Body {
     let mut line: Vec<u8> = Vec::new();
     Body::from_stream(Body::new(body).into_data_stream().map_ok(move |chunk: Bytes| {

@@ -4,7 +4,8 @@
 //! has no PDB. A drain evicts it at once, and it is not replaced while the node leaves: a leaving node without one is being drained.
 //! It has to be there before the cordon, because `kubectl drain` lists a node's pods only once.
 //!
-//! This decides only whose turn it is ([`super::turns`]). A wrong answer can delay a drain, and approves none.
+//! The detector decides only the order of drains ([`super::turns`]). A wrong answer can delay a drain, and approves
+//! none.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,6 @@ use super::signs::{self, Cause};
 use crate::context::{Context, Error};
 use crate::drain_verdict::Verdict;
 
-/// Creates and deletes the detectors of all nodes.
 pub(super) async fn apply(
     maker: &Maker<'_>,
     nodes: &[NodeView],
@@ -26,7 +26,8 @@ pub(super) async fn apply(
 ) -> Result<(), Error> {
     for node in nodes {
         let is_unwanted: bool = match verdicts.get(&node.name) {
-            // An emptied node that still waits for its drain may have to take replicas back.
+            // An emptied node keeps its detector while it waits for its drain, because it may have to take replicas
+            // back.
             Some(Verdict::Free) => node.leaves.is_none() || node.cause != Cause::Cordon,
             Some(Verdict::Held) if node.detector == Phase::Absent => {
                 create(maker, &node.name).await?;
@@ -44,7 +45,8 @@ pub(super) async fn apply(
 
 async fn create(maker: &Maker<'_>, name: &str) -> Result<(), Error> {
     let context: &Context = maker.context;
-    // The Nodes were listed before the pods: a drain may have begun in between, and evicted the one that is missed.
+    // The Node is read again, because Nodes were listed before pods: a drain may have begun in between and evicted the
+    // detector.
     let node: Option<Node> = Api::all(context.client.clone()).get_opt(name).await?;
     if node.is_none_or(|node| signs::is_closed(&node)) {
         return Ok(());

@@ -12,12 +12,13 @@ use crate::health::HealthReport;
 const ZONE: &str = "topology.kubernetes.io/zone";
 const RACK: &str = "topology.cairn.storage/rack";
 
-/// What was told and does not show, by node id. An engine's own configuration goes before labels, and saying it again would not help.
+/// The zones and racks that were sent to the engines but do not show there, by node id. An engine's own configuration
+/// overrides labels, so sending them again would not help.
 #[derive(Default)]
 pub(super) struct Domains(BTreeMap<String, LocateNodeRequest>);
 
 impl Domains {
-    /// Tells the engines what differs.
+    /// Sends the engines each node's zone and rack, where they differ from the Node's labels.
     pub(super) async fn tell(
         &mut self,
         context: &Context,

@@ -1,4 +1,5 @@
-//! What guards, drain detectors and the placeholder have in common: each is a pod that does nothing, and matters by being there.
+//! Idle pods: guards, drain detectors and the placeholder. They run nothing, and influence drains and autoscalers
+//! merely by existing.
 //!
 //! They have a controller as their owner. Without one, `kubectl drain` fails instead of evicting them.
 
@@ -19,7 +20,7 @@ use crate::hash::hash;
 use crate::owners;
 use crate::pods;
 
-/// The label that tells the kinds apart, and its values.
+/// The label that tells the kinds of idle pod apart. Its values follow.
 pub(super) const COMPONENT: &str = "app.kubernetes.io/component";
 pub(super) const GUARD: &str = "guard";
 pub(super) const DETECTOR: &str = "drain-detector";
@@ -27,7 +28,7 @@ pub(super) const PLACEHOLDER: &str = "placeholder";
 /// The longest part of a node's name in the name of a pod.
 const NAME_BYTES_MAX: usize = 34;
 
-/// What is needed to make them.
+/// Builds and creates idle pods.
 pub(super) struct Maker<'a> {
     pub(super) context: &'a Context,
     owners: Vec<OwnerReference>,
@@ -37,7 +38,8 @@ pub(super) struct Maker<'a> {
 impl<'a> Maker<'a> {
     pub(super) async fn new(context: &'a Context, pull_secrets: &'a [String]) -> Result<Self, Error> {
         let mut owners: Vec<OwnerReference> = owners::owners(&context.client, &context.args).await?;
-        // One has to be called the controller: the account, which nobody deletes to pause the operator.
+        // One owner has to be the controller. The service account is best, since nobody deletes it to pause the
+        // operator.
         let account: Option<usize> = owners.iter().position(|owner| owner.kind == "ServiceAccount");
         if let Some(owner) = owners.get_mut(account.unwrap_or_default()) {
             owner.controller = Some(true);
@@ -58,7 +60,7 @@ impl<'a> Maker<'a> {
         })
     }
 
-    /// A pod that the scheduler places.
+    /// The manifest of an idle pod that the scheduler places.
     pub(super) fn pod(&self, component: &str, name: &str) -> Value {
         let pull_secrets: Vec<Value> = self.pull_secrets.iter().map(|name| json!({"name": name})).collect();
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": self.metadata(component, name), "spec": {
@@ -87,13 +89,13 @@ impl<'a> Maker<'a> {
         pod
     }
 
-    /// Creates a pod. One that is refused must not hold up other nodes: it is logged, and tried again at the next look.
+    /// Creates a pod. A refusal must not block other nodes, so it is only logged, and the next poll tries again.
     pub(super) async fn create(&self, pod: Value) -> Result<(), Error> {
         let pods: Api<Pod> = self.context.namespaced();
         let pod: Pod = serde_json::from_value(pod)?;
         match pods.create(&PostParams::default(), &pod).await {
             Ok(_) => {}
-            // Its predecessor is still on its way out.
+            // The previous pod of this name is still terminating.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             Err(error) => tracing::warn!(pod = pod.name_any(), %error, "a pod was not created; trying again"),
         }
@@ -101,7 +103,7 @@ impl<'a> Maker<'a> {
     }
 }
 
-/// A name that is no other node's. That of a guard is short enough for a label.
+/// The name of a node's idle pod, unique among nodes. A guard's name is short enough to be a label value.
 pub(super) fn name(component: &str, node: &str) -> String {
     let end: usize = node.floor_char_boundary(NAME_BYTES_MAX);
     let begin: &str = node[..end].trim_end_matches(['.', '-']);
@@ -111,7 +113,7 @@ pub(super) fn name(component: &str, node: &str) -> String {
     format!("cairn-{component}-{begin}-{}", hash(node))
 }
 
-/// The pods of all kinds.
+/// All guard, drain detector and placeholder pods, read from the API server.
 pub(super) async fn all(context: &Context) -> Result<Vec<Pod>, Error> {
     let pods: Api<Pod> = context.namespaced();
     Ok(pods
@@ -120,7 +122,7 @@ pub(super) async fn all(context: &Context) -> Result<Vec<Pod>, Error> {
         .items)
 }
 
-/// Deletes an object of the operator's namespace, if it is there.
+/// Deletes an object in the operator's namespace. It is no error if it does not exist.
 pub(super) async fn delete<K>(context: &Context, name: &str) -> Result<(), Error>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + Debug,
@@ -129,15 +131,15 @@ where
     ignoring(&[404], objects.delete(name, &DeleteParams::default()).await)
 }
 
-/// How one of these pods is.
+/// The state of an idle pod.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Phase {
-    /// There is none, or it is being deleted.
+    /// The pod does not exist, or is being deleted.
     #[default]
     Absent,
     Pending,
     Running,
-    /// It will never run again.
+    /// The pod has succeeded or failed, and will never run again.
     Ended,
 }
 

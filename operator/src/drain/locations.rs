@@ -11,27 +11,26 @@ use super::node::NodeView;
 use crate::context::Context;
 use crate::health::{self, HealthReport};
 
-/// How long an answer is used.
+/// How long a listing of replica locations is reused.
 const AGE_MAX: Duration = Duration::from_secs(10);
 
-/// A volume, or the meta group.
+/// A Raft group: a volume, or the meta group that replicates the catalogue.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Group {
-    /// Empty for the meta group.
+    /// The volume's name; empty for the meta group.
     pub(super) name: String,
-    /// `None` for the meta group, which any disk can hold.
+    /// The volume's pool. `None` for the meta group, which can be on any disk.
     pub(super) pool: Option<String>,
     /// The node of each replica.
     pub(super) nodes: Vec<String>,
-    /// Which of them has the witness.
+    /// The node whose replica is the witness, if any.
     pub(super) witness: Option<String>,
-    /// What is left to copy for a new replica.
+    /// The bytes that remain to be copied for a new replica.
     pub(super) left_bytes: u64,
-    /// How fast that is being copied.
+    /// The current copy rate to new replicas.
     pub(super) bytes_per_s: u64,
 }
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct Locations {
     pub(super) groups: Vec<Group>,
@@ -41,12 +40,13 @@ pub(super) struct Locations {
 }
 
 impl Locations {
-    /// Reads them again if that is due. If the engines do not answer, the last answer stays.
+    /// Lists the replicas again if the last listing is too old. If the engines do not respond, the last listing stays.
     pub(super) async fn refresh(&mut self, context: &Context, health_report: &HealthReport, nodes: &[NodeView]) {
         let health: &Health = &health_report.health;
         let leaving = nodes.iter().filter(|node| node.leaves.is_some());
         let leaving: usize = leaving.filter_map(|node| health::node(health, &node.name)).count();
-        // One node holds a quorum only of unreplicated volumes, which move unless they wait.
+        // A single leaving node has a quorum only of unreplicated volumes. Those move unless they are listed as
+        // waiting.
         let has_deadline: bool = nodes.iter().any(|node| node.drain_time_max.is_some());
         if leaving == 0 || (leaving == 1 && health.waiting.is_empty() && !has_deadline) {
             *self = Self::default();
@@ -65,7 +65,7 @@ impl Locations {
             .filter_map(|node| node.spec.as_ref())
             .map(|spec| (spec.node_id.as_str(), spec))
             .collect();
-        // A node that is gone has no name here, since its successor may have the same.
+        // A lost node gets an empty name here, because its successor may have the same name.
         let name_of = |id: &str| present.get(id).map(|spec| spec.name.clone()).unwrap_or_default();
         let members = cluster.nodes.iter().filter_map(|node| node.spec.as_ref());
         let members = members.filter(|spec| spec.meta_member);
@@ -104,7 +104,8 @@ impl Locations {
         Some(Duration::from_secs(seconds))
     }
 
-    /// Whether the node has a disk for the group's member on `from`, and none of its replicas. Free space is not looked at.
+    /// Whether `node` could take over the group's replica on `from`: it has a disk in the pool and no replica of the
+    /// group yet. Free space is not checked.
     pub(super) fn could_take(&self, node: &str, group: &Group, from: &str) -> bool {
         let is_witness: bool = group.witness.as_deref() == Some(from);
         let fits =
@@ -113,7 +114,7 @@ impl Locations {
     }
 }
 
-/// All of its data, unless a new replica has begun.
+/// The bytes left to copy for a volume's new replica: all of its data, unless a rebuild has begun.
 fn left_bytes(volume: &Volume) -> u64 {
     let statuses = volume.replicas.iter().filter_map(|own| own.status.as_ref());
     let stored: Option<u64> = statuses.map(|own| own.allocated_bytes + own.snapshot_bytes).max();

@@ -4,28 +4,31 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long a node must be gone from Kubernetes with its engine silent. A kubelet that registers anew makes its Node within seconds.
+/// How long a Node must be deleted, with its engine unreachable, to count as lost. A kubelet that registers again
+/// recreates its Node within seconds.
 const ABSENCE_MIN: Duration = Duration::from_secs(60);
-/// How long another engine must run under its name. A reinstalled node gets its identity back within seconds.
+/// How long another engine must run under a node's name before the node counts as lost. A reinstalled node recovers its
+/// identity within seconds.
 const SUCCESSION_MIN: Duration = Duration::from_secs(20);
-/// After a longer time without a look it is not known what happened meanwhile. A leader that lost its lease for a moment goes on where it was.
+/// After a longer gap between polls, absences are timed from the start again. An operator that lost its lease only
+/// briefly keeps them.
 const PAUSE_MAX: Duration = Duration::from_secs(45);
 
 /// A node of Cairn's cluster, as Kubernetes sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct MemberView {
     pub(super) id: String,
-    /// Whether its engine answers the others.
+    /// Whether the other engines can reach the node's engine.
     pub(super) is_reachable: bool,
-    /// Whether Kubernetes has a node of its name.
+    /// Whether Kubernetes has a Node with this member's name.
     pub(super) has_node: bool,
     /// Whether an engine of another identity runs there: the machine was replaced by one of the same name.
     pub(super) is_succeeded: bool,
-    /// Whether it was emptied to leave for good: nothing is won by waiting for it.
+    /// Whether the node was emptied to leave permanently, so that there is no reason to wait for it.
     pub(super) is_retired: bool,
 }
 
-/// Since when each node is gone, by this machine's own clock.
+/// Since when each node has been absent, by the operator's own clock.
 #[derive(Default)]
 pub(crate) struct Absences {
     since: BTreeMap<String, Instant>,
@@ -33,7 +36,7 @@ pub(crate) struct Absences {
 }
 
 impl Absences {
-    /// The ids of those that are gone for good.
+    /// Updates the absences, and returns the ids of the nodes that are permanently lost.
     pub(super) fn gone_at(&mut self, members: &[MemberView], now: Instant) -> Vec<String> {
         let is_absent = |member: &&MemberView| !member.is_reachable && (!member.has_node || member.is_succeeded);
         if self.looked.is_some_and(|looked| now.duration_since(looked) > PAUSE_MAX) {
@@ -78,7 +81,7 @@ mod tests {
         assert!(absences.gone_at(&absent, at(30)).is_empty());
         assert!(absences.gone_at(&absent, at(59)).is_empty());
         assert_eq!(absences.gone_at(&absent, at(60)), ["a"]);
-        // It was there in between, so that its time begins anew.
+        // Its Node existed in between, so its absence is timed from the start.
         assert!(
             absences.gone_at(&[member(false, true, false)], at(70)).is_empty(),
             "it is switched off"

@@ -49,12 +49,12 @@ use self::turns::Turn;
 use crate::conditions::State;
 use crate::context::{Context, Error};
 
-/// The pause between two looks: how long a drain waits although it could begin.
+/// The pause between two polls, and so the longest needless delay at the start of a drain.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The same while a drain waits.
+/// The pause between two polls while a drain is waiting.
 const WAITING_PAUSE: Duration = Duration::from_secs(2);
 
-/// What is kept from one look to the next.
+/// The state that is kept from one poll to the next.
 #[derive(Default)]
 struct Memory {
     domains: Domains,
@@ -62,11 +62,11 @@ struct Memory {
     risks: Risks,
     turns: BTreeMap<String, Turn>,
     asked: Option<placeholder::Request>,
-    /// The risks, for Prometheus.
+    /// The latest Prometheus metrics about drain risks.
     page: Arc<std::sync::Mutex<String>>,
 }
 
-/// Runs until it is dropped. What was seen of `absences` outlives that.
+/// Reconciles drains until the future is dropped. `absences` outlives it, and so survives a brief loss of leadership.
 pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     let mut absences = absences.lock().await;
     let mut memory: Memory = Memory::default();
@@ -93,7 +93,7 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
         return Ok(());
     };
     for id in absences.gone_at(&seen.members, Instant::now()) {
-        // One that cannot be removed now must not hold the others up.
+        // A node that cannot be removed yet must not block the others.
         if let Err(error) = remove(context, &seen, &id).await {
             tracing::info!(node = id, %error, "a node that seems to be gone is not removed yet");
         }
@@ -123,10 +123,10 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     report::report(context, &seen.nodes, &verdicts).await
 }
 
-/// Tells the engines that a node is gone for good. They look themselves whether it answers.
+/// Tells the engines that a node is permanently lost. They check for themselves that it is unreachable.
 async fn remove(context: &Context, seen: &ObservedNodes, id: &str) -> Result<(), Error> {
     let engines = seen.health_report.engines(context);
-    // The machine is gone already: to refuse would save no volume, and keep its name from its successor.
+    // The machine is gone already. A refusal would save no volume, and would keep its successor from taking its name.
     let request = RemoveNodeRequest {
         node: id.to_owned(),
         check_volumes: false,

@@ -1,4 +1,4 @@
-//! What drains need to know of a Kubernetes node.
+//! The facts about a Kubernetes node that drain decisions need.
 
 use std::time::Duration;
 
@@ -6,26 +6,25 @@ use super::idle::Phase;
 use super::signs::Cause;
 use crate::health::Holder;
 
-/// A node of Kubernetes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct NodeView {
     pub(super) name: String,
-    /// How somebody wants it to go, if anybody does.
+    /// Whether the node is leaving, and whether temporarily or permanently.
     pub(super) leaves: Option<Holder>,
-    /// What says so.
+    /// The signal that shows that the node is leaving.
     pub(super) cause: Cause,
-    /// Whether a program may delete it after a drain.
+    /// Whether an autoscaler or a cloud provider may delete the node after a drain.
     pub(super) is_managed: bool,
-    /// How long its provider waits for it to be emptied, while that may be waiting.
+    /// The provider's timeout for a drain of this node, while such a drain may be running.
     pub(super) drain_time_max: Option<Duration>,
-    /// Whether it has a disk in a pool, and so may get a replica at any moment.
+    /// Whether the node has a disk in a pool, and so may get a replica at any moment.
     pub(super) has_disks: bool,
-    /// Whether its engine runs, and was not told to stop.
+    /// Whether the node's engine is running and not terminating.
     pub(super) is_served: bool,
-    /// Whether its budget lets its guard be evicted, if it has one.
+    /// Whether the node's PDB allows its guard pod to be evicted. `None` without a PDB.
     pub(super) budget: Option<bool>,
     pub(super) guard: Phase,
     pub(super) detector: Phase,
-    /// Whether it has the annotations that keep autoscalers away.
+    /// Whether the Node has the annotations that keep autoscalers from removing it.
     pub(super) is_kept: bool,
 }

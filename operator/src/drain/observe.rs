@@ -20,25 +20,23 @@ use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod};
 use crate::health::{self, HealthReport, Holder};
 
-/// What was there a moment ago.
 pub(super) struct ObservedNodes {
     pub(super) health_report: HealthReport,
     pub(super) pods: Vec<EnginePod>,
-    /// Nodes of Kubernetes, by name.
     pub(super) objects: BTreeMap<String, Node>,
-    /// What matters of them.
+    /// The facts about each Node that drain decisions need.
     pub(super) nodes: Vec<NodeView>,
-    /// Nodes of the cluster.
+    /// The members of the storage cluster.
     pub(super) members: Vec<MemberView>,
-    /// Names of nodes that are gone while budgets of theirs are there.
+    /// The names of deleted Nodes whose PDB still exists.
     pub(super) left_over: Vec<String>,
     pub(super) signs: Signs,
     pub(super) placeholder: Option<Pod>,
 }
 
-/// Looks. `None` while there is no cluster that answers.
+/// Reads the state of all nodes. `None` while the cluster is unreachable.
 ///
-/// The watches suffice while every node stays. Once one leaves or is missing, decisions rest on what the API server says.
+/// The cache suffices while every node stays. Once one is leaving or missing, the state is read from the API server.
 pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, Error> {
     match read(context, true).await? {
         Some(seen) if !is_calm(&seen) => read(context, false).await,
@@ -138,7 +136,7 @@ fn by_node<'a>(pods: &'a [Pod], component: &str) -> BTreeMap<String, &'a Pod> {
     pods.filter_map(|pod| Some((budgets::node_of(pod)?, pod))).collect()
 }
 
-/// The members of the cluster that are not given up yet, by name, as the engines see them.
+/// The cluster's members that are not declared lost, each with its name, as the engines see them.
 fn known(health: &Health) -> Vec<(String, MemberView)> {
     let present = health.nodes.iter().filter(|node| !node.gone);
     let members = present.map(|node: &NodeHealth| {
@@ -153,7 +151,7 @@ fn known(health: &Health) -> Vec<(String, MemberView)> {
     members.collect()
 }
 
-/// The same with what Kubernetes knows of them.
+/// Completes the engines' view of the members with what Kubernetes knows about them.
 async fn members(
     context: &Context,
     known: Vec<(String, MemberView)>,
@@ -163,7 +161,7 @@ async fn members(
     let members = known.into_iter().map(async |(name, mut member)| {
         member.has_node = nodes.contains_key(&name);
         let pod = pods.iter().find(|pod| pod.node == name && pod.running && !pod.leaving);
-        // Only of a silent one does it matter who has its name.
+        // Only for an unreachable member does it matter whether another engine runs under its name.
         if let Some(address) = pod
             .and_then(|pod| pod.address.as_ref())
             .filter(|_| !member.is_reachable)

@@ -22,24 +22,22 @@ use crate::context::{Context, Error};
 use crate::drain_verdict::Verdict;
 use crate::error::ignoring;
 
-/// The manager of the fields that are written here.
 const MANAGER: &str = "cairn-operator-guard";
-/// What the cluster autoscaler and Karpenter look for before they remove a node.
+/// The Node annotations that keep the cluster autoscaler and Karpenter from removing a node.
 const KEPT: [&str; 2] = [
     "cluster-autoscaler.kubernetes.io/scale-down-disabled",
     "karpenter.sh/do-not-disrupt",
 ];
-/// The label by which a budget selects its guard.
+/// The label by which a PDB selects its guard pod.
 const SELECTED: &str = "cairn.storage/guard";
 
-/// Whether autoscalers are kept away from the node by us.
+/// Whether the operator has set the annotations that keep autoscalers from removing the node.
 pub(super) fn is_kept(node: &Node) -> bool {
     let managers = node.metadata.managed_fields.iter().flatten();
     let mut managers = managers.filter_map(|entry| entry.manager.as_deref());
     managers.any(|manager| manager == MANAGER) && KEPT.iter().all(|key| node.annotations().contains_key(*key))
 }
 
-/// Brings the objects of all nodes in line with what was decided.
 pub(super) async fn apply(
     maker: &Maker<'_>,
     nodes: &[NodeView],
@@ -94,14 +92,14 @@ fn budget(maker: &Maker<'_>, node: &str, is_open: bool) -> Value {
     budget
 }
 
-/// Removes what holds a node back.
+/// Deletes a node's PDB and guard pod.
 pub(super) async fn remove(context: &Context, node: &str) -> Result<(), Error> {
     let name: String = idle::name(GUARD, node);
     idle::delete::<PodDisruptionBudget>(context, &name).await?;
     idle::delete::<Pod>(context, &name).await
 }
 
-/// Keeps autoscalers away from a node, or no longer. What somebody else has written there stays his.
+/// Sets or removes the annotations that keep autoscalers from removing a node. Values that others have set stay.
 async fn keep(context: &Context, node: &str, is_kept: bool) -> Result<(), Error> {
     let annotations: BTreeMap<&str, &str> = match is_kept {
         true => KEPT.iter().map(|key| (*key, "true")).collect(),

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::drain_verdict::Verdict;
 use crate::health::{self, HealthReport, Holder};
 
-/// Asks for the permits of the nodes that are to leave, and says what follows for each node.
+/// Requests drain approval for the leaving nodes, and returns the verdict for every node.
 pub(super) async fn ask(
     context: &Context,
     health_report: &HealthReport,
@@ -62,7 +62,7 @@ fn without_asking(node: &NodeView, member: &NodeHealth, health: &Health, turn: O
     if let Some(Turn::After(first)) = turn {
         let why: String = format!("{first} is being drained, and goes first");
         return Some(match node.leaves {
-            // It is about to take replicas, so it needs a guard even while it is empty.
+            // The node is about to receive replicas, so it needs a guard even while it is empty.
             Some(Holder::Retire) => Verdict::Emptying(why),
             _ if member.replicas == 0 => Verdict::Free,
             _ => Verdict::Refused(why),
@@ -73,7 +73,7 @@ fn without_asking(node: &NodeView, member: &NodeHealth, health: &Health, turn: O
     (is_alone && returns).then_some(Verdict::Alone)
 }
 
-/// Gives back what is not wanted any more. The budgets have been written.
+/// Releases the drain approvals that are not needed any more. The PDBs must have been written first.
 pub(super) async fn give_back(
     context: &Context,
     health_report: &HealthReport,
@@ -93,11 +93,11 @@ pub(super) async fn give_back(
 
 fn unwanted(node: &NodeView, member: &NodeHealth, turn: Option<&Turn>) -> Vec<Holder> {
     let steps_back: bool = matches!(turn, Some(Turn::After(_)));
-    // Only a guard that is still there after its budget was closed proves that no drain has got through.
+    // Only a guard that still runs after its PDB was closed proves that no drain has got through.
     let is_held: bool = node.budget == Some(false) && node.guard == Phase::Running;
     let yields: bool = steps_back && node.leaves == Some(Holder::Drain) && member.permitted && is_held;
     let all: [(Holder, bool); 3] = [
-        // One that was drained before it was to retire may be restarting under that permit.
+        // A node that was drained before it was told to retire may be restarting under that approval.
         (Holder::Drain, node.leaves.is_none() || yields),
         (Holder::Evict, turn != Some(&Turn::First)),
         (
@@ -119,7 +119,7 @@ fn verdict(node: &NodeView, member: &NodeHealth, answer: Option<Result<Drain, Fa
         Some(Ok(answer)) if answer.granted => Verdict::Permitted,
         Some(Ok(answer)) if retires => Verdict::Emptying(answer.reason),
         Some(Ok(answer)) => Verdict::Refused(answer.reason),
-        // A call that fails takes nothing back.
+        // A failed call does not withdraw what was already allowed.
         Some(Err(_)) if member.replicas == 0 => Verdict::Free,
         Some(Err(_)) if !retires && member.permitted && node.budget == Some(true) => Verdict::Permitted,
         Some(Err(failure)) => Verdict::Refused(failure.what),

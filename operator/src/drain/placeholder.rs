@@ -1,4 +1,4 @@
-//! Asks Karpenter or the cluster autoscaler for a machine while a replica has no place.
+//! Asks Karpenter or the cluster autoscaler for a machine while a replica has no destination.
 //!
 //! Both create machines for pending pods, and know nothing of disks. The placeholder is a pod that fits only a node of the same node
 //! pool that has no guard, and so no replica. It stays on the new node until that has a guard, and asks for another one only if the
@@ -23,21 +23,20 @@ const NAME: &str = "cairn-placeholder";
 const ZONE: &str = "topology.kubernetes.io/zone";
 const INSTANCE_TYPE: &str = "node.kubernetes.io/instance-type";
 
-/// The last request for a machine, while as many replicas have no place as when it was made.
+/// The last request for a new machine. It is forgotten when the number of replicas without a destination changes.
 #[derive(Clone, Copy)]
 pub(super) struct Request {
     unplaced: u32,
     has_machine: bool,
 }
 
-/// Creates, replaces or deletes the placeholder.
 pub(super) async fn apply(maker: &Maker<'_>, seen: &ObservedNodes, asked: &mut Option<Request>) -> Result<(), Error> {
     let health: &Health = &seen.health_report.health;
     let unplaced: u32 = health.nodes.iter().map(|member| member.unplaced).sum();
     asked.take_if(|request| request.unplaced != unplaced);
     let needy: Option<&NodeHealth> = health.nodes.iter().find(|member| member.unplaced > 0);
     let wanted: Option<Value> = needy.and_then(|needy| {
-        // The Node of a lost replica may be gone: then any storage node is the model.
+        // The Node of a lost replica may be gone. Then any storage node serves as the model for the new one.
         let storing = health.nodes.iter().filter(|member| member.replicas > 0);
         let model: &Node = [needy]
             .into_iter()
@@ -51,7 +50,7 @@ pub(super) async fn apply(maker: &Maker<'_>, seen: &ObservedNodes, asked: &mut O
         let mut guarded = seen.nodes.iter().filter(|node| node.guard != Phase::Absent);
         let selector: Value = json!(spec.and_then(|spec| spec.node_selector.as_ref()));
         let has_machine: bool = guarded.any(|node| Some(&node.name) == on);
-        // On a node that was there before, the pod has asked for nothing.
+        // If the placeholder landed on a node that existed before it, no machine was created for it.
         let is_new = |node: &Node| node.metadata.creation_timestamp >= pod.metadata.creation_timestamp;
         if let Some(request) = asked {
             request.has_machine |= has_machine && on.and_then(|name| seen.objects.get(name)).is_some_and(is_new);
@@ -77,7 +76,7 @@ pub(super) async fn apply(maker: &Maker<'_>, seen: &ObservedNodes, asked: &mut O
     Ok(())
 }
 
-/// The fields of a pod that fits a new node like `model`.
+/// The scheduling fields of a pod that fits only a new node like `model`.
 fn constraints(model: &Node, zone: &str, spec: &StorageClusterSpec) -> Value {
     let mut selector: Value = json!(spec.node_selector);
     selector["kubernetes.io/os"] = json!("linux");
@@ -92,7 +91,8 @@ fn constraints(model: &Node, zone: &str, spec: &StorageClusterSpec) -> Value {
         .filter(lasts)
         .map(|taint| json!({"key": taint.key, "operator": "Exists", "effect": taint.effect}))
         .collect();
-    // Otherwise the smallest machine would do, and that may have no disk. Karpenter gives up the heaviest preference first.
+    // Without a preferred instance type, the smallest machine would do, which may have no disk. Karpenter relaxes the
+    // heaviest preference first.
     let kind: &str = model.labels().get(INSTANCE_TYPE).map_or("", String::as_str);
     let alike: Vec<Value> = [(INSTANCE_TYPE, kind), (ZONE, zone)]
         .into_iter()

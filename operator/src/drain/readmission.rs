@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::health::{self, Holder};
 
 fn is_wanted_back(node: &NodeView, health: &Health) -> bool {
-    // The latest comes first.
+    // Former nodes are listed newest first.
     let former = health.former_nodes.iter().find(|former| former.name == node.name);
     let is_ours = |holder: &String| [Holder::Retire, Holder::Evict].iter().any(|own| own.name() == holder);
     let is_by_operator = |holders: &[String]| !holders.is_empty() && holders.iter().all(is_ours);
@@ -23,7 +23,7 @@ fn is_wanted_back(node: &NodeView, health: &Health) -> bool {
         && former.is_some_and(|former| former.fate == Fate::Retired && is_by_operator(&former.retired_by))
 }
 
-/// Adds those nodes. One that cannot be added now is tried again at the next look.
+/// Adds the retired nodes that are wanted back to the cluster. A failure is retried at the next poll.
 pub(super) async fn readmit(context: &Context, seen: &ObservedNodes) {
     let health: &Health = &seen.health_report.health;
     for node in seen.nodes.iter().filter(|node| is_wanted_back(node, health)) {

@@ -10,7 +10,7 @@ use crate::context::{Context, Error};
 use crate::crds::StorageNode;
 use crate::drain_verdict::Verdict;
 
-/// Leaves the findings for the conditions of StorageNodes, and makes an event of each that is new.
+/// Stores each leaving node's condition for the StorageNode controller, and emits an event if it has changed.
 pub(super) async fn report(
     context: &Context,
     nodes: &[NodeView],

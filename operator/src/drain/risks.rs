@@ -23,24 +23,23 @@ use crate::drain_verdict::Verdict;
 use crate::health::{self, Holder};
 use crate::metrics::encoded;
 
-/// How long a new guard may take to run.
+/// How long a new guard pod may take to start before its node is reported as unguarded.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The engines list so many waiting volumes at most.
+/// The most waiting volumes that the engines list.
 const WAITING_MAX: usize = 100;
-/// Names in a message.
 const NAMED_MAX: usize = 5;
 const ABOUT: &str = "Protected";
 
-/// What was found at the last look.
+/// The risks that the last poll has found.
 #[derive(Default)]
 pub(super) struct Risks {
     /// The volumes at risk. The meta group counts as one.
     volumes: Vec<String>,
-    /// Why the first of them is.
+    /// Why the first of `volumes` is at risk.
     cause: String,
-    /// Since when each node has needed a guard that does not run.
+    /// Since when each node has needed a guard pod without having a running one.
     guardless: BTreeMap<String, Instant>,
-    /// Those for which that has lasted too long.
+    /// The nodes that have lacked a running guard pod for longer than [`GUARD_TIMEOUT`].
     unguarded: Vec<String>,
     /// Nodes with replicas that Karpenter will delete by force.
     expiring: Vec<String>,
@@ -87,7 +86,7 @@ impl Risks {
         self.expiring = expiring.iter().filter(stores).cloned().collect();
     }
 
-    /// The condition: it has the reason of the worst risk, and the words of all.
+    /// The condition `Protected`. It has the reason of the worst risk, and its message describes all of them.
     pub(super) fn finding(&self) -> Finding {
         let at_risk: String = format!(": {}", self.cause);
         let all: [(&str, &[String], &str, &str); 4] = [
@@ -127,7 +126,7 @@ impl Risks {
         }
     }
 
-    /// The same for Prometheus.
+    /// The risks as Prometheus metrics.
     pub(super) fn metrics(&self) -> String {
         let mut registry: Registry = Registry::default();
         let volumes: Gauge = Gauge::default();

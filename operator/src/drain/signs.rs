@@ -23,13 +23,13 @@ use crate::context::{Context, Error};
 use crate::crds::{StorageCluster, StorageClusterSpec, StorageNode, StorageNodeSpec};
 use crate::health::Holder;
 
-/// Taints of machines that are about to be deleted, by whoever does it.
+/// The taints that autoscalers put on nodes that they are about to delete.
 const LAST_TAINTS: [&str; 3] = [
     "ToBeDeletedByClusterAutoscaler",
     "karpenter.sh/disrupted",
     "karpenter.sh/disruption",
 ];
-/// Cluster API's taint on all nodes that a rollout will replace. The cordon says whose turn it is.
+/// Cluster API's taint on all nodes that a rollout will replace. The cordon then shows which node is next.
 const OUTDATED: &str = "node.cluster.x-k8s.io/outdated-revision";
 /// The label of Karpenter's nodes.
 const KARPENTER: &str = "karpenter.sh/nodepool";
@@ -50,32 +50,32 @@ const POOL_LABELS: [&str; 10] = [
     "worker.gardener.cloud/pool",
 ];
 
-/// The minutes after which these providers give up on a drain, by default.
+/// Each provider's default drain timeout in minutes, by its node pool label.
 const DRAIN_MINUTES: [(&str, u64); 3] = [
     ("cloud.google.com/gke-nodepool", 60),
     ("eks.amazonaws.com/nodegroup", 15),
     ("kubernetes.azure.com/agentpool", 30),
 ];
-/// The taint of a cordoned node, which has the time of the cordon.
+/// The taint of a cordoned node. It records the time of the cordon.
 const CORDON: &str = "node.kubernetes.io/unschedulable";
 /// A node that is cordoned for longer is not just rebooting.
 const REBOOT_TIME_MAX: SignedDuration = SignedDuration::from_mins(10);
 /// How long before a node's cordon a provider may have created its successor.
 const SURGE_TIME_MAX: SignedDuration = SignedDuration::from_hours(1);
 
-/// What says that a node leaves.
+/// The signal that shows that a node is leaving.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Cause {
-    /// Only a cordon, which may be on a whole pool long before this node's turn.
+    /// Only a cordon, which may be set on a whole node pool long before this node is drained.
     #[default]
     Cordon,
-    /// Its machine is being deleted, or is the next to be.
+    /// The node's machine is being deleted, or is the next to be.
     Machine,
-    /// Somebody has said so in its StorageNode.
+    /// The StorageNode's spec asks for maintenance or retirement.
     Wish,
 }
 
-/// What other objects than the Nodes say.
+/// The evidence about leaving nodes from StorageNodes, the StorageCluster, Karpenter and Cluster API.
 #[derive(Default)]
 pub(super) struct Signs {
     wishes: BTreeMap<String, StorageNodeSpec>,
@@ -84,7 +84,7 @@ pub(super) struct Signs {
     pub(super) expiring: BTreeSet<String>,
     /// Nodes whose machine is being deleted, or is the next to be.
     ending: BTreeSet<String>,
-    /// Cordoned nodes for which a new one has come.
+    /// Cordoned nodes for which a replacement has been created.
     superseded: BTreeSet<String>,
     /// Nodes with a disk in a pool.
     pub(super) storing: BTreeSet<String>,
@@ -127,7 +127,7 @@ impl Signs {
         })
     }
 
-    /// How a node is to leave, if it is, and what says so.
+    /// Whether a node is leaving temporarily or permanently, and the signal for that. `None` if it stays.
     pub(super) fn leaves(&self, node: &Node) -> Option<(Holder, Cause)> {
         let name: String = node.name_any();
         let wish: StorageNodeSpec = self.wishes.get(&name).cloned().unwrap_or_default();
@@ -137,7 +137,7 @@ impl Signs {
         if is_deleted(node) || self.ending.contains(&name) {
             return Some((Holder::Retire, Cause::Machine));
         }
-        // A person who announces maintenance knows better than a label that nobody has chosen.
+        // An explicit request for maintenance overrides a provider's pool label, unless `replaceableNodes` is set.
         let is_back_soon: bool = wish.maintenance && self.spec.replaceable_nodes.is_none();
         let is_replaced: bool = self.is_replaceable(node) || self.superseded.contains(&name);
         if is_cordoned(node) && (bears(node, OUTDATED) || (is_replaced && !is_back_soon)) {
@@ -158,13 +158,14 @@ impl Signs {
         }
     }
 
-    /// Whether a program may delete the node after a drain.
+    /// Whether an autoscaler or a cloud provider may delete the node after a drain.
     pub(super) fn is_managed(&self, node: &Node) -> bool {
         self.is_replaceable(node) || node.annotations().contains_key(CLUSTER_API)
     }
 }
 
-/// Those of the nodes with disks that stay cordoned although a successor has come. Nodes that were created together succeed nobody.
+/// The storage nodes that stay cordoned although a replacement has joined. Nodes that were created together do not
+/// count as replacements for each other.
 fn superseded(nodes: &[&Node], spec: &StorageClusterSpec, now: Timestamp) -> BTreeSet<String> {
     let has_spare: bool = usize::try_from(spec.members).is_ok_and(|members| nodes.len() > members);
     let staying = nodes.iter().filter(|node| !is_closed(node));
@@ -223,7 +224,8 @@ fn is_cordoned(node: &Node) -> bool {
     node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
 }
 
-/// All objects of somebody else's kind, in the first version that is served. None where they are in another cluster, or not shown to us.
+/// All objects of a third party's kind, in the first API version that is served. Empty if the kind is absent or
+/// forbidden, as when it is managed from another cluster.
 async fn list(context: &Context, group: &str, versions: &[&str], kind: &str) -> Result<Vec<DynamicObject>, Error> {
     for version in versions {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
@@ -243,7 +245,7 @@ fn ending(machines: &[DynamicObject], nodes: &BTreeMap<String, Node>, health: &H
         if let Some(name) = status["nodeName"].as_str() {
             return Some(name.to_owned());
         }
-        // Machines of other clusters may be managed here, whose nodes may have the names of ours.
+        // This cluster may also manage the Machines of other clusters, whose nodes may have the same names as ours.
         let node: &Node = nodes.get(status["nodeRef"]["name"].as_str()?)?;
         (node.annotations().get(CLUSTER_API) == machine.metadata.name.as_ref()).then(|| node.name_any())
     };

@@ -26,21 +26,21 @@ use super::node::NodeView;
 use super::signs::Cause;
 use crate::health::{self, Holder};
 
-/// A meta group with more members gives one up instead of moving it.
+/// A meta group with more members than this drops one instead of moving it.
 const META_MEMBERS_MIN: usize = 3;
 
-/// How a leaving node stands to the others. Most have no turn of either kind, and just ask.
+/// A leaving node's priority relative to the others. Most nodes have none, and simply request drain approval.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Turn {
-    /// It is emptied before others.
+    /// The node is evacuated before the others.
     First,
-    /// It asks for nothing, in favour of this node.
+    /// The node withdraws its request in favour of the named node.
     After(String),
 }
 
 type Member<'a> = (&'a NodeView, &'a NodeHealth);
 
-/// The turns, by node. `previous` is the last result.
+/// Decides which leaving nodes go first and which step back, by node name. `previous` is the last result.
 pub(super) fn decide(
     nodes: &[NodeView],
     health: &Health,
@@ -81,7 +81,7 @@ pub(super) fn decide(
     for (node, member) in leaving(Holder::Retire).filter(may_step_back) {
         let is_there_to_stay: bool = member.replicas > 0 || node.detector != Phase::Absent;
         let has_stepped_back: bool = matches!(previous.get(&node.name), Some(Turn::After(_)));
-        // To retire again would cancel the moves that it has stepped back for.
+        // Retiring the node again would cancel the replica moves that it has stepped back to receive.
         let is_receiving: bool = has_stepped_back && !member.retiring && health.moves > 0;
         if is_there_to_stay
             && (is_receiving

@@ -3,10 +3,10 @@
 //! A pod that somebody else deletes or evicts gets its successor without a failover, and its node would flush old writes over the
 //! successor's when it returns. So this happens whatever [`super::decide`] says, as a successor takes an attached volume over regardless.
 //!
-//! The engines record which nodes can write to a share. A recorded mount of an unreachable node is fenced as soon as no running pod
-//! there has it, however long ago its pods have vanished. A mount that other pods still have is fenced only for a writer that is seen to
-//! leave, so every operator replica also remembers the pods of a node from the moment that it is silent. All this has a loop of its own,
-//! which delays no failover.
+//! The engines record which nodes can write to a share. A recorded mount of an unreachable node is fenced as soon as no
+//! running pod there has it, however long ago its pods have vanished. A mount that other pods still have is fenced only
+//! for a writer that is seen to leave, so every operator replica also remembers the pods of a node from the moment that
+//! it is unreachable. All this has a loop of its own, which delays no failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -23,15 +23,15 @@ use super::watch::ObservedNodes;
 use crate::context::{Context, Error};
 use crate::health::{self, HealthReport};
 
-/// Between two listings of the unreachable nodes' pods.
+/// The pause between two listings of the unreachable nodes' pods.
 const PAUSE: Duration = Duration::from_secs(3);
-/// A kubelet that still reports so long after a pod's deletion has seen that, and unmounts the pod's volumes itself.
+/// A kubelet that still sends heartbeats this long after a pod's deletion has seen it, and unmounts the volumes itself.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Present,
-    /// It has been terminating or gone since then.
+    /// The pod has been terminating or gone since this time.
     Left(Instant),
     Fenced,
 }
@@ -43,12 +43,12 @@ struct Writer {
     stage: Stage,
 }
 
-/// Those of one node, by uid.
+/// The pods of one node that write to shared filesystems, by uid.
 #[derive(Default, Debug)]
 struct Writers(BTreeMap<String, Writer>);
 
 impl Writers {
-    /// Takes the pods that the node has now.
+    /// Updates the writers from the node's current pods.
     fn note(&mut self, users: &[User], node: &NodeView, now: Instant) {
         let mut staying: BTreeSet<String> = BTreeSet::new();
         let mut listed: BTreeSet<String> = BTreeSet::new();
@@ -75,7 +75,7 @@ impl Writers {
         });
     }
 
-    /// The shares whose mounts are to be fenced now.
+    /// The shared filesystems whose mounts on this node have to be fenced now.
     fn due(&self, node: &NodeView) -> BTreeSet<String> {
         let left = self
             .0
@@ -93,13 +93,13 @@ impl Writers {
     }
 }
 
-/// The engines' record of writable mounts. Reading it lists all volumes, and a node that is away mounts nothing. So it is read only when
-/// another node is away.
+/// The engines' record of writable mounts. Reading it lists all volumes, and an unreachable node mounts nothing new, so
+/// it is read again only when one more node becomes unreachable.
 #[derive(Default, Debug)]
 struct Mounts {
-    /// The Nodes that were not away at the last poll. `None` until the record has been read.
+    /// The Nodes that were reachable at the last poll. `None` until the record has been read.
     present: Option<BTreeSet<String>>,
-    /// The shares that are not fenced yet, for each node that is unreachable or deleted.
+    /// The shared filesystems that are not fenced yet, for each node that is unreachable or deleted.
     by_node: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -110,7 +110,7 @@ impl Mounts {
         volumes: impl Future<Output = Result<Vec<Volume>, Error>>,
     ) -> Result<(), Error> {
         if self.present.as_ref().is_none_or(|before| !before.is_subset(&present)) {
-            // A failure leaves nothing outdated behind.
+            // The record is cleared first, so that a failed read leaves nothing outdated behind.
             *self = Self::default();
             for volume in volumes.await? {
                 for node in volume.mounted_by {
@@ -125,7 +125,7 @@ impl Mounts {
     }
 }
 
-/// Those of a node's recorded mounts that none of its pods is going to use any more.
+/// The recorded mounts of an unreachable node that none of its pods is going to use again.
 fn unused(recorded: &BTreeSet<String>, users: &[User], node: &NodeView) -> BTreeSet<String> {
     let keeps = |user: &User, share: &String| {
         user.runs() && user.pod.metadata.deletion_timestamp.is_none() && user.shares.contains(share)
@@ -137,7 +137,6 @@ fn unused(recorded: &BTreeSet<String>, users: &[User], node: &NodeView) -> BTree
         .collect()
 }
 
-/// The Nodes that exist and are not unreachable.
 fn present_nodes(context: &Context, views: &[NodeView]) -> BTreeSet<String> {
     let mut names: BTreeSet<String> = context.cache.nodes().iter().map(|node| node.name_any()).collect();
     for view in views.iter().filter(|view| view.is_unreachable()) {
@@ -155,7 +154,7 @@ async fn observe(context: &Context) -> Result<ObservedNodes, Error> {
     })
 }
 
-/// Follows each new view of the nodes, and acts while this replica leads.
+/// Processes each new view of the nodes, and fences mounts while this operator replica is the leader.
 pub(super) async fn run(context: &Context, mut views: Receiver<Vec<NodeView>>, leads: &Receiver<bool>) {
     let mut known: BTreeMap<String, Writers> = BTreeMap::new();
     let mut mounts: Mounts = Mounts::default();

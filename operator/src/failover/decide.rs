@@ -4,48 +4,48 @@ use std::time::Duration;
 
 use crate::crds::FailoverSpec;
 
-/// Engines that have not heard a node for so long do not wait for a slow answer any more.
+/// How long the engines must have missed a node before it counts as unreachable rather than slow.
 const SILENCE_MIN: Duration = Duration::from_secs(8);
-/// A kubelet renews its lease every 10 seconds.
+/// The age at which a node lease counts as missed. A kubelet renews it every 10 seconds.
 const LEASE_AGE_MIN: Duration = Duration::from_secs(12);
-/// Kubernetes calls a node dead after so long by default. It deletes pods minutes later, as their tolerations say.
+/// Kubernetes' default time until it marks a node as not ready. It deletes pods minutes later, by their tolerations.
 const KUBELET_SILENCE_MIN: Duration = Duration::from_secs(40);
-/// A node that is back has to stay: its kubelet ends old pods and unmounts their volumes within 6 seconds, and new ones must not come
-/// before that.
+/// How long a fenced node must be reachable again before it gets new pods. Its kubelet needs up to 6 seconds to stop
+/// the old pods and unmount their volumes.
 const RETURN_TIME_MIN: Duration = Duration::from_secs(15);
 
-/// A node, as engines and Kubernetes see it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct NodeView {
     pub(super) name: String,
-    /// How long a majority of the engines has not heard it; `None` if it is heard.
+    /// For how long a quorum of the engines has not reached the node; `None` while it is reachable.
     pub(super) silent_for: Option<Duration>,
-    /// How long its kubelet has been silent.
+    /// The time since the node's kubelet last renewed its lease.
     pub(super) lease_age: Duration,
-    /// Whether Kubernetes calls it ready.
+    /// Whether the Node's condition `Ready` is true.
     pub(super) is_ready: bool,
-    /// Whether it bears our taint.
+    /// Whether the Node has the taint `cairn.storage/fenced`.
     pub(super) is_fenced: bool,
-    /// How long engines have heard it again without a break.
+    /// For how long the engines have reached the node again without interruption.
     pub(super) heard_for: Duration,
-    /// For how long its engine has answered, but not on the replication network. Its kubelet is no evidence against that.
+    /// For how long the node's engine has been reachable, but not on the replication network. A live kubelet does not
+    /// prevent a failover then.
     pub(super) isolated_for: Duration,
-    /// Whether its disks are declared lost. It then says nothing about the network.
+    /// Whether the node's disks are declared lost. Its silence is then no evidence of a network partition.
     pub(super) is_lost: bool,
 }
 
 impl NodeView {
-    /// Whether its kubelet renews its lease, and so ends the pods that are deleted.
+    /// Whether the kubelet renews its lease, and so can stop the pods that are deleted.
     pub(super) fn has_kubelet(&self) -> bool {
         self.lease_age < LEASE_AGE_MIN
     }
 
-    /// Whether neither its engine nor its kubelet is merely slow.
+    /// Whether both the engine and the kubelet have been unreachable for too long to be merely slow.
     pub(super) fn is_unreachable(&self) -> bool {
         self.silent_for.is_some_and(|time| time >= SILENCE_MIN) && !self.has_kubelet()
     }
 
-    /// A node that Kubernetes no longer has.
+    /// The view of a node whose Node object was deleted.
     pub(super) fn deleted(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -56,19 +56,20 @@ impl NodeView {
     }
 }
 
-/// What to do about a node. Pods of a living engine are left alone until Kubernetes itself ends them: they work.
+/// The action to take for a node. Pods beside a live engine still work, so they stay until Kubernetes deletes them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Decision {
     Leave,
-    /// Take its volumes from it; also again, as long as it is silent: a pod may have been placed there before the taint was seen.
+    /// Revoke the node's attachments. This is repeated while it is unreachable, because a pod may have been scheduled
+    /// there before the taint took effect.
     Fence,
-    /// Let new pods go there again.
+    /// Remove the taint, so that new pods can be scheduled on the node.
     Return,
-    /// End the pods that Kubernetes wants to end there and cannot: the kubelet is dead, and the engine lives.
+    /// Force-delete the pods that are stuck terminating because the kubelet is dead, while the engine is alive.
     Release,
 }
 
-/// How much longer than usual a node must have been silent; `None` if nothing is ever taken from one.
+/// How much longer than the minimum a node must be unreachable before a failover; `None` if failover is disabled.
 pub(super) fn patience(spec: FailoverSpec) -> Option<Duration> {
     let delay: Duration = Duration::from_secs(spec.delay_seconds.unwrap_or(0).into());
     spec.enabled
@@ -79,7 +80,7 @@ pub(super) fn patience(spec: FailoverSpec) -> Option<Duration> {
 pub(super) fn decide(nodes: &[NodeView], patience: Option<Duration>) -> Vec<(String, Decision)> {
     let members = nodes.iter().filter(|node| !node.is_lost);
     let silent = members.clone().filter(|node| node.silent_for.is_some()).count();
-    // When as many are silent as speak, it is more likely the network, or us.
+    // If half of the nodes or more are unreachable, a network partition is likelier than their failure.
     let is_bearable = silent * 2 < members.count();
     nodes
         .iter()
@@ -87,7 +88,7 @@ pub(super) fn decide(nodes: &[NodeView], patience: Option<Duration>) -> Vec<(Str
         .collect()
 }
 
-/// How long until the first of the silent nodes counts as dead, if nothing changes.
+/// The time until the first of the unreachable nodes counts as dead, if nothing changes.
 pub(super) fn next_death(nodes: &[NodeView], patience: Option<Duration>) -> Option<Duration> {
     let patience: Duration = patience?;
     let left = |node: &NodeView| {

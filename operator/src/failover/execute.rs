@@ -21,13 +21,13 @@ use super::users::{User, deletable, of_isolated, stuck, users};
 use super::watch::ObservedNodes;
 use crate::context::{Context, Error};
 
-/// A majority that is there raises an epoch in milliseconds.
+/// The timeout for fencing a volume. With a quorum, raising its epoch takes milliseconds.
 pub(super) const FENCE_TIME_MAX: Duration = Duration::from_secs(5);
-/// How many volumes are taken from a node at a time.
+/// How many volumes of a node are fenced concurrently.
 const VOLUMES_AT_ONCE: usize = 32;
 
-/// Takes a node's volumes from it, keeps new pods away, and deletes those that wait for it. A volume that cannot be taken holds up only the
-/// pods that use it. If none can, there is no majority, and nothing changes in Kubernetes.
+/// Detaches a failed node's volumes, taints the node, and deletes the pods that use them. A volume that cannot be
+/// detached blocks only its own pods. If none can be, there is no quorum, and nothing changes in Kubernetes.
 pub(super) async fn fence(context: &Context, seen: &ObservedNodes, name: &str) -> Result<(), Error> {
     let held: Vec<String> = held_by(seen, name).collect();
     let mut failures = take(context, seen, name, &held).await;
@@ -47,8 +47,8 @@ pub(super) async fn fence(context: &Context, seen: &ObservedNodes, name: &str) -
     failures.pop().map_or(Ok(()), |(_, error)| Err(error))
 }
 
-/// Helps pods that Kubernetes wants to end on a node whose kubelet is dead and whose engine lives: nobody else will. Their volumes are taken from
-/// the node, and they are deleted. Others run on.
+/// Finishes the pods that are stuck terminating on a node whose kubelet is dead and whose engine is alive: their
+/// volumes are detached, and they are force-deleted. Other pods keep running.
 pub(super) async fn release(context: &Context, seen: &ObservedNodes, name: &str) -> Result<(), Error> {
     let users: Vec<User> = users(&context.client, name).await?;
     let ending = stuck(&users);
@@ -67,7 +67,7 @@ fn held_by<'a>(seen: &'a ObservedNodes, name: &'a str) -> impl Iterator<Item = S
     held.map(|volume| volume.name.clone())
 }
 
-/// Takes volumes from a node; returns those for which that failed.
+/// Detaches volumes from a node, and returns those for which that failed.
 async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[String]) -> Vec<(String, Error)> {
     let take = async |volume: String| {
         let doing = format!("volume '{volume}' could not be detached from {name}");
@@ -93,8 +93,8 @@ async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[St
     at_once(volumes, take).await
 }
 
-/// Detaches a volume from a node by name: it may have moved since it was listed, or be shared with the other node of a live migration.
-/// `detach` returns the new epoch, or 0 if the client did not have the volume.
+/// Detaches a volume from one named node only, because it may have moved since it was listed, or be shared with the
+/// other node of a live migration. `detach` returns the new epoch, or 0 if that client did not have the volume.
 async fn detach_from<F: Future<Output = Result<u64, Failure>>>(
     node: &str,
     volume: &str,
@@ -124,18 +124,21 @@ async fn detach_from<F: Future<Output = Result<u64, Failure>>>(
     Ok(())
 }
 
-/// Does something about several volumes at a time: each that has no majority takes all of its time. Returns what came of them.
+/// Runs `work` for several volumes concurrently, since each volume without a quorum uses its whole timeout. Returns the
+/// results that are not `None`.
 pub(super) async fn at_once<T>(volumes: &[String], work: impl AsyncFn(String) -> Option<T>) -> Vec<T> {
     let work = volumes.iter().map(|volume| work(volume.clone()));
     let done = futures::stream::iter(work).buffer_unordered(VOLUMES_AT_ONCE);
     done.filter_map(std::future::ready).collect().await
 }
 
-/// Lets pods go to a node again. Pods that an incomplete failover has left with a fenced mount are ended: they could never recover.
+/// Removes a recovered node's taint. Pods that an incomplete failover has left on a fenced mount are deleted first,
+/// because they could never recover.
 pub(super) async fn give_back(context: &Context, seen: &ObservedNodes, name: &str) -> Result<(), Error> {
     for user in users(&context.client, name).await? {
         let lost: Vec<&str> = shares::lost_mounts(&seen.volumes, name, &user);
-        // Otherwise its successor would get the same mount, which works until the next failover.
+        // The fence is completed first. Otherwise the pod's successor would get the same mount, which works only until
+        // the next failover.
         for volume in &lost {
             if let Err(error) = shares::fence_one(context, seen, name, volume).await {
                 tracing::warn!(%error, "a fence stays incomplete");
@@ -148,7 +151,7 @@ pub(super) async fn give_back(context: &Context, seen: &ObservedNodes, name: &st
     change_taint(context, name, false).await
 }
 
-/// Sets or removes our taint, and only ours. The list is replaced as a whole, so the version that was read must still be there.
+/// Sets or removes Cairn's taint. The patch replaces the whole list, so it fails if the Node has changed meanwhile.
 pub(super) async fn change_taint(context: &Context, name: &str, fenced: bool) -> Result<(), Error> {
     let nodes: Api<Node> = Api::all(context.client.clone());
     let node = nodes.get(name).await?;
@@ -166,8 +169,8 @@ pub(super) async fn change_taint(context: &Context, name: &str, fenced: bool) ->
     Ok(())
 }
 
-/// Tells Kubernetes that a dead node does not use our volumes any more, which only its kubelet could say. Where volumes are attached by
-/// VolumeAttachments, no other node gets them for six minutes otherwise.
+/// Removes Cairn's volumes from a dead node's `volumesInUse`, which normally only its kubelet updates. With
+/// VolumeAttachments, no other node could attach them for six minutes otherwise.
 async fn forget_attachments(context: &Context, name: &str) -> Result<(), Error> {
     let nodes: Api<Node> = Api::all(context.client.clone());
     let node = nodes.get(name).await?;
@@ -186,14 +189,15 @@ async fn forget_attachments(context: &Context, name: &str) -> Result<(), Error> 
     Ok(())
 }
 
-/// A grace period of 0 is for a node whose kubelet cannot confirm the pod's end: no other pod of the same name starts before it is gone.
+/// Deletes a pod. A grace period of 0 is for a node whose kubelet cannot confirm the pod's end, because no other pod of
+/// the same name starts before this one is gone.
 async fn delete(context: &Context, node: &str, pod: &Pod, grace_period_seconds: Option<u32>) -> Result<(), Error> {
     let namespace = pod.namespace().unwrap_or_default();
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &namespace);
     let params: DeleteParams = DeleteParams {
         grace_period_seconds,
         preconditions: Some(Preconditions {
-            // The name may belong to its successor already.
+            // The pod's name may belong to its successor already.
             uid: pod.uid(),
             resource_version: None,
         }),

@@ -14,21 +14,21 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::Instant;
 
-/// So long is waited for a first renewal. Kubelets renew every 10 s, and try again within some seconds when the API server is back.
+/// How long after its first sighting an unchanged lease starts to age. Kubelets renew every 10 s, and retry within
+/// seconds once the API server is back.
 const FIRST_RENEWAL: Duration = Duration::from_secs(28);
-/// The API server is asked every second. After a longer pause what happened meanwhile is not known.
+/// After a longer gap between reads, which happen every second, the ages of all leases start over.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// What was seen of all leases.
 #[derive(Default)]
 pub(super) struct Leases {
-    /// What each says of its last renewal, and from when it counts as silent.
+    /// For each node, its lease's last renewal time, and the local time from which its age counts.
     seen: BTreeMap<String, (Timestamp, Instant)>,
     read: Option<Instant>,
 }
 
 impl Leases {
-    /// Notes that the API server answers `now`, and what it says of some leases.
+    /// Records that the API server was reachable at `now`, with the renewal times of any leases that were read.
     pub(super) fn note(&mut self, leases: impl IntoIterator<Item = (String, Timestamp)>, now: Instant) {
         if self.read.is_none_or(|read| now.duration_since(read) > PAUSE_MAX) {
             for (_, since) in self.seen.values_mut() {
@@ -44,12 +44,11 @@ impl Leases {
         }
     }
 
-    /// Notes that a node has no lease.
     pub(super) fn forget(&mut self, name: &str) {
         self.seen.remove(name);
     }
 
-    /// Notes what a watch says of one lease `now`.
+    /// Records the renewal time of one lease that a watch has reported at `now`.
     pub(super) fn note_one(&mut self, name: String, renewed: Timestamp, now: Instant) {
         let seen: &mut (Timestamp, Instant) = self.seen.entry(name).or_insert((renewed, now + FIRST_RENEWAL));
         if seen.0 == renewed {
@@ -61,12 +60,12 @@ impl Leases {
         }
     }
 
-    /// Notes that the API server did not answer: kubelets may not have reached it either.
+    /// Records that the API server was unreachable. Kubelets may not have reached it either, so ages start over.
     pub(super) fn interrupt(&mut self) {
         self.read = None;
     }
 
-    /// How long a kubelet has been silent; a node without a lease is not known to be.
+    /// The time since a node's lease was last seen to change; zero if no lease is known.
     pub(super) fn age(&self, name: &str, now: Instant) -> Duration {
         let since = self.seen.get(name).map(|(_, since)| *since);
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))

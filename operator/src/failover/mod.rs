@@ -33,22 +33,22 @@ pub(crate) use self::watch::is_ready;
 use crate::context::{Context, Error};
 use crate::crds::FailoverSpec;
 
-/// The pause between two looks.
+/// The pause between two polls of the nodes.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The shortest one, when a node is about to count as dead.
+/// The shortest pause between two polls, used when a node is about to count as dead.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// A decision is carried out again while it stands, ever more rarely, because that lists all volumes. These are the longest pauses after a
-/// success and after a failure.
+/// The longest pause before a standing decision is executed again after a success. Repetitions back off, because each
+/// lists all volumes. [`RETRY_PAUSE_MAX`] is the same limit after a failure.
 const REPEAT_PAUSE_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);
-/// If the volumes take longer to list, a node may have returned meanwhile.
+/// If listing the volumes takes longer than this, decisions are checked again, since a node may have recovered.
 const DECISION_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The decision that was last carried out for each node, and when it is due again.
 type Repeats = BTreeMap<String, (Decision, Instant)>;
 
-/// Watches all the time, and acts while this replica leads.
+/// Watches the nodes on every operator replica, and fails them over while this replica is the leader.
 pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     let leases: Mutex<Leases> = Mutex::default();
     let views: Sender<Vec<NodeView>> = Sender::new(Vec::new());
@@ -67,7 +67,7 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
             } else {
                 0
             };
-            // One alone is a connection that has just been closed.
+            // A single failure may only be a connection that was just closed.
             if failures > 1 {
                 leases.lock().await.interrupt();
             }
@@ -85,7 +85,7 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     );
 }
 
-/// Returns the pause before the next look.
+/// Polls the nodes and executes the due decisions. Returns the pause before the next poll.
 async fn look(
     context: &Context,
     watch: &mut Watch,
@@ -134,7 +134,7 @@ async fn look(
             .backoff
             .pause(&subject, &format!("{decision:?}"), Duration::ZERO..=longest, now);
         repeats.insert(node.clone(), (decision, now + pause));
-        // Other nodes do not wait for this one.
+        // A failure for one node must not delay the others.
         if let Err(error) = done {
             tracing::warn!(node, %error, "a node's failover is incomplete; retrying");
         }

@@ -11,7 +11,8 @@ use super::watch::ObservedNodes;
 use crate::conditions::Finding;
 use crate::context::{Context, Error};
 
-/// Fences the mounts that these pods can write to. Returns the volumes for which that failed, and tells their pods.
+/// Fences the mounts that these pods can write to. Returns the volumes for which that failed, and emits an event for
+/// their pods.
 pub(super) async fn fence(
     context: &Context,
     seen: &ObservedNodes,
@@ -55,7 +56,8 @@ pub(super) async fn fence_one(
     volume: &str,
 ) -> Result<(), Failure> {
     let doing: String = format!("the mount of volume '{volume}' on {node} could not be fenced");
-    // The fence would only begin, and end the mount of a node that may return before the quorum does.
+    // Without a leader the fence could not complete, but would still break the mount of a node that may return before
+    // the quorum does.
     if seen
         .volumes
         .iter()

@@ -2,18 +2,18 @@
 
 use k8s_openapi::api::core::v1::{Node, Taint};
 
-/// The taint of a node whose volumes were taken from it.
+/// The taint of a node whose attachments were revoked.
 const TAINT: &str = "cairn.storage/fenced";
-/// The operator's pods tolerate the first, since only they lift the taint. The second sends them to any other node that can take them.
+/// The operator's pods tolerate `NoSchedule`, since only they remove the taint. `PreferNoSchedule` still steers them to
+/// other nodes if possible.
 const EFFECTS: [&str; 2] = ["NoSchedule", "PreferNoSchedule"];
 
-/// Whether the node's volumes were taken from it.
+/// Whether the Node has the taint that records that its attachments were revoked.
 pub(crate) fn is_fenced(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     taints.is_some_and(|taints| taints.iter().any(|taint| taint.key == TAINT))
 }
 
-/// All of the node's taints, with ours or without.
 pub(super) fn taints(node: &Node, fenced: bool) -> Vec<Taint> {
     let mut taints: Vec<Taint> = node.spec.clone().unwrap_or_default().taints.unwrap_or_default();
     taints.retain(|taint| taint.key != TAINT);

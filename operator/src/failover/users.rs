@@ -19,23 +19,23 @@ const SHARED_FILESYSTEM: &str = "sharedFilesystem";
 #[derive(Default)]
 pub(crate) struct User {
     pub(crate) pod: Pod,
-    /// The names of those that are attached to its node.
+    /// The pod's volumes that are attached to its node, as opposed to shared filesystems.
     pub(super) volumes: Vec<String>,
-    /// Its shared filesystems.
+    /// The shared filesystems that the pod mounts.
     pub(super) shares: Vec<String>,
-    /// Those of them that it can write to.
+    /// The shared filesystems that the pod can write to.
     pub(super) written_shares: Vec<String>,
-    /// It can also write to one that is not to be fenced, so only its kubelet may confirm its end.
+    /// Whether the pod also writes to a shared filesystem that will not be fenced, so that it must not be
+    /// force-deleted.
     pub(super) keeps_a_share: bool,
 }
 
 impl User {
-    /// What must be fenced before it is deleted.
     fn to_fence(&self) -> impl Iterator<Item = &String> {
         self.volumes.iter().chain(&self.written_shares)
     }
 
-    /// Whether a container of it was running at its kubelet's last report.
+    /// Whether any of the pod's containers was running at its kubelet's last report.
     pub(super) fn runs(&self) -> bool {
         let mut first = self
             .pod
@@ -51,7 +51,6 @@ impl User {
     }
 }
 
-/// The pods of a node that use Cairn volumes.
 pub(crate) async fn users(client: &Client, node: &str) -> Result<Vec<User>, Error> {
     let all: Api<Pod> = Api::all(client.clone());
     let there: ListParams = ListParams::default().fields(&format!("spec.nodeName={node}"));
@@ -65,7 +64,7 @@ pub(crate) async fn users(client: &Client, node: &str) -> Result<Vec<User>, Erro
 async fn user(client: &Client, pod: Pod) -> Result<Option<User>, Error> {
     let namespace: String = pod.namespace().unwrap_or_default();
     let mut user: User = User { pod, ..User::default() };
-    // Each fence of a share interrupts its other nodes.
+    // A finished pod does not count as a writer, because each fence of a shared filesystem interrupts its other nodes.
     let has_ended: bool = matches!(user.phase(), Some("Succeeded" | "Failed"));
     for volume in user.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         let Some(claim) = claim_of(&user.pod, volume) else {
@@ -123,9 +122,9 @@ fn is_writable(pod: &Pod, volume: &Volume) -> bool {
             .any(|mount| mount.name == volume.name && mount.read_only != Some(true))
 }
 
-/// Of a node that has lost only its replication network: the pods to delete. Its mounts of shared filesystems work, and so would those of
-/// pods that return to it, so each further fence would only interrupt the other nodes. A mount is fenced for a running pod that has lost
-/// an attached volume, and then all its pods go.
+/// The pods to delete from a node that has lost only its replication network. Its mounts of shared filesystems still
+/// work, so fencing them would only interrupt the other nodes. A mount is fenced only for a running pod that has lost
+/// an attached volume, and then all pods on that mount are deleted.
 pub(super) fn of_isolated(users: Vec<User>) -> Vec<User> {
     let lost = users.iter().filter(|user| !user.volumes.is_empty() && user.runs());
     let fenced: BTreeSet<String> = lost.flat_map(|user| user.written_shares.clone()).collect();
@@ -143,7 +142,7 @@ pub(super) fn deletable<'a>(users: impl Iterator<Item = &'a User>, failures: &[(
     users.filter(|user| !user.to_fence().any(has_failed)).collect()
 }
 
-/// The pods that are to end, and whose fences would hit no pod that stays.
+/// The terminating pods whose volumes can be fenced without affecting a pod that stays.
 pub(super) fn stuck(users: &[User]) -> Vec<&User> {
     let (ending, staying): (Vec<&User>, Vec<&User>) = users
         .iter()

@@ -26,27 +26,26 @@ use crate::engines::{self, EnginePod};
 use crate::health::{self, HealthReport};
 use crate::leader;
 
-/// The namespace of kubelets' leases.
 const LEASES: &str = "kube-node-lease";
-/// With more nodes in doubt, one list of all leases is cheaper than reading each.
+/// With more suspect nodes than this, one list of all leases is cheaper than reading each.
 const SINGLE_READS_MAX: usize = 8;
 
-/// Since when each node has been seen silent, or heard.
+/// For each node, whether it is unreachable, and since when it has been in that state.
 #[derive(Default)]
 pub(super) struct Watch {
     since: BTreeMap<String, (bool, Instant)>,
 }
 
-/// The nodes now, and the cluster to carry decisions out with.
+/// The current state of the nodes, and the engines through which decisions are executed.
 pub(super) struct ObservedNodes {
     pub(super) nodes: Vec<NodeView>,
-    /// None, unless there is something to do about a node.
+    /// All volumes, but listed only when there is a decision to execute.
     pub(super) volumes: Vec<Volume>,
     pub(super) health_report: HealthReport,
 }
 
 impl Watch {
-    /// Looks at all nodes. `None` while no cluster answers.
+    /// Polls the state of all nodes. `None` while the cluster is unreachable.
     pub(super) async fn look(
         &mut self,
         context: &Context,
@@ -83,7 +82,7 @@ impl Watch {
         let views = self.since.iter().filter_map(|(name, (is_silent, since))| {
             let node: Arc<Node> = context.cache.node(name)?;
             let is_forgotten: bool = forgotten.contains(name.as_str());
-            // No engine counts a forgotten node's silence any more, so its kubelet's decides.
+            // The engines do not track a node that they have removed, so its kubelet's lease decides.
             let time: Duration = if is_forgotten {
                 leases.age(name, now)
             } else {
@@ -95,7 +94,8 @@ impl Watch {
                 silent_for: is_silent.then(|| voted.map_or(time, |node| Duration::from_millis(node.silent_ms))),
                 isolated_for: Duration::from_millis(voted.map_or(0, |node| node.isolated_ms)),
                 heard_for: if *is_silent { Duration::ZERO } else { time },
-                // The cache may have changed since: a lease that was not read counts against nobody.
+                // The cache may have changed since the leases were read. A lease that was not read is no evidence of
+                // failure.
                 lease_age: if is_ready(&node) || in_doubt.contains(&name.as_str()) {
                     leases.age(name, now)
                 } else {
@@ -128,9 +128,10 @@ fn watched<'a>(health: &'a Health, pods: &[EnginePod]) -> BTreeMap<&'a str, &'a 
     nodes
 }
 
-/// Such nodes whose replicas are all rebuilt, so that the cluster lists them only among its former ones.
+/// The lost nodes that still have an engine pod, but whose replicas are all rebuilt, so that the cluster lists them
+/// only as former members.
 fn forgotten<'a>(health: &'a Health, pods: &[EnginePod]) -> BTreeSet<&'a str> {
-    // The latest of each name comes first, and wins.
+    // Former nodes are listed newest first. They are reversed so that the newest entry for each name wins.
     let fates: BTreeMap<&str, Option<Fate>> = health
         .former_nodes
         .iter()
@@ -150,7 +151,7 @@ fn has_engine(pods: &[EnginePod], node: &str) -> bool {
     pods.iter().any(|pod| pod.node == node && !pod.leaving)
 }
 
-/// Notes each renewal of a lease when it happens, for ever.
+/// Watches the node leases forever, and records each renewal as it happens.
 pub(super) async fn follow(context: &Context, ages: &Mutex<Leases>) {
     let leases: Api<Lease> = Api::namespaced(context.watching.clone(), LEASES);
     let mut changes = pin!(watcher(leases, watcher::Config::default()).default_backoff());
@@ -172,7 +173,7 @@ fn renewal(lease: &Lease) -> Option<(String, Timestamp)> {
     Some((lease.name_any(), lease.spec.as_ref()?.renew_time.as_ref()?.0))
 }
 
-/// Reads the leases of these nodes from the API server, and notes what they say.
+/// Reads the leases of these nodes from the API server, and records their renewal times.
 async fn read(context: &Context, ages: &Mutex<Leases>, names: &[&str]) -> Result<(), Error> {
     let api: Api<Lease> = Api::namespaced(context.urgent.clone(), LEASES);
     let leases: Vec<Lease> = if names.len() > SINGLE_READS_MAX {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What is left of it.
+/// The time that remains for the hooks of one run.
 pub(crate) struct Budget(Mutex<Duration>);
 
 impl Budget {
@@ -17,7 +17,7 @@ impl Budget {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_zero()
     }
 
-    /// Gives the work its deadline, and charges the time that it takes.
+    /// Runs `work` with the deadline that the remaining time allows, and deducts the time that it takes.
     pub(super) async fn spend<F: Future>(&self, work: impl FnOnce(Instant) -> F) -> F::Output {
         let left = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let deadline: Instant = Instant::now() + *left();

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::spec::Spec;
 
-/// Ends with `Some(why)` if the command has failed. After an error it may not have run.
+/// A running command. It yields `Some(reason)` if the command has failed. After an `Err`, it may not have run at all.
 pub(super) type Running = BoxFuture<'static, Result<Option<String>>>;
 
 pub(super) async fn start(pods: &Api<Pod>, pod: &str, spec: &Spec, command: &[String]) -> Result<Running> {
@@ -27,7 +27,7 @@ async fn finish(mut process: AttachedProcess) -> Result<Option<String>> {
         .zip(process.take_status())
         .context("the command has no streams")?;
     let drain = async {
-        // The status says whether the connection has lasted.
+        // A read error is ignored, because a lost connection also shows in the missing exit status.
         let _ = tokio::io::copy(&mut output, &mut tokio::io::sink()).await;
         std::future::pending().await
     };

@@ -1,12 +1,15 @@
-//! Runs the commands that pods name before and after the snapshots of their PVCs.
+//! Runs the pre-snapshot and post-snapshot hooks that pods declare in annotations.
 //!
-//! Before the first command, the pod gets a label and an annotation with the second one. They are a journal: whatever is killed or
-//! deleted, [`Hooks::recover`] runs the second command. They are also a lock, so that one schedule never ends another's quiescence.
+//! Before the pre-snapshot hook, the pod gets a label and an annotation with the post-snapshot hook. They are a
+//! journal: whatever is killed or deleted, [`Hooks::recover`] runs that hook. They are also a lock, so that one
+//! schedule never resumes a pod that another has quiesced.
 //!
-//! A hook that cannot run has failed: in a namespace where hooks are not allowed, or in a stopped container beside one that may write.
-//! A second command that fails is noted on its pod, which may still hold a lock, until a later one succeeds.
+//! A hook that cannot run has failed: in a namespace where hooks are not allowed, or in a stopped container beside one
+//! that may write. A post-snapshot hook that fails is recorded on its pod, which may still hold a lock, until a later
+//! one succeeds.
 //!
-//! A run waits for commands only while its [`Budget`] lasts. After that no first command begins, and second ones go on in the background.
+//! A run waits for commands only while its [`Budget`] lasts. After that no pre-snapshot hook begins, and post-snapshot
+//! hooks go on in the background.
 
 mod budget;
 mod exec;
@@ -35,13 +38,14 @@ use crate::conditions::{Finding, shortened};
 use crate::decoding;
 use crate::groups::uses;
 
-/// As a label it names the owner, and as an annotation it holds a token and the commands.
+/// Marks a pod whose post-snapshot hook is due. The label of this name has the owner, and the annotation has the time
+/// and the commands.
 const PENDING: &str = "cairn.storage/hook-pending";
-/// The annotation that says why the last second command has failed.
+/// The annotation that says why the last post-snapshot hook has failed.
 const FAILED: &str = "cairn.storage/hook-failed";
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(35);
 const LOCK_TIME_MAX: Duration = Duration::from_secs(60);
-/// How long a first command is watched beyond its timeout.
+/// How long a pre-snapshot hook is still watched after its timeout.
 const OVERTIME_MAX: Duration = Duration::from_secs(1800);
 const NOTE_BYTES_MAX: usize = 250;
 const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
@@ -49,17 +53,17 @@ const TOO_LATE: &str = "the hooks of this run have used up their time, which is 
 
 #[derive(Clone)]
 pub(crate) struct Hooks {
-    /// Without a read timeout, since a command may be silent.
+    /// A client without a read timeout, since a command may print nothing for a long time.
     client: Client,
     recorder: Recorder,
     owner: &'static str,
     namespaces: Vec<String>,
     time_per_run: Duration,
-    /// The annotations that this process is still acting on.
+    /// The [`PENDING`] annotations that this process is still acting on, which recovery must skip.
     active: Arc<Mutex<Vec<Weak<String>>>>,
 }
 
-/// Pods whose second command is due, each with its annotation.
+/// The pods whose post-snapshot hook is due, each with its [`PENDING`] annotation.
 pub(crate) struct Quiesced(Vec<(Pod, Arc<String>)>);
 
 async fn ask<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T> {
@@ -75,7 +79,8 @@ async fn wait_until(deadline: Instant, work: impl Future<Output = Result<()>> + 
         .map_or(Ok(()), |ended| ended?)
 }
 
-/// The names and ids of its running containers. A pod that was failed without its kubelet, as on a lost node, still lists some.
+/// The names and ids of a pod's running containers. A pod that was failed without its kubelet, as on a lost node, still
+/// lists some, which are ignored.
 fn containers(pod: &Pod) -> impl Iterator<Item = (&String, &String)> {
     let all = (pod.status.iter())
         .filter(|status| !matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))
@@ -89,18 +94,19 @@ fn containers(pod: &Pod) -> impl Iterator<Item = (&String, &String)> {
     })
 }
 
-/// The id of the container for its hooks, if that is running. With a wrong annotation it is any, so that the mistake is reported.
+/// The id of the running container for a pod's hooks. With an invalid annotation any container counts, so that the
+/// mistake is reported.
 fn running(pod: &Pod) -> Option<&String> {
     let spec: Option<Spec> = Spec::of(pod).ok();
     containers(pod).find_map(|(name, id)| spec.as_ref().is_none_or(|spec| spec.container == *name).then_some(id))
 }
 
-/// Whether it has hooks, and anything in it can write.
+/// Whether the pod has hooks, and a running container that could write.
 pub(crate) fn is_hooked(pod: &Pod) -> bool {
     spec::has_hooks(pod) && containers(pod).next().is_some()
 }
 
-/// The time and the commands in a pod's annotation.
+/// Parses the time and the commands in a pod's [`PENDING`] annotation.
 fn read_note(note: &str) -> Option<(Timestamp, Spec)> {
     let (time, spec): (String, Spec) = serde_json::from_str(note).ok()?;
     Some((time.parse().ok()?, spec))
@@ -121,7 +127,7 @@ impl Hooks {
         })
     }
 
-    /// For one run of a schedule.
+    /// A fresh time budget for the hooks of one run of a schedule.
     pub(crate) const fn budget(&self) -> Budget {
         Budget::new(self.time_per_run)
     }
@@ -134,7 +140,7 @@ impl Hooks {
         self.namespaces.iter().any(|own| own == namespace)
     }
 
-    /// The running pods with hooks that use one of the PVCs, by name: the order in which they are locked.
+    /// The running pods with hooks that use one of the PVCs, sorted by name, which is the locking order.
     async fn pods(&self, namespace: &str, claims: &[&str]) -> Result<Vec<Pod>> {
         let mut pods: Vec<Pod> = ask(Api::namespaced(self.client.clone(), namespace).list(&ListParams::default()))
             .await?
@@ -144,7 +150,8 @@ impl Hooks {
         Ok(pods)
     }
 
-    /// A schedule's `Ready`, if the last second command has failed in a pod that uses one of its PVCs.
+    /// A schedule's failed `Ready` condition, if the last post-snapshot hook has failed in a pod that uses one of its
+    /// PVCs.
     pub(crate) async fn failure(&self, namespace: &str, claims: &[&str]) -> Result<Option<Finding>> {
         if !self.is_allowed(namespace) {
             return Ok(None);
@@ -157,10 +164,11 @@ impl Hooks {
         }))
     }
 
-    /// Runs the first command in each pod that uses one of the PVCs.
+    /// Runs the pre-snapshot hook in each pod that uses one of the PVCs.
     pub(crate) async fn before(&self, namespace: &str, claims: &[&str], budget: &Budget) -> Result<Quiesced> {
         let pods: Vec<Pod> = self.pods(namespace, claims).await?;
-        // Even optional hooks wait for the retry. Otherwise every run would skip those of the same last PVCs.
+        // With the budget spent, even optional hooks wait for the retry. Otherwise every run would skip the same last
+        // PVCs' hooks.
         ensure!(pods.is_empty() || !budget.is_spent(), TOO_LATE);
         budget.spend(|deadline| self.begin_all(&pods, deadline)).await
     }
@@ -220,7 +228,8 @@ impl Hooks {
         if let Ok(ended) = timeout_at(limit, &mut command).await {
             return ended?.map_or(Ok(()), |why| bail!(why));
         }
-        // It may still take its lock. So the pod stays marked, and recovery runs the second command again afterwards.
+        // The timed-out command may still quiesce the application. So the pod stays marked, and recovery runs the
+        // post-snapshot hook again afterwards.
         let marked: Option<(Pod, Arc<String>)> = quiesced.0.pop();
         let (hooks, pod, second, held) = (self.clone(), pod.clone(), spec.clone(), marked.clone());
         tokio::spawn(async move { drop((timeout(OVERTIME_MAX, command).await, marked)) });
@@ -233,7 +242,7 @@ impl Hooks {
         bail!("it has not ended after {} s", spec.timeout.as_secs())
     }
 
-    /// Fails if it may not have run.
+    /// Runs the post-snapshot hook, and records its failure on the pod. Returns an error if it may not have run.
     async fn run_second(&self, pod: &Pod, spec: &Spec) -> Result<()> {
         let ended: Result<Option<String>> = self.try_second(pod, spec).await;
         let why: Option<String> = ended
@@ -247,7 +256,7 @@ impl Hooks {
         ended.map(drop)
     }
 
-    /// Returns why its last try has failed.
+    /// Runs the post-snapshot hook up to three times, and returns why the last attempt has failed, if it has.
     async fn try_second(&self, pod: &Pod, spec: &Spec) -> Result<Option<String>> {
         let mut failure: Option<String> = None;
         for pause_s in [0, 1, 5] {
@@ -265,7 +274,7 @@ impl Hooks {
         Ok(failure)
     }
 
-    /// False if the pod has changed since it was read.
+    /// Sets or removes the pod's [`PENDING`] marks. Returns false if the pod has changed since it was read.
     async fn mark(&self, pod: &Pod, note: Option<&String>) -> Result<bool> {
         let patch: Value = json!({"metadata": {"resourceVersion": pod.resource_version(), "labels": {PENDING: note.and(Some(self.owner))}, "annotations": {PENDING: note}}});
         ask(async {
@@ -281,7 +290,7 @@ impl Hooks {
         .await
     }
 
-    /// Runs the second commands. Fails if a pod may not have been quiescent until now.
+    /// Runs the post-snapshot hooks. Fails if a pod may not have stayed quiesced until now.
     pub(crate) async fn after(&self, quiesced: Quiesced, budget: &Budget) -> Result<()> {
         budget.spend(|deadline| self.end_all(quiesced, deadline)).await
     }
@@ -310,7 +319,7 @@ impl Hooks {
             .filter(|now| now.annotations().get(PENDING) == Some(note)))
     }
 
-    /// Returns the pod if it still had this annotation.
+    /// Runs one pod's post-snapshot hook and returns the pod, unless its annotation has changed.
     async fn end(&self, pod: &Pod, note: &Arc<String>, deadline: Instant) -> Result<Option<Pod>> {
         let Some(current) = self.if_marked(pod, note).await? else {
             return Ok(None);
@@ -320,12 +329,13 @@ impl Hooks {
         Ok(Some(current))
     }
 
-    /// Runs the second command of a pod that was just read. The annotation stays unless the command has run.
+    /// Runs the post-snapshot hook of a pod that was just read. The annotation stays unless the command has run.
     async fn resume(&self, pod: &Pod, note: &String) -> Result<()> {
         if let Some((_, spec)) = read_note(note)
             && running(pod).is_some()
         {
-            // Whoever has corrected a command that cannot be started means the new one.
+            // The pod's current command is preferred, because its owner may have corrected one that could not be
+            // started.
             let spec: Spec = Spec::of(pod).ok().filter(|now| !now.post.is_empty()).unwrap_or(spec);
             if let Err(error) = self.run_second(pod, &spec).await {
                 self.warn(pod, &format!("the post-snapshot hook will be retried: {error:#}"))
@@ -348,11 +358,11 @@ impl Hooks {
             action: "Hook".to_owned(),
             secondary: None,
         };
-        // The log has it, too.
+        // A lost event is tolerable, since the log has the same message.
         let _ = ask(self.recorder.publish(&event, &pod.object_ref(&()))).await;
     }
 
-    /// Runs the second commands that an interrupted run has left, until it is dropped.
+    /// Runs the post-snapshot hooks that interrupted runs have left pending, until the future is dropped.
     pub(crate) async fn recover(&self) {
         join_all(self.namespaces.iter().map(|namespace| async move {
             loop {
@@ -388,7 +398,8 @@ impl Hooks {
         join_all(Vec::from_iter(left)).await.into_iter().collect()
     }
 
-    /// The annotation changes first, so that a process which is still at work sees that the pod was resumed.
+    /// Resumes a pod for an interrupted run. The annotation is changed first, so that a process that is still at work
+    /// sees that the pod was resumed.
     async fn take_over(&self, pod: &Pod, note: &str) -> Result<()> {
         let taken: String = format!("{} ", note.trim_end());
         if self.mark(pod, Some(&taken)).await?

@@ -36,7 +36,7 @@ impl Spec {
         let get = |key: &str| pod.annotations().get(key).map(|value| value.trim());
         let command = |key: &str| match get(key) {
             None => Ok(Vec::new()),
-            // A shell's test also begins with a bracket.
+            // Only a bracket with a quote must be a JSON array, because a shell's `[` test also begins with a bracket.
             Some(text) if text.starts_with("[\"") || text.starts_with("['") => {
                 serde_json::from_str(text).with_context(|| format!("{key} is not a JSON array of strings"))
             }

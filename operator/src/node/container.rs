@@ -1,13 +1,14 @@
-//! Nodes that are containers, as those of kind, k3d and minikube are. They see the disks of their host, which nobody meant to give away.
+//! Nodes that are containers, as those of kind, k3d and minikube are. They see the disks of their host, which must not
+//! be claimed automatically.
 
 use cairn_api::control::ListDevicesReply;
 use cairn_api::labels::OWN_DEVICES;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-/// Why the node's devices are claimed only by name, if they are.
+/// If the node is a container, the reason why its devices are claimed only when a pool names them.
 pub(super) fn doubt(node: Option<&Node>, listed: &ListDevicesReply) -> Option<String> {
-    // An engine cannot tell if kind was told to mount the host's `/dev`.
+    // The provider id is checked too, because an engine cannot detect kind if that mounts the host's `/dev`.
     let provider: Option<&String> = node.and_then(|node| node.spec.as_ref()?.provider_id.as_ref());
     let is_container: bool = listed.in_container || provider.is_some_and(|id| id.starts_with("kind://"));
     let label: Option<&String> = node.and_then(|node| node.labels().get(OWN_DEVICES));

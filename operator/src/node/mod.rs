@@ -27,16 +27,15 @@ use crate::crds::{StorageNode, StoragePool};
 use crate::engines::{self, ENGINE_LABELS, EnginePod};
 use crate::failover::is_fenced;
 
-/// The manager of the fields that this controller writes.
 const MANAGER: &str = "cairn-operator-node";
-/// How soon to look again while an engine does not serve, and when it does: devices come and go without a word.
+/// The requeue interval while an engine is not ready. A ready one is polled at [`POLL_MAX`], because no event announces
+/// new devices.
 const SOON: Duration = Duration::from_secs(2);
 const LATER: Duration = Duration::from_secs(15);
 
-/// What was there a moment ago.
 struct ObservedNode {
     pod: Option<EnginePod>,
-    /// What the engine says, or why it does not.
+    /// The engine's report about itself, or why it did not respond.
     engine: Result<NodeInfo, String>,
     devices: Result<ListDevicesReply, String>,
     /// For each of the devices, why it may be the host's, or another driver's volume.
@@ -44,13 +43,12 @@ struct ObservedNode {
     is_fenced: bool,
 }
 
-/// What the controller has.
 struct Shared {
     context: Arc<Context>,
     volumes: Volumes,
 }
 
-/// What changes in a pool when it claims a device, unlike its use of space.
+/// The parts of a pool that change when it claims a device. Its space usage is left out, since that changes constantly.
 type Claims = (Option<i64>, Option<(i64, Option<Condition>)>);
 
 fn claims(pool: &StoragePool) -> Claims {
@@ -63,7 +61,6 @@ fn claims(pool: &StoragePool) -> Claims {
     (pool.metadata.generation, status)
 }
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     let (volumes, keep_volumes) = Volumes::watch(&context);
     let client = context.watching.clone();
@@ -77,7 +74,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             let node = pod.spec.and_then(|spec| spec.node_name);
             node.map(|node| ObjectRef::<StorageNode>::new(&node))
         })
-        // A pool that claims a device changes what there is to show.
+        // A node's status changes when a pool claims one of its devices.
         .watches(
             Api::<StoragePool>::all(client),
             watcher::Config::default(),
@@ -94,7 +91,7 @@ pub(crate) async fn run(context: Arc<Context>) {
                     .collect::<Vec<_>>()
             },
         )
-        // The cache hears of a pod from another watch, a moment earlier or later.
+        // The debounce lets the shared cache, which has its own watch, see the same change of the pod.
         .with_config(
             kube::runtime::controller::Config::default()
                 .debounce(Duration::from_millis(100))
@@ -145,12 +142,12 @@ async fn dereference(shared: &Shared, name: &str) -> ObservedNode {
     }
 }
 
-/// Returns the pause before the next look.
+/// Writes the status, and returns the pause before the next reconciliation.
 async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> Result<Duration, Error> {
     let old = node.status.clone().unwrap_or_default();
     let findings = status::findings(seen);
     let mut shown = findings.clone();
-    // Its event was made when it was decided.
+    // The drain controller has already emitted the event for this condition.
     shown.extend(context.leaving.lock().await.get(&node.name_any()).cloned());
     let new = status::status(&old, seen, &shown, node.metadata.generation.unwrap_or_default());
     write_status(&context.client, MANAGER, node, &new).await?;

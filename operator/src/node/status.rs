@@ -10,7 +10,7 @@ use crate::conditions::{Finding, conditions};
 use crate::crds::{DeviceStatus, DiskStatus, StorageNodeStatus};
 use crate::engines::takes_volumes;
 
-/// The status. What an engine that is silent said last stays: it tells where its data is.
+/// Computes the status. An unreachable engine's last report is kept, because it shows where the data is.
 pub(super) fn status(
     old: &StorageNodeStatus,
     seen: &ObservedNode,
@@ -124,7 +124,7 @@ fn disk(disk: &Disk) -> DiskStatus {
         pool: disk.pool.clone(),
         state: disk.state.clone(),
         capacity: ByteSize(disk.capacity_bytes).to_string(),
-        // Every write changes the exact number; the status is not the place for it.
+        // A percentage is used, because the exact number would change the status with every write.
         used: format!("{}%", disk.used_bytes.saturating_mul(100) / disk.capacity_bytes.max(1)),
         size_bytes: i64::try_from(disk.size_bytes).unwrap_or(i64::MAX),
         filesystem_bytes: i64::try_from(disk.filesystem_bytes).ok().filter(|bytes| *bytes > 0),
@@ -134,9 +134,9 @@ fn disk(disk: &Disk) -> DiskStatus {
     }
 }
 
-/// `volume` says why it may be another driver's volume.
+/// A device's status. `volume` says why it may be another driver's volume.
 fn device(device: &Device, volume: Option<String>) -> DeviceStatus {
-    // A disk that Cairn once had is nobody else's.
+    // A device with a Cairn disk id cannot belong to another driver.
     let may_be_foreign: bool = device.usable && device.disk_id.is_empty();
     let doubt: Option<String> = device
         .doubt

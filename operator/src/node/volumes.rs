@@ -19,33 +19,32 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::pool::bytes;
 
-/// The driver whose volumes are no devices of anybody else.
+/// The name of Cairn's CSI driver, whose volumes are ignored here.
 const OURS: &str = "csi.cairn.storage";
-/// Names that are shorter say too little to be found inside of others.
+/// The shortest id that is searched for as a substring. Shorter ones would match by chance.
 const NAME_MIN: usize = 8;
-/// Fields of a volume's source that name no device.
+/// The fields of a volume's source that never identify a device.
 const NO_NAMES: [&str; 3] = ["driver", "fsType", "volumeAttributes"];
 
-/// A volume of another driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Stranger {
-    /// The name of its PersistentVolume, or of its VolumeAttachment.
+    /// The name of the volume's PersistentVolume, or of its VolumeAttachment.
     name: String,
-    /// What its device may be called.
+    /// The ids and paths that the volume's device may have.
     names: Vec<String>,
     size_bytes: Option<u64>,
-    /// Whether it is known to be on the node.
+    /// Whether the volume is known to be attached to the node, or local to it.
     is_here: bool,
 }
 
-/// What Kubernetes knows of volumes, kept up to date.
+/// Caches of all PersistentVolumes and VolumeAttachments.
 pub(super) struct Volumes {
     volumes: Store<PersistentVolume>,
     attachments: Store<VolumeAttachment>,
 }
 
 impl Volumes {
-    /// These, and what has to be driven to keep them so.
+    /// Creates the caches, and the future that has to be polled to keep them current.
     pub(super) fn watch(context: &Context) -> (Self, impl Future<Output = ()> + use<>) {
         let (volumes, volumes_writer) = reflector::store();
         let (attachments, attachments_writer) = reflector::store();
@@ -66,7 +65,7 @@ impl Volumes {
 
     /// For each of a node's devices, in their order, why it may be another driver's volume.
     pub(super) fn doubts(&self, node: &str, devices: &[Device]) -> Vec<Option<String>> {
-        // Most of the time there is none to be taken, and nothing to compare with thousands of volumes.
+        // Usually no device can be claimed, which saves comparing devices with thousands of volumes.
         if !devices.iter().any(|device| device.usable) {
             return vec![None; devices.len()];
         }
@@ -107,7 +106,7 @@ fn strangers(node: &str, volumes: &[Arc<PersistentVolume>], attachments: &[Arc<V
         stranger(node, &name, volume.spec.as_ref()?, attachment.copied())
     };
     let known = volumes.iter().filter_map(|volume| of(volume));
-    // Those of a pod's own specification have no object.
+    // Inline volumes of pods have no PersistentVolume.
     let inline = here.iter().filter_map(|attachment| {
         let spec = attachment.spec.source.inline_volume_spec.as_ref()?;
         stranger(node, &attachment.name_any(), spec, Some(attachment))
@@ -131,7 +130,7 @@ fn stranger(
     let mut names = vec![name.to_owned()];
     let mut source = serde_json::to_value(spec).unwrap_or_default();
     if let Some(fields) = source.as_object_mut() {
-        // What is left is where the volume comes from.
+        // The object fields that remain describe the volume's source.
         fields.retain(|key, value| {
             value.is_object() && !["capacity", "claimRef", "nodeAffinity"].contains(&key.as_str())
         });
@@ -150,7 +149,8 @@ fn stranger(
     })
 }
 
-/// Whether a volume's affinity names the node. Its label may have a domain that its name has not, and the other way round.
+/// Whether a volume's node affinity names the node. Domains are ignored, since only the label or only the name may have
+/// one.
 fn is_bound_to(spec: &PersistentVolumeSpec, node: &str) -> bool {
     let short = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
     let required = spec
@@ -194,7 +194,8 @@ fn doubts(strangers: &[Stranger], devices: &[Device]) -> Vec<Option<String>> {
     devices.iter().map(doubt).collect()
 }
 
-/// Whether one of the volume's names is the device's, or part of it, or the beginning that fits into a serial number.
+/// Whether one of the volume's ids equals a name of the device, is part of one, or begins with its truncated serial
+/// number.
 fn is_named(stranger: &Stranger, device: &Device) -> bool {
     let path = format!("/dev/{}", device.name);
     let theirs: Vec<&str> = [&path, &device.path, &device.serial]
@@ -211,7 +212,7 @@ fn is_named(stranger: &Stranger, device: &Device) -> bool {
     })
 }
 
-/// Only letters and digits: drivers and udev write the same id with other signs in between.
+/// Keeps only letters and digits, because drivers and udev write the same id with different separators.
 fn plain(text: &str) -> String {
     let kept = text.chars().filter(char::is_ascii_alphanumeric);
     kept.map(|char| char.to_ascii_lowercase()).collect()

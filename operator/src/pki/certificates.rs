@@ -33,48 +33,47 @@ use crate::error::Error;
 use crate::pki::pods::{Applicant, CERTIFICATE};
 use crate::pki::rotation::{self, BUNDLE, Rotation, Step, TAKEN_UP};
 
-/// The secrets, as in the table above.
+/// The Secret with the CA's certificate and key.
 const AUTHORITY: &str = "cairn-authority";
 pub(crate) const CSI_CONTROLLER: &str = "cairn-csi-controller";
-/// That of the dashboard, which may only look.
+/// The Secret with the dashboard's read-only certificate.
 pub(crate) const VIEWER: &str = "cairn-viewer";
 /// The file with the private key in a component's Secret.
 const KEY: &str = "key.pem";
 /// The cluster's name in certificates.
 const CLUSTER: &str = "cairn";
-/// How long a certificate holds.
+/// The lifetime of a component's certificate.
 const DAYS: u32 = 90;
-/// The operator's own is as old as its pod at most, and its key is nowhere else.
+/// The lifetime of the operator's own certificate. It can be long, because the key exists only for the life of its pod.
 const OWN_DAYS: u32 = 3650;
-/// How long after one certificate was renewed the next one is. A thousand nodes take two of the thirty days that are left.
+/// The pause between the renewals of two certificates. A thousand nodes take two of the thirty days that are left.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(180);
 
 /// The files of a Secret, or of a pod's annotations.
 pub(crate) type Files = BTreeMap<String, ByteString>;
 
-/// See the module.
 pub(crate) struct Certificates {
     own: Mutex<Own>,
     paths: Paths,
     credentials: Arc<Credentials>,
 }
 
-/// What the operator issues with, and shows.
+/// The operator's CA, its own certificate, and the state of a CA rotation.
 pub(super) struct Own {
     authority: Arc<Authority>,
     issued: Issued,
-    /// The authority that has issued it.
+    /// The certificate of the CA that has issued `issued`.
     issuer: String,
-    /// Whom the operator believes: the authorities that engines know.
+    /// The CAs that the operator trusts, as PEM: its own, and those that the engines trust.
     trusted: String,
-    /// Since when engines are told of the authority.
+    /// Since when the engines' trust bundle has included the current CA.
     told: Option<Instant>,
     rotation: Rotation,
     renewed: Option<Instant>,
 }
 
 impl Certificates {
-    /// Reads the authority, or makes one, and gives the operator its own certificate.
+    /// Reads or creates the CA, and issues the operator's own certificate.
     pub(crate) async fn open(client: &Client, args: &OperatorArgs) -> Result<Self, Error> {
         let authority: Authority = authority(client, args).await?;
         let own: Own = Own::new(authority, &known_to_engines(client, args).await?)?;
@@ -91,20 +90,19 @@ impl Certificates {
         self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks whether there is another authority, and whom engines believe. Each replica of the operator does so, since each talks to engines.
+    /// Picks up a changed CA and the engines' trust bundle. Every operator replica does this, since each calls engines.
     pub(crate) async fn refresh(&self, client: &Client, args: &OperatorArgs) -> Result<(), Error> {
         let authority = authority(client, args).await?;
         let known = known_to_engines(client, args).await?;
         self.own().take_up(authority, &known, &self.paths, Instant::now())
     }
 
-    /// The engines at `addresses`, asked by somebody whom they know.
+    /// A client of the engines at `addresses`, which authenticates with the operator's certificate.
     pub(crate) fn engines(&self, addresses: Vec<String>, timeout: Duration) -> Engines {
         let connector = Connector::new(Some(Arc::clone(&self.credentials)), false);
         Engines::new(addresses, timeout).reached_by(connector)
     }
 
-    /// The operator's own certificate.
     pub(crate) fn credentials(&self) -> Arc<Credentials> {
         Arc::clone(&self.credentials)
     }
@@ -114,14 +112,14 @@ impl Certificates {
         self.own().trusted.clone()
     }
 
-    /// The step to take with what is in all secrets now.
+    /// The next step of a CA rotation, given the files that all components have.
     pub(crate) fn step(&self, there: &[&BTreeMap<String, ByteString>]) -> Step {
         let mut own = self.own();
         let authority = Arc::clone(&own.authority);
         own.rotation.next(&authority, there, Instant::now())
     }
 
-    /// What is to be in the Secret of `whom`, which contains `there`.
+    /// The desired content of the Secret for `whom`, whose current content is `there`.
     pub(crate) fn complete(&self, there: &Files, whom: &Identity, step: Step) -> Result<Files, Error> {
         let mut own = self.own();
         let bundle = rotation::bundle(&own.authority, there, &own.trusted, step);
@@ -140,7 +138,7 @@ impl Certificates {
         ]))
     }
 
-    /// What is to be in the annotations of an engine's pod.
+    /// The desired certificate and trust bundle for the annotations of an engine's pod.
     pub(crate) fn grant(&self, applicant: &Applicant, step: Step) -> Result<Files, Error> {
         let whom: Identity = identity(Role::Engine, &applicant.node);
         self.own().grant(&applicant.granted, &applicant.request, &whom, step)
@@ -148,7 +146,7 @@ impl Certificates {
 }
 
 impl Own {
-    /// `known` has the authorities that engines are told of.
+    /// Issues the operator's certificate from `authority`. `known` has the CAs that the engines trust.
     pub(super) fn new(authority: Authority, known: &str) -> Result<Self, Error> {
         Ok(Self {
             issued: authority.issue(&operator(), OWN_DAYS)?,
@@ -161,7 +159,7 @@ impl Own {
         })
     }
 
-    /// Whether a certificate stays for now.
+    /// Whether an existing certificate is kept for now, instead of being reissued.
     fn keeps(&mut self, certificate: &[u8], identity: &Identity, step: Step) -> bool {
         let lacks_name: bool = scrape::lacks_name(&self.authority, certificate, identity);
         match self.authority.standing(certificate, identity) {
@@ -172,7 +170,8 @@ impl Own {
         }
     }
 
-    /// The bundle and the certificate for a pod that has `there`. Without a key in its request, the one that was certified last counts.
+    /// The trust bundle and certificate for a pod whose annotations have `there`. If its request has no key, the key
+    /// that was certified last is used.
     pub(super) fn grant(&mut self, there: &Files, request: &str, whom: &Identity, step: Step) -> Result<Files, Error> {
         let bundle: String = rotation::bundle(&self.authority, there, &self.trusted, step);
         let mut wanted: Files = Files::from([(BUNDLE.to_owned(), bytes(&bundle))]);
@@ -207,7 +206,8 @@ impl Own {
         written.map_err(|error| Error::Secret(format!("the operator's certificate: {error}")))
     }
 
-    /// Goes over to another authority as engines do: it believes both, and shows what is from the new one when engines know that.
+    /// Moves the operator to a new CA as engines do: it trusts both, and presents a certificate from the new one only
+    /// once the engines trust it.
     fn take_up(&mut self, authority: Authority, known: &str, paths: &Paths, now: Instant) -> Result<(), Error> {
         let certificate = authority.certificate().to_owned();
         if certificate != self.authority.certificate() {
@@ -220,7 +220,7 @@ impl Own {
         } else if self.told.is_none() {
             self.told = Some(now);
         }
-        // A secret that somebody has deleted does not say whose certificates engines still show.
+        // If the Secrets were deleted, the engines may still present certificates of any CA that was trusted so far.
         let known = if known.is_empty() { &self.trusted } else { known };
         let trusted = rotation::join([&certificate, known]);
         let is_known = self.told.is_some_and(|told| now.duration_since(told) >= TAKEN_UP);
@@ -236,7 +236,7 @@ impl Own {
         Ok(())
     }
 
-    /// Whether one more certificate may be renewed now.
+    /// Whether another certificate may be renewed now. If so, the next renewal waits for [`RENEWAL_PAUSE`].
     fn takes_turn(&mut self, now: Instant) -> bool {
         let is_free = self
             .renewed
@@ -256,7 +256,6 @@ fn operator() -> Identity {
     identity(Role::Operator, "cairn-operator")
 }
 
-/// Who somebody is in a certificate.
 pub(crate) fn identity(role: Role, name: &str) -> Identity {
     Identity {
         cluster: CLUSTER.to_owned(),
@@ -265,7 +264,6 @@ pub(crate) fn identity(role: Role, name: &str) -> Identity {
     }
 }
 
-/// A secret of the operator's.
 pub(crate) fn secret(
     name: &str,
     data: BTreeMap<String, ByteString>,
@@ -288,7 +286,8 @@ pub(crate) fn secret(
     }
 }
 
-/// The authorities that engines are told of now. Every Secret gets the same bundle as they do, and any may have been deleted.
+/// The CAs that the engines are told to trust. Every component's Secret gets the same bundle, and any may have been
+/// deleted.
 async fn known_to_engines(client: &Client, args: &OperatorArgs) -> Result<String, Error> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), &args.namespace);
     for name in [CSI_CONTROLLER, VIEWER] {
@@ -299,7 +298,7 @@ async fn known_to_engines(client: &Client, args: &OperatorArgs) -> Result<String
     Ok(String::new())
 }
 
-/// The authority. Where there is none, one is made; of two operators that begin at once the first one's counts.
+/// Reads the CA, or creates one. If two operator replicas create it at once, the first one's is used.
 async fn authority(client: &Client, args: &OperatorArgs) -> Result<Authority, Error> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), &args.namespace);
     let secret = match secrets.get_opt(AUTHORITY).await? {
@@ -318,7 +317,8 @@ async fn make_authority(secrets: &Api<Secret>, args: &OperatorArgs) -> Result<Se
     let (authority, key) = Authority::create(CLUSTER)?;
     let data = [("tls.crt", authority.certificate()), ("tls.key", &key)];
     let data = data.map(|(name, text)| (name.to_owned(), ByteString(text.as_bytes().to_vec())));
-    // It is nobody's, and outlives the installation as the data does. Its type is that of all who write such secrets, as it can never be changed.
+    // The Secret has no owner, so that it outlives the installation as the data does. It has the type that cert-manager
+    // and others use, because a type cannot be changed.
     let secret = Secret {
         type_: Some("kubernetes.io/tls".to_owned()),
         ..secret(AUTHORITY, BTreeMap::from(data), &args.namespace, &[])

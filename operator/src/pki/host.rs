@@ -16,19 +16,19 @@ use cairn_tls::{Credentials, Paths, PublicKey, pem};
 use super::pods::CERTIFICATE;
 use super::rotation::{self, BUNDLE};
 
-/// Where the pod's containers find the directory on the host.
+/// The path at which the pod's containers mount the host's certificate directory.
 pub(crate) const INSTALLED_DIR: &str = "/etc/cairn-tls";
-/// Where they find the pod's annotations.
+/// The path at which the downward API shows the granted certificate and CA bundle.
 pub(crate) const GRANTED_DIR: &str = "/etc/cairn-granted";
-/// Where the pod's key waits for its certificate, in memory.
+/// The in-memory directory that holds the pod's new key until its certificate arrives.
 pub(crate) const PENDING_DIR: &str = "/run/cairn-key";
 const TERMINATION_LOG: &str = "/dev/termination-log";
 const PENDING_KEY: &str = "key.pem";
-/// The pauses between two looks at the annotations: before the engine starts, and afterwards.
+/// How often the annotations are polled before the engine starts. Afterwards it is [`KEEP_PAUSE`].
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
 const KEEP_PAUSE: Duration = Duration::from_secs(1);
-/// After so many failures in a row the sidecar exits. The operator and the user see that, and its restart mounts the host's directory
-/// again, which may have been deleted.
+/// After this many failures in a row the sidecar exits. That makes the problem visible, and its restart mounts the
+/// host's directory again, which may have been deleted.
 const FAILURES_MAX: u32 = 30;
 
 /// What a container does.
@@ -42,7 +42,6 @@ pub(crate) enum Task {
     Keep,
 }
 
-/// A node's files.
 pub(super) struct Host {
     pub(super) node: String,
     pub(super) installed: PathBuf,
@@ -96,7 +95,7 @@ impl Host {
         Credentials::load(self.paths()).is_ok()
     }
 
-    /// The public half of the pod's key, and the certificate on the host if the engine can start with it.
+    /// The certificate request: the public half of the pod's key, followed by the host's certificate if that is usable.
     pub(super) fn request(&self) -> Result<String> {
         let file: PathBuf = self.pending.join(PENDING_KEY);
         if !file.exists() {
@@ -107,7 +106,7 @@ impl Host {
         Ok(cairn_tls::public_half(&pem::text(&file)?)? + certificate.unwrap_or_default())
     }
 
-    /// Brings the host's files up to date with the pod's annotations. What cannot be used replaces nothing.
+    /// Installs the certificate and CA bundle from the pod's annotations on the host. Unusable ones replace nothing.
     pub(super) fn install(&self) -> io::Result<()> {
         let paths: Paths = self.paths();
         let bundle: String = text(&self.granted.join(BUNDLE));
@@ -133,7 +132,8 @@ impl Host {
         Ok(())
     }
 
-    /// The granted certificate behind its key, which is the pod's or the installed one. After a reboot it may be for neither.
+    /// The matching private key, new or installed, followed by the granted certificate. `None` if neither key matches,
+    /// as after a reboot.
     fn granted_pair(&self, installed: &str) -> Option<String> {
         let granted: String = text(&self.granted.join(CERTIFICATE));
         let certificate: &str = rotation::first_certificate(&granted)?;
@@ -148,7 +148,6 @@ impl Host {
     }
 }
 
-/// Empty for a file that cannot be read.
 fn text(file: &Path) -> String {
     pem::text(file).unwrap_or_default()
 }

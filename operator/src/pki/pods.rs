@@ -31,7 +31,6 @@ use kube::ResourceExt as _;
 use super::certificates::Files;
 use super::rotation::BUNDLE;
 
-/// The service account of engines.
 pub(crate) const ACCOUNT: &str = "cairn-engine";
 /// The init container whose termination message is the request.
 pub(crate) const REQUEST: &str = "request-certificate";
@@ -42,7 +41,6 @@ pub(crate) const KEEP: &str = "renew-certificate";
 /// The file with the pod's certificate, beside [`BUNDLE`].
 pub(crate) const CERTIFICATE: &str = "certificate.pem";
 
-/// The annotation that carries a file.
 pub(crate) fn annotation(file: &str) -> String {
     format!("cairn.storage/{file}")
 }
@@ -53,18 +51,18 @@ pub(crate) struct Applicant {
     pub(crate) name: String,
     pub(crate) uid: String,
     pub(crate) node: String,
-    /// Empty if the kubelet has lost the message.
+    /// The certificate request from the init container's termination message; empty if the kubelet has lost that.
     pub(crate) request: String,
-    /// What its annotations have now.
+    /// The certificate and CA bundle that the pod's annotations have.
     pub(crate) granted: Files,
-    /// The digest of the [scrapers' token](super::scrape_token) that they have.
+    /// The digest of the [scrapers' token](super::scrape_token) in the pod's annotations.
     pub(crate) token_digest: Option<String>,
-    /// Its sidecar has failed and does not run, so the host may lack what was granted.
+    /// Whether the pod's sidecar is in a crash loop, so that the host may lack what was granted.
     is_failing: bool,
 }
 
 impl Applicant {
-    /// `None` for a pod that may not ask, or has not asked yet.
+    /// `None` for a pod that is not entitled to a certificate, or has not requested one yet.
     pub(crate) fn of(pod: &Pod) -> Option<Self> {
         let spec = pod.spec.as_ref()?;
         let mut containers = spec.init_containers.iter().flatten();
@@ -90,8 +88,8 @@ impl Applicant {
         (!applicant.request.is_empty() || !applicant.granted.is_empty()).then_some(applicant)
     }
 
-    /// What a CA rotation may assume that the engine has: nothing, if its sidecar fails. `None` for a new pod, which gets the right files
-    /// for any step and must not make the rotation wait again.
+    /// The files that a CA rotation may assume the engine to have: none, if its sidecar is failing. Returns `None` for
+    /// a new pod, which gets the right files for any step and must not delay the rotation.
     pub(crate) fn installed(&self) -> Option<&Files> {
         static NOTHING: Files = Files::new();
         match self.is_failing {

@@ -16,30 +16,30 @@ use std::time::{Duration, Instant};
 use cairn_tls::Authority;
 use k8s_openapi::ByteString;
 
-/// Where the secrets have the authorities.
+/// The key of the trust bundle in a Secret: the certificates of all trusted CAs.
 pub(crate) const BUNDLE: &str = "authority.pem";
-/// Kubelets show a changed secret within two minutes.
+/// How long a rotation step waits for a change to propagate. Kubelets show a changed Secret within two minutes.
 pub(crate) const TAKEN_UP: Duration = Duration::from_secs(300);
 pub(crate) const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
 
-/// What may be done now.
+/// The step of a CA rotation that is safe to take now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// Nothing is taken away, and only what lacks is added.
+    /// Only add the new CA to trust bundles, and remove nothing.
     Tell,
     Issue,
     Forget,
 }
 
-/// Which step the secrets are ready for, and since when they have been seen so.
+/// The rotation step that the Secrets are ready for, and since when they have been.
 #[derive(Default)]
 pub(crate) struct Rotation {
     since: Option<(Step, Instant)>,
 }
 
 impl Rotation {
-    /// The step to take with what is in the secrets.
+    /// The step to take now, given the files of all components. It is [`Step::Tell`] until their state has propagated.
     pub(crate) fn next(&mut self, own: &Authority, there: &[&BTreeMap<String, ByteString>], now: Instant) -> Step {
         let ready = ready(own, there);
         let since = match self.since {
@@ -55,7 +55,7 @@ impl Rotation {
     }
 }
 
-/// The furthest step that nothing in the secrets speaks against.
+/// The furthest rotation step that the files of all components allow.
 fn ready(own: &Authority, there: &[&BTreeMap<String, ByteString>]) -> Step {
     if !there.iter().all(|data| has(&bundle_of(data), own.certificate())) {
         return Step::Tell;
@@ -68,8 +68,8 @@ fn ready(own: &Authority, there: &[&BTreeMap<String, ByteString>]) -> Step {
     }
 }
 
-/// The authorities that are to be in a secret after a step. One that somebody has deleted gets whom the operator believes: engines still show
-/// certificates of all of them.
+/// The trust bundle that a Secret should have at this step. A Secret that was deleted gets all CAs that the operator
+/// trusts, because engines may still present their certificates.
 pub(crate) fn bundle(own: &Authority, there: &BTreeMap<String, ByteString>, believed: &str, step: Step) -> String {
     let old = match step {
         Step::Forget => String::new(),
@@ -86,13 +86,13 @@ pub(crate) fn bundle_of(data: &BTreeMap<String, ByteString>) -> String {
     bundle.unwrap_or_default()
 }
 
-/// Whether a bundle has every section of another one.
+/// Whether a PEM bundle contains every certificate of `other`.
 pub(crate) fn has(bundle: &str, other: &str) -> bool {
     let there: Vec<&str> = sections(bundle).collect();
     sections(other).all(|section| there.contains(&section))
 }
 
-/// Bundles as one, each section once.
+/// Concatenates PEM bundles without duplicates.
 pub(crate) fn join<const N: usize>(bundles: [&str; N]) -> String {
     let mut all: Vec<&str> = Vec::new();
     for section in bundles.into_iter().flat_map(sections) {
@@ -109,7 +109,7 @@ pub(crate) fn first_certificate(text: &str) -> Option<&str> {
     Some(&rest[..rest.find(END)? + END.len()])
 }
 
-/// The certificates in a text, each without its last line.
+/// The certificates in a PEM text, each without its `END` line.
 fn sections(text: &str) -> impl Iterator<Item = &str> {
     let parts = text.split_inclusive(END).filter_map(|part| part.strip_suffix(END));
     parts.filter_map(|part| part.find("-----BEGIN").map(|start| &part[start..]))

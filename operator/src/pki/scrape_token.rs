@@ -1,4 +1,4 @@
-//! The token for which metrics name namespaces, PVCs and tenants.
+//! The bearer token that a scraper needs to see the names of namespaces, PVCs and tenants in metrics.
 //!
 //! It is in the Secret `cairn-metrics`, which the chart's monitors name and the operator's pods mount. The operator creates it, since a chart
 //! that drew a random one would differ at every rendering. Engines mount no Secret: they get its digest in an annotation of their pods.
@@ -16,9 +16,9 @@ use crate::error::{Error, ignoring};
 
 const SECRET: &str = "cairn-metrics";
 const KEY: &str = "token";
-/// The key with the CAs that a scraper trusts.
+/// The key in the metrics Secret for the CAs that a scraper trusts.
 const AUTHORITIES: &str = "ca.crt";
-/// The file of an engine's pod that has the digest, and the annotation from which it comes.
+/// The name of the file and annotation that give an engine the token's digest.
 pub(crate) const DIGEST_FILE: &str = "metrics-token-digest";
 
 /// The token's digest. The token is created if there is none.
@@ -53,8 +53,9 @@ pub(crate) async fn publish(client: &Client, namespace: &str, trusted: &str) -> 
     announce(client, namespace, &there).await
 }
 
-/// The Prometheus Operator rejects a monitor whose Secret or key is missing, and does not watch Secrets outside Prometheus' namespace. A change of
-/// one monitor makes it read all of them again. A monitor that does not exist yet will find the Secret.
+/// Annotates a ServiceMonitor, which makes the Prometheus Operator read all monitors again. It rejects one whose Secret
+/// or key is missing, and does not watch Secrets outside Prometheus' namespace. A monitor that does not exist yet will
+/// find the Secret.
 async fn announce(client: &Client, namespace: &str, there: &Secret) -> Result<(), Error> {
     let kind: ApiResource =
         ApiResource::from_gvk(&GroupVersionKind::gvk("monitoring.coreos.com", "v1", "ServiceMonitor"));

@@ -157,7 +157,7 @@ fn a_pod_that_starts_during_a_rotation_keeps_the_old_certificate_until_the_new_c
     node.ask(&mut after, Step::Forget);
     assert!(!trusts(&node, &old));
 
-    // Installed anew with another CA: nobody trusts what the host has, so there is nothing to wait for.
+    // Reinstalled with another CA: nobody trusts what the host has, so there is nothing to wait for.
     let (mut fresh, third): (Own, Authority) = operator("");
     node.replace_pod();
     node.ask(&mut fresh, Step::Tell);

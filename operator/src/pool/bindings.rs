@@ -14,7 +14,7 @@ use crate::crds::{DeviceBinding, DeviceStatus, DiskStatus, StorageNode, StorageN
 
 const BY_ID: &str = "/dev/disk/by-id/";
 
-/// The bindings that there are now, after those that there were.
+/// The pool's current bindings of listed names to devices, given the previous ones.
 pub(super) fn update(
     pool: &str,
     selector: &Selector,
@@ -72,9 +72,9 @@ pub(super) fn is_on(disk: &DiskStatus, device: &DeviceStatus) -> bool {
     !device.disk_id.is_empty() && [&disk.id, &disk.missing_id].contains(&&device.disk_id)
 }
 
-/// The path of a device that is a disk of the pool, and that no name leads to.
+/// The path of a disk of the pool that none of the listed device names resolves to.
 fn stray<'a>(pool: &str, selector: &Selector, status: &'a StorageNodeStatus) -> Option<&'a String> {
-    // A node's disks and devices are not of one instant, so a new disk's device may still look empty.
+    // A node's disks and devices are read at different times, so a new disk's device may still look empty.
     let is_named = |disk: &DiskStatus| {
         let mut named = status.devices.iter().filter(|device| selector.names(device));
         named.any(|device| is_on(disk, device) || (!disk.id.is_empty() && disk.path == device.path))

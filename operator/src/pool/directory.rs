@@ -1,4 +1,5 @@
-//! Decides which engines are to create or enlarge the file of a pool in a directory. Whether they can is theirs to say.
+//! Decides which engines are to create or enlarge the file of a pool in a directory. The engines check whether that is
+//! possible.
 
 use std::path::PathBuf;
 
@@ -13,7 +14,7 @@ use crate::crds::{DiskStatus, PoolDirectory, StorageNode, StorageNodeStatus};
 use crate::directories;
 use crate::engines::EnginePod;
 
-/// The CRD's validation rules have already rejected any other text.
+/// Parses a size or a percentage. The CRD's validation rules have already rejected any other text.
 fn amount(text: &str) -> Amount {
     match text.strip_suffix('%') {
         Some(percent) => Amount::Percent(percent.parse().unwrap_or(0)),
@@ -41,7 +42,7 @@ pub(super) fn plan(
         let (name, Some(status)) = (node.name_any(), &node.status) else {
             continue;
         };
-        // One that is missing has no id.
+        // A disk whose file is missing has no id.
         if let Some(disk) = status
             .disks
             .iter()
@@ -88,7 +89,7 @@ fn is_silent(status: &StorageNodeStatus) -> bool {
             .any(|own| own.reason == StorageNodeStatus::SILENT)
 }
 
-/// The error says why the disk cannot be as the pool wants it.
+/// Whether the disk's file has to be expanded. The error says why it cannot match the pool's spec.
 fn needs_growth(pool: &str, disk: &DiskStatus, size: Amount) -> Result<bool, String> {
     if disk.pool != pool {
         return Err(format!("is a disk of pool {}", disk.pool));

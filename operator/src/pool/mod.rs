@@ -27,36 +27,33 @@ pub(crate) use self::selector::bytes;
 use crate::context::{Context, Error, RETRY_PAUSE};
 use crate::crds::{DeviceBinding, StorageCluster, StorageNode, StorageNodeStatus, StoragePool};
 
-/// The manager of the fields that this controller writes.
 const MANAGER: &str = "cairn-operator-pool";
-/// How soon to look again while something is on its way, and when all is well.
+/// The requeue interval while a change is in progress. It grows to [`POLL_MAX`] when all is well.
 const SOON: Duration = Duration::from_secs(2);
 const LATER: Duration = Duration::from_secs(30);
-/// Formatting a disk writes two superblocks and reads what is there; a slow disk takes seconds.
+/// The timeout for claiming a device. Formatting reads it and writes two superblocks, which takes a slow disk seconds.
 const CLAIM_TIME_MAX: Duration = Duration::from_secs(30);
 const QUESTION_TIME_MAX: Duration = Duration::from_secs(3);
-/// How many engines are asked the same at once.
+/// How many engines are queried for the pools in parallel.
 const ASKED_MAX: usize = 3;
 
-/// What was there a moment ago.
 struct ObservedPool {
     nodes: Vec<StorageNode>,
-    /// How many nodes with disks the cluster was wished to have at least.
+    /// The StorageCluster's `spec.members`: the least number of nodes with disks.
     members: i64,
 }
 
-/// What claiming came to.
+/// The outcome of claiming devices.
 #[derive(Default)]
 struct Applied {
     claimed: Vec<String>,
     refused: Vec<String>,
-    /// What the engines say of the pool.
+    /// The pool's capacity and usage, as the engines report them.
     pool: Option<Pool>,
-    /// The nodes that it needs, if that is fewer than the cluster's members because of witnesses.
+    /// The number of nodes that the pool needs, if witnesses make that fewer than the cluster's members.
     nodes_needed: Option<u32>,
 }
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     let client = context.watching.clone();
     let controller = Controller::new(Api::<StoragePool>::all(client.clone()), watcher::Config::default());
@@ -90,7 +87,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 async fn reconcile(pool: Arc<StoragePool>, context: Arc<Context>) -> Result<Action, Error> {
     let name = pool.name_any();
-    // The cache hears of a node from another watch, a moment earlier or later.
+    // The pause lets the shared cache, which has its own watch, see the same change of a node.
     tokio::time::sleep(Duration::from_millis(100)).await;
     let mut seen = dereference(&context).await?;
     let selector = selector::Selector::new(&pool.spec.selector, &context.cache.nodes());
@@ -119,8 +116,8 @@ async fn dereference(context: &Context) -> Result<ObservedPool, Error> {
     })
 }
 
-/// Claims one device after the other: two names, or two nodes, may lead to the same one, and the engine that comes second has to see
-/// what the first wrote.
+/// Claims devices one at a time, because two names or two nodes may refer to the same device, and the second engine has
+/// to see what the first has written.
 async fn apply(context: &Context, (name, regions): (&str, Option<i32>), seen: &ObservedPool, plan: &Plan) -> Applied {
     let mut applied = Applied::default();
     for claim in &plan.claims {
@@ -154,7 +151,7 @@ async fn apply(context: &Context, (name, regions): (&str, Option<i32>), seen: &O
     applied
 }
 
-/// One node is enough for the witnesses' pool, and two for another one beside it.
+/// The nodes that a pool needs where witnesses are used: one for the witness pool, and two for a pool beside it.
 fn nodes_beside_witnesses(name: &str, pools: &[Pool]) -> Option<u32> {
     let nodes = |name: &str| pools.iter().find(|pool| pool.name == name).map_or(0, |pool| pool.nodes);
     match name {
@@ -163,7 +160,8 @@ fn nodes_beside_witnesses(name: &str, pools: &[Pool]) -> Option<u32> {
     }
 }
 
-/// What the engines say of the pools, and of volumes with so many replicas. Several are asked at once: one of them may have just died.
+/// The engines' report on the pools, sized for volumes with `replicas` replicas. Several engines are asked at once,
+/// since one may have just died.
 async fn ask(context: &Context, seen: &ObservedPool, replicas: u32) -> Vec<Pool> {
     let serves = |status: &&StorageNodeStatus| {
         let mut conditions = status.conditions.iter();

@@ -8,51 +8,49 @@ use super::bindings;
 use super::selector::Selector;
 use crate::crds::{ClaimedDevice, DeviceBinding, DeviceStatus, DiskStatus, StorageNode};
 
-/// The most devices that a message lists.
 const LISTED_MAX: usize = 8;
 
-/// A device to claim.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Claim {
     pub(super) node: String,
-    /// Where its engine answers.
+    /// The address of the node's engine.
     pub(super) address: String,
     pub(super) path: String,
-    /// Whether a person has named it.
+    /// Whether the pool's selector lists the device by name.
     pub(super) named: bool,
 }
 
-/// What there is, seen by one pool.
+/// One pool's view of all devices: its disks, the devices to claim, and why the others are not claimed.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Plan {
     /// Disks that the pool has, without those that were replaced or removed.
     pub(super) disks: Vec<ClaimedDevice>,
-    /// Those of them that have failed, hang or are missing.
+    /// The pool's disks that have failed, hang or are missing.
     pub(super) failed: Vec<String>,
-    /// Those of them that are about to fail.
+    /// The pool's disks that are about to fail.
     pub(super) failing: Vec<String>,
-    /// The devices that its listed names stand for.
+    /// The device that each name in the selector is bound to.
     pub(super) bindings: Vec<DeviceBinding>,
     /// Devices to claim now.
     pub(super) claims: Vec<Claim>,
     /// Devices that `claim: true` would claim.
     pub(super) candidates: Vec<String>,
-    /// Empty devices that may be somebody's.
+    /// Empty devices that may belong to another driver, or to the host of a containerized node.
     pub(super) doubtful: Vec<String>,
     /// Named devices that cannot be claimed, with the reason.
     pub(super) blocked: Vec<String>,
-    /// Every other device, with the reason why not.
+    /// All other devices, each with the reason why it is not claimed.
     pub(super) others: Vec<String>,
-    /// Its disks that are partitions of a disk which the machine uses, and that nobody has named.
+    /// The pool's disks that are partitions of a system disk, and that the selector does not name.
     pub(super) on_system_disks: Vec<String>,
-    /// Of a pool in a directory: what the engines are asked for. Its claims are the directories.
+    /// For a pool in a directory, the disk file that engines are asked to create. `claims` then has directories.
     pub(super) directory: Option<DirectoryDisk>,
-    /// Nodes whose engine does not see the directory yet.
+    /// The nodes whose engine does not mount the pool's directory yet.
     pub(super) waiting: Vec<String>,
 }
 
 impl Plan {
-    /// One with only the disks that the pool has.
+    /// A plan that lists only the pool's existing disks.
     pub(super) fn of_disks(pool: &str, nodes: &[StorageNode]) -> Self {
         let mut plan: Self = Self::default();
         for node in nodes {
@@ -73,7 +71,7 @@ impl Plan {
         plan
     }
 
-    /// The devices that there are and why none is taken, for a selector that matches nothing.
+    /// Lists the existing devices and why none is claimed, for a selector that matches nothing.
     pub(super) fn why_nothing(&self) -> String {
         match self.others.is_empty() {
             true => "no node shows a device yet".to_owned(),
@@ -82,7 +80,7 @@ impl Plan {
     }
 }
 
-/// The first few, and how many are left out.
+/// Joins the first few items for a message, and says how many are left out.
 pub(super) fn listed(all: &[impl Borrow<str>]) -> String {
     match all.split_at_checked(LISTED_MAX) {
         Some((first, rest)) if !rest.is_empty() => format!("{}; and {} more", first.join("; "), rest.len()),
@@ -90,7 +88,7 @@ pub(super) fn listed(all: &[impl Borrow<str>]) -> String {
     }
 }
 
-/// Nothing is claimed unless the wish says `claim`, or names the device.
+/// Plans which devices to claim. None is claimed unless the spec sets `claim`, or names the device.
 pub(super) fn plan(
     pool: &str,
     claim: bool,
@@ -100,7 +98,7 @@ pub(super) fn plan(
 ) -> Plan {
     let mut plan: Plan = Plan::of_disks(pool, nodes);
     plan.bindings = bindings::update(pool, selector, nodes, bound);
-    // A message lists only the first few devices, and those of selected nodes say more.
+    // Selected nodes come first, because a message lists only a few devices, and theirs are the most informative.
     let mut nodes: Vec<&StorageNode> = nodes.iter().collect();
     nodes.sort_by_key(|node| !selector.selects_node(node.metadata.name.as_deref().unwrap_or_default()));
     for node in nodes {

@@ -11,10 +11,10 @@ use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StoragePool, StoragePoolStatus};
 
-/// etcd refuses an object of more than 1.5 MiB.
+/// The most disks that a status lists, because etcd refuses an object of more than 1.5 MiB.
 const LISTED_DISKS_MAX: usize = 4000;
 
-/// Writes the status; returns the pause before the next look.
+/// Writes the status, and returns the pause before the next reconciliation.
 pub(super) async fn report(
     context: &Context,
     object: &StoragePool,
@@ -52,7 +52,7 @@ fn findings(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Vec<Finding>
         "Serving"
     };
     let good = Finding::good("Ready", reason, usable.message.clone());
-    // A pool with room serves, whatever became of one more device.
+    // A pool with free space is ready, even if a further device could not be claimed.
     let first = match usable.state {
         State::Good => good,
         _ => ready(&[claimed.clone(), usable], good),
@@ -60,7 +60,6 @@ fn findings(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Vec<Finding>
     vec![first, claimed]
 }
 
-/// Whether all that was wished for is claimed.
 fn claimed(plan: &Plan, applied: &Applied) -> Finding {
     let about = "Claimed";
     let problems: Vec<&str> = plan
@@ -120,7 +119,7 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
     Finding::good(about, "AllClaimed", counted(plan.disks.len(), "disk"))
 }
 
-/// What else is to be said of a pool that has nothing to claim now.
+/// A problem or a pending change to report for a pool that has no device to claim now.
 fn caveat(about: &'static str, plan: &Plan) -> Option<Finding> {
     if !plan.failed.is_empty() {
         let message: String = format!(
@@ -160,7 +159,6 @@ fn caveat(about: &'static str, plan: &Plan) -> Option<Finding> {
     None
 }
 
-/// Whether volumes can be made in it.
 fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
     let about = "Usable";
     let Some(pool) = &applied.pool else {

@@ -9,12 +9,11 @@ use kube::ResourceExt;
 
 use crate::crds::{DeviceSelector, DeviceStatus};
 
-/// A selector that is ready to be asked.
 pub(super) struct Selector {
     wish: DeviceSelector,
     min_bytes: i64,
     max_bytes: i64,
-    /// The nodes that have its labels.
+    /// The nodes that match the selector's `nodeLabels`.
     labelled: BTreeSet<String>,
 }
 
@@ -38,17 +37,17 @@ impl Selector {
             && (self.wish.node_labels.is_empty() || self.labelled.contains(node))
     }
 
-    /// Whether it names the device.
+    /// Whether the selector lists the device by one of its names.
     pub(super) fn names(&self, device: &DeviceStatus) -> bool {
         self.wish.devices.iter().any(|name| leads_to(name, device))
     }
 
-    /// The names of devices.
+    /// The device names that the selector lists.
     pub(super) fn listed(&self) -> &[String] {
         &self.wish.devices
     }
 
-    /// What speaks against the device; `None` if it matches.
+    /// Why the selector rejects the device; `None` if it matches.
     pub(super) fn objection(&self, node: &str, device: &DeviceStatus) -> Option<&'static str> {
         let wish = &self.wish;
         if !self.selects_node(node) {
@@ -76,14 +75,14 @@ impl Selector {
     }
 }
 
-/// Whether this is one of the device's names.
+/// Whether `name` is the device's path, one of its links, or its kernel name under `/dev`.
 pub(super) fn leads_to(name: &str, device: &DeviceStatus) -> bool {
     name == device.path
         || device.links.iter().any(|link| link == name)
         || name.strip_prefix("/dev/") == Some(&device.name)
 }
 
-/// A size as Kubernetes writes it.
+/// Parses a Kubernetes size such as `100Gi` into bytes.
 pub(crate) fn bytes(text: &str) -> Option<i64> {
     i64::try_from(text.parse::<ByteSize>().ok()?.0).ok()
 }

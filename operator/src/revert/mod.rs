@@ -4,8 +4,9 @@
 //! aborts it, and its snapshots expire. Any other is carried out here, as one revert by the engines. It has no finalizer, leaves no record
 //! on its volume, and keeps its snapshots. [`target`] has what both need.
 //!
-//! The undo snapshot is named after the object's uid, and the engines begin only one revert for each name. So an operator that is killed
-//! before it writes the status does not revert twice. A request expires, so that a forgotten one does not strike at a later restart of a pod.
+//! The undo snapshot is named after the object's uid, and the engines begin only one revert for each name. So an
+//! operator that is killed before it writes the status does not revert twice. A request expires, so that a forgotten
+//! one does not run at a later restart of a pod.
 
 mod several;
 mod target;
@@ -32,7 +33,6 @@ use crate::{decoding, health};
 
 const MANAGER: &str = "cairn-operator-revert";
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     decoding::control(context.watching.clone(), context, reconcile).await;
 }
@@ -46,7 +46,7 @@ async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<A
         return request::reconcile(cached, context).await;
     }
     let reverts: Api<VolumeRevert> = Api::namespaced(context.client.clone(), &cached.namespace().unwrap_or_default());
-    // The cache may lack the last status.
+    // The object is read from the API server, because the cache may lack its latest status.
     let Some(object) = decoding::get(&reverts, &cached.name_any())
         .await?
         .filter(|own| !has_reason(own, &[REVERTED, FAILED]) && own.metadata.deletion_timestamp.is_none())
@@ -80,7 +80,8 @@ async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRever
         }
     }
     check_current(object)?;
-    // It would begin as soon as the reservation ends, and leave one of that request's PVCs at another time than the rest.
+    // Otherwise this revert would begin as soon as another request's reservation ends, and leave one of that request's
+    // PVCs at a different time than the rest.
     reverts::require_unreserved(&reverts::read(&engines, &volume).await?, &object.spec.claim, "")?;
     if status.snapshot.is_empty() {
         let plan: RevertPlan = choose(context, &engines, object, &volume).await?;
@@ -114,7 +115,8 @@ fn check_current(object: &VolumeRevert) -> Result<(), Failure> {
     ))
 }
 
-/// A recovery point is kept at once, so that it does not expire during the wait.
+/// Chooses the snapshot to revert to. A recovery point is made permanent at once, so that it does not expire while the
+/// revert waits.
 async fn choose(
     context: &Context,
     engines: &Engines,

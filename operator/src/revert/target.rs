@@ -1,4 +1,5 @@
-//! Finds the volume, the snapshot and the pods that a `VolumeRevert` means. Only what is bound to objects of its own namespace counts.
+//! Finds the volume, the snapshot and the pods that a `VolumeRevert` refers to. Only what is bound to objects of its
+//! own namespace counts.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +15,19 @@ use crate::objects::{self, Objects, uses};
 use crate::undo::request::refusal;
 use crate::undo::{reverts, writers};
 
-/// The names of all its PVCs.
 pub(super) fn claims(revert: &VolumeRevert) -> BTreeSet<&str> {
     let others = revert.spec.other_claims.iter();
     others.chain([&revert.spec.claim]).map(String::as_str).collect()
 }
 
-/// The PVC's volume, which the status may only confirm.
+/// The name of the PVC's volume. The status can only confirm it, because a tenant may be able to write that.
 pub(super) async fn volume(client: &Client, revert: &VolumeRevert) -> Result<String, Error> {
     let recorded: &str = revert.status.as_ref().map_or("", |status| &status.volume);
     let namespace: String = revert.namespace().unwrap_or_default();
     reverts::volume_of(client, &namespace, &revert.spec.claim, recorded).await
 }
 
-/// Refuses a revert that would leave part of a workload's data in the present, unless it allows that.
+/// Refuses a revert that would leave some of a workload's PVCs unreverted, unless `allowDifferentInstants` is set.
 pub(super) async fn require_complete(client: &Client, revert: &VolumeRevert) -> Result<(), Error> {
     if revert.spec.allow_different_instants {
         return Ok(());
@@ -35,7 +35,7 @@ pub(super) async fn require_complete(client: &Client, revert: &VolumeRevert) -> 
     writers::require_all(client, &revert.namespace().unwrap_or_default(), &claims(revert)).await
 }
 
-/// The name of a running pod that uses one of its PVCs.
+/// The name of a running pod that uses one of the PVCs to revert.
 pub(super) async fn running_pod(client: &Client, revert: &VolumeRevert) -> Result<Option<String>, Error> {
     let named: BTreeSet<&str> = claims(revert);
     let pods: Vec<Value> = Objects::pods(client, &revert.namespace().unwrap_or_default())
@@ -45,7 +45,7 @@ pub(super) async fn running_pod(client: &Client, revert: &VolumeRevert) -> Resul
     Ok(pods.iter().find(is_user).map(|pod| objects::name(pod).to_owned()))
 }
 
-/// The time, or Cairn's name of the snapshot.
+/// The target of the revert: a time, or the name of a snapshot in Cairn.
 pub(super) async fn moment(client: &Client, revert: &VolumeRevert, volume: &str) -> Result<String, Error> {
     match (&revert.spec.volume_snapshot, &revert.spec.time) {
         (Some(name), _) => snapshot(client, &revert.namespace().unwrap_or_default(), name, volume).await,

@@ -10,12 +10,12 @@ use jiff::ZonedDateTime;
 use jiff::tz::{Offset, TimeZone};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-/// How far a search goes: from one leap day to the next.
+/// How far a search for a scheduled time goes: from one leap day to the next.
 const HORIZON: SignedDuration = SignedDuration::from_hours(24 * (4 * 365 + 1));
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
 /// How far the clocks of two machines may differ.
 const SKEW_MAX: SignedDuration = SignedDuration::from_mins(10);
-/// Names for schedules that many people have.
+/// The shorthand schedules that cron knows, with their five-field forms.
 const NAMES: [(&str, &str); 6] = [
     ("@hourly", "0 * * * *"),
     ("@daily", "0 0 * * *"),
@@ -25,7 +25,6 @@ const NAMES: [(&str, &str); 6] = [
     ("@yearly", "0 0 1 1 *"),
 ];
 
-/// A schedule in its time zone.
 #[derive(Debug)]
 pub(crate) struct Calendar {
     times: Crontab,
@@ -33,15 +32,13 @@ pub(crate) struct Calendar {
 }
 
 impl Calendar {
-    /// Whether a recorded time is yet to come: the clock that recorded it was ahead. Nothing waits for such a time.
+    /// Whether a recorded time is in the future, because the clock that recorded it was ahead. Nothing waits for such a
+    /// time.
     pub(crate) fn is_ahead(time: Timestamp, now: Timestamp) -> bool {
         time.duration_since(now) > SKEW_MAX
     }
 
-    /// Reads what somebody has written.
-    ///
-    /// # Errors
-    /// What is wrong with it, for people.
+    /// Parses a cron schedule and its time zone. The error is a message for the user.
     pub(crate) fn new(schedule: &str, zone: Option<&str>) -> Result<Self, String> {
         let name = zone.filter(|name| !name.is_empty()).unwrap_or("UTC");
         let zone = TimeZone::get(name)
@@ -59,7 +56,7 @@ impl Calendar {
         Ok(Self { times, zone })
     }
 
-    /// The last time after `since` that it was time, up to `now`.
+    /// The latest scheduled time after `since` and up to `now`.
     pub(crate) fn due(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let since: Timestamp = if Self::is_ahead(since, now) {
             Timestamp::UNIX_EPOCH
@@ -67,7 +64,7 @@ impl Calendar {
             since
         };
         let after = |time: Timestamp| self.next(time).filter(|next| *next <= now);
-        // A bisection: it was time at `last`, and never after `end`.
+        // Binary search: `last` is a scheduled time, and there is none between `end` and `now`.
         let (mut last, mut end): (Timestamp, Timestamp) = (after(since.max(now.checked_sub(HORIZON).ok()?))?, now);
         while end.duration_since(last) >= SECOND {
             let middle: Timestamp = last + end.duration_since(last) / 2;
@@ -79,9 +76,10 @@ impl Calendar {
         Some(last)
     }
 
-    /// The next time after `now`. A local time that the clocks skip does not count, and one that they repeat counts twice.
+    /// The next scheduled time after `now`. A local time that daylight saving skips does not count, and one that it
+    /// repeats counts twice.
     pub(crate) fn next(&self, now: Timestamp) -> Option<Timestamp> {
-        // cronexpr panics near the end of time.
+        // cronexpr panics near the end of the range of timestamps.
         now.checked_add(HORIZON * 3).ok()?;
         let [now, end]: [jiff::Timestamp; 2] = [for_cron(now)?, for_cron(now + HORIZON)?];
         let (mut from, mut offset): (jiff::Timestamp, Offset) = (now, self.zone.to_offset(now));
@@ -106,7 +104,7 @@ impl Calendar {
     }
 }
 
-/// Kubernetes' types and cronexpr's are made of different major versions of jiff.
+/// Converts a timestamp, because Kubernetes' types and cronexpr use different major versions of jiff.
 fn for_cron(time: Timestamp) -> Option<jiff::Timestamp> {
     jiff::Timestamp::from_nanosecond(time.as_nanosecond()).ok()
 }

@@ -17,24 +17,24 @@ use crate::crds::SnapshotSchedule;
 use crate::error::ignoring;
 use crate::lost_snapshots::Existing;
 
-/// The label by which a schedule knows its snapshots.
+/// The label of a VolumeSnapshot that names the schedule that created it.
 pub(super) const LABEL: &str = "cairn.storage/schedule";
 /// The label whose value the members of one group snapshot share.
 pub(super) const INSTANT: &str = "cairn.storage/instant";
 pub(super) const HOOKS: &str = "cairn.storage/hooks";
-/// What Kubernetes writes at a claim for which a driver has made the volume.
+/// The PVC annotation that names the driver that has provisioned its volume.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The longest name of an object, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 
-/// A claim with a volume of ours.
+/// A PVC that is bound to a Cairn volume.
 pub(super) struct Claim {
     pub(super) name: String,
     pub(super) uid: String,
     pub(super) since: Timestamp,
 }
 
-/// Those that a selector matches.
+/// The PVCs with a Cairn volume that a selector matches, except sleeping, migrating and terminating ones.
 pub(super) async fn find(context: &Context, namespace: &str, selector: &LabelSelector) -> Result<Vec<Claim>, Error> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
     let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
@@ -47,7 +47,7 @@ pub(super) async fn find(context: &Context, namespace: &str, selector: &LabelSel
         };
         let is_ours = match claim.annotations().get(PROVISIONER) {
             Some(provisioner) => provisioner == DRIVER,
-            // Somebody has made the volume by hand.
+            // Without the annotation, the PersistentVolume was provisioned statically.
             None => binding::get(&volumes, &volume).await?.is_some_and(|volume| {
                 let source = volume.spec.and_then(|spec| spec.csi);
                 source.is_some_and(|source| source.driver == DRIVER)
@@ -72,7 +72,7 @@ fn snapshots(context: &Context, namespace: &str) -> Api<DynamicObject> {
     binding::snapshots(&context.client, namespace)
 }
 
-/// The snapshots that a schedule has made. `None` where Kubernetes knows no snapshots.
+/// The VolumeSnapshots that a schedule has created. `None` if the VolumeSnapshot API is not installed.
 pub(super) async fn taken(
     context: &Context,
     namespace: &str,
@@ -90,7 +90,7 @@ async fn list(context: &Context, namespace: &str, schedule: &str) -> kube::Resul
     Ok(snapshots(context, namespace).list(&of_schedule).await?.items)
 }
 
-/// The same, each as good as the catalogue says. Kubernetes may not know yet that one was lost.
+/// Like [`taken`], but checks each snapshot against the catalogue, since Kubernetes may not know yet that one was lost.
 pub(super) async fn verified(
     context: &Context,
     namespace: &str,
@@ -107,7 +107,6 @@ pub(super) async fn verified(
     Ok(all)
 }
 
-/// The name of a snapshot's PVC.
 fn source(snapshot: &DynamicObject) -> Option<&str> {
     let noted: Option<&str> = snapshot.annotations().get(binding::SOURCE_CLAIM).map(String::as_str);
     snapshot.data["spec"]["source"]["persistentVolumeClaimName"]
@@ -115,7 +114,7 @@ fn source(snapshot: &DynamicObject) -> Option<&str> {
         .or(noted)
 }
 
-/// A snapshot that is not being deleted.
+/// Converts a VolumeSnapshot. `None` if it is being deleted.
 fn read(snapshot: &DynamicObject) -> Option<ScheduledSnapshot> {
     if snapshot.metadata.deletion_timestamp.is_some() {
         return None;
@@ -132,8 +131,8 @@ fn read(snapshot: &DynamicObject) -> Option<ScheduledSnapshot> {
     })
 }
 
-/// Makes a snapshot for the time `due`. One that is there already is what was asked for, if it is of this schedule and claim: claim `data` with schedule
-/// `db-nightly` wants the same name as claim `data-db` with `nightly`.
+/// Creates a PVC's snapshot for the time `due`. An existing one counts only if it is of this schedule and PVC, because
+/// names can collide: PVC `data` with schedule `db-nightly` gets the same as PVC `data-db` with `nightly`.
 pub(super) async fn make(
     context: &Context,
     schedule: &SnapshotSchedule,
@@ -155,7 +154,7 @@ pub(super) async fn make(
             Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {}
             made => return Ok(made.map(|_| ())?),
         }
-        // One that is gone by now was somebody's, too: the other name is free.
+        // A snapshot that has vanished since the conflict counts as another's, so the second name is tried.
         if api
             .get_opt(&name)
             .await?
@@ -206,7 +205,7 @@ async fn own(
     Ok(None)
 }
 
-/// Notes that these snapshots were taken between their hooks, so that a restarted operator keeps them.
+/// Annotates these snapshots as taken between their hooks, so that a restarted operator keeps them.
 pub(super) async fn confirm(
     context: &Context,
     schedule: &SnapshotSchedule,
@@ -244,13 +243,13 @@ pub(super) async fn are_confirmed(
     Ok(true)
 }
 
-/// Whether a snapshot is of this schedule and claim.
 fn is_of(snapshot: &DynamicObject, schedule: &str, claim: &Claim) -> bool {
     let label = snapshot.labels().get(LABEL);
     label.is_some_and(|label| label == schedule) && source(snapshot) == Some(&claim.name)
 }
 
-/// The first says of what it is, why, and of when. The second is nobody else's.
+/// The candidate names for a snapshot. The first has the PVC's name, and the fallback has its uid, which cannot
+/// collide.
 pub(super) fn names(claim: &Claim, schedule: &str, due: Timestamp) -> Vec<String> {
     let time = due.strftime("%Y%m%d-%H%M");
     let names = [&claim.name, &claim.uid].map(|of| format!("{of}-{schedule}-{time}"));

@@ -19,10 +19,11 @@ struct ScheduleLabels {
     schedule: String,
 }
 
-/// The first scheduled time of which a claim has no good snapshot yet: in the future while all is well, however seldom or often the schedule is due.
+/// The first scheduled time for which a PVC has no ready snapshot yet. It is in the future while all is well, whatever
+/// the schedule's frequency.
 pub(super) fn first_due(schedule: &SnapshotSchedule, status: &SnapshotScheduleStatus) -> Option<Timestamp> {
     let since: Timestamp = served_until(schedule, status)?;
-    // One that cannot be read makes no snapshots either.
+    // An invalid schedule takes no snapshots, so it counts as due.
     Calendar::new(&schedule.spec.schedule, schedule.spec.time_zone.as_deref())
         .map_or(Some(since), |calendar| calendar.next(since))
 }

@@ -32,18 +32,16 @@ use crate::context::{Context, Error, write_status};
 use crate::crds::{SnapshotSchedule, SnapshotScheduleStatus};
 use crate::{decoding, groups};
 
-/// The manager of the fields that this controller writes.
 const MANAGER: &str = "cairn-operator-schedule";
-/// The longest time until it looks again: new claims, and snapshots that are being made, are not watched.
+/// The longest requeue interval. New PVCs and unfinished snapshots are polled, not watched.
 const LATER: Duration = Duration::from_secs(60);
-/// How soon to look whether new snapshots are good.
+/// The requeue interval while new snapshots are not ready.
 const SOON: Duration = Duration::from_secs(5);
-/// How long a snapshot may take until somebody has to know.
+/// How long a snapshot may take before it is reported as overdue.
 const GRACE: SignedDuration = SignedDuration::from_mins(5);
 /// Snapshots are dated by the API server, whose clock may be behind this one.
 const SKEW: SignedDuration = SignedDuration::from_secs(30);
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     let schedules = Api::<SnapshotSchedule>::all(context.watching.clone());
     let controller = Controller::new(schedules, watcher::Config::default());
@@ -78,7 +76,7 @@ async fn reconcile(
     Ok(Action::requeue(pause))
 }
 
-/// Makes what is due, deletes what may go, and judges.
+/// Takes the snapshots that are due and deletes expired ones. Returns the findings and the requeue interval.
 async fn carry_out(
     context: &Context,
     attempts: &Attempts,
@@ -157,7 +155,7 @@ fn outlook(next: Option<&Time>, is_suspended: bool) -> Finding {
     }
 }
 
-/// Deletes what nothing asks to keep.
+/// Deletes the snapshots that no retention rule keeps.
 async fn clear(
     context: &Context,
     schedule: &SnapshotSchedule,
@@ -175,7 +173,8 @@ async fn clear(
     Ok(())
 }
 
-/// Since when all claims that were there at `asked` have a good snapshot.
+/// The oldest of the latest ready snapshots of the PVCs that existed at `asked`. For a PVC without one, its creation
+/// counts.
 fn last_success(claims: &[Claim], taken: &[ScheduledSnapshot], asked: Timestamp) -> Option<Time> {
     let had_a_chance = claims.iter().filter(|claim| claim.since <= asked);
     had_a_chance
@@ -188,7 +187,7 @@ fn count(length: usize) -> i64 {
     i64::try_from(length).unwrap_or(i64::MAX)
 }
 
-/// When the newest good snapshot of a claim was made.
+/// When a PVC's newest ready snapshot was taken.
 fn last_good(claim: &Claim, taken: &[ScheduledSnapshot]) -> Option<Timestamp> {
     let good = taken
         .iter()
@@ -199,7 +198,7 @@ fn last_good(claim: &Claim, taken: &[ScheduledSnapshot]) -> Option<Timestamp> {
         .max()
 }
 
-/// Up to when each claim has the snapshots that it should have. None if nothing is to be made.
+/// The time up to which every PVC has its scheduled snapshots. `None` if the schedule is suspended.
 fn served_until(schedule: &SnapshotSchedule, status: &SnapshotScheduleStatus) -> Option<Timestamp> {
     let last: Option<&Time> = status.last_success.as_ref().or(status.last_scheduled.as_ref());
     let done: Option<Timestamp> = last.and_then(|last| last.0.checked_add(SKEW).ok());
@@ -207,7 +206,8 @@ fn served_until(schedule: &SnapshotSchedule, status: &SnapshotScheduleStatus) ->
         .filter(|_| !schedule.spec.suspend)
 }
 
-/// Whether each claim that was there has the snapshot that was asked for at `asked`, and whether nothing of that is to come.
+/// The condition `Recent`: whether each PVC that existed at `asked` has the snapshot that was requested then. The flag
+/// is true if none is outstanding.
 fn recent(
     claims: &[Claim],
     taken: &[ScheduledSnapshot],
@@ -215,7 +215,7 @@ fn recent(
     first_due: Option<Timestamp>,
     now: Timestamp,
 ) -> (Finding, bool) {
-    // One reason for all that is well: snapshots come and go without an event each.
+    // All good states share one reason, so that routine snapshots cause no events.
     let good = |message: String| Finding::good("Recent", "AsScheduled", message);
     let Some(asked) = asked else {
         return (

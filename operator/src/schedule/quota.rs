@@ -1,4 +1,4 @@
-//! Lets a schedule at its tenant's limit take the snapshots after which retention deletes as many.
+//! Lets a schedule exceed its tenant's snapshot quota briefly, if retention then deletes as many snapshots as it takes.
 //!
 //! A tenant can forge what retention counts. So the limit is passed only from below or at it, and by one snapshot for each PVC. Snapshots
 //! grow after they are taken, so their space may be above its limit already, by less than one snapshot of each volume can keep.
@@ -11,7 +11,7 @@ use cairn_client::Engines;
 use crate::context::Context;
 use crate::health;
 
-/// As whom to take such snapshots. `None` if the quota has room for `count` more anyway.
+/// The actor as which to take `count` snapshots that replace old ones at the quota's limit. `None` if they fit anyway.
 pub(super) async fn actor(context: &Context, namespace: &str, count: u64) -> Result<Option<Actor>> {
     let engines: Engines = health::engines(context).await?;
     let mut tenant: Tenant = read(&engines, namespace, true).await?;

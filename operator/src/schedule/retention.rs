@@ -9,11 +9,11 @@ use super::calendar::Calendar;
 use super::snapshot::ScheduledSnapshot;
 use crate::crds::Keep;
 
-/// The period that a time is in: numbers that others of the same period have, too.
+/// Maps a time to a key that is equal for all times in the same hour, day, week or month.
 type Period = fn(&ZonedDateTime) -> [i16; 4];
 
 impl Calendar {
-    /// The snapshots of all claims that may go. A group snapshot stays whole while any claim keeps its part.
+    /// The expired snapshots of all PVCs. A group snapshot is kept in full while any PVC keeps its member.
     pub(super) fn surplus<'a>(
         &self,
         all: &'a [ScheduledSnapshot],
@@ -37,7 +37,7 @@ impl Calendar {
         gone
     }
 
-    /// Those of the claims that lose a good snapshot once each has a new one.
+    /// The PVCs for which retention will delete a ready snapshot once each has a new one.
     pub(super) fn replacing<'a>(
         &self,
         claims: &[&'a str],
@@ -58,9 +58,9 @@ impl Calendar {
         claims.iter().copied().filter(loses).collect()
     }
 
-    /// The snapshots of one claim that nothing asks to be kept. Those that are not good yet, or never become so, count for nothing, and
-    /// go when there is a newer good one. Those that have failed before their instant go with any newer one. Those dated after `now` stay,
-    /// and take nobody's place.
+    /// The snapshots of one PVC that no retention rule keeps. Unready ones count towards no rule, and expire when there
+    /// is a newer ready one. Those that failed before they were cut expire with any newer one. Those dated after `now`
+    /// stay, and count towards no rule.
     pub(crate) fn expired<'a>(
         &self,
         mut snapshots: Vec<&'a ScheduledSnapshot>,

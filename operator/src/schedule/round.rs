@@ -20,21 +20,21 @@ use crate::crds::SnapshotSchedule;
 use crate::groups;
 use crate::hooks::{self, Budget, Quiesced};
 
-/// How long pods stay quiescent for the snapshot controller.
+/// How long pods stay quiesced while they wait for the snapshot controller.
 const CUT_TIME_MAX: Duration = Duration::from_secs(30);
 
 const RETRY_MIN: Duration = Duration::from_secs(30);
 const MEMORY: Duration = Duration::from_secs(40 * 86_400);
 
-/// What a schedule has to do.
+/// The snapshots that a schedule has to take now.
 pub(super) struct Due<'a> {
     pub(super) claims: &'a [Claim],
     pub(super) taken: &'a [ScheduledSnapshot],
-    /// The PVCs of which retention deletes a snapshot afterwards.
+    /// The PVCs for which retention will delete a snapshot afterwards.
     pub(super) replacing: Vec<&'a str>,
-    /// The first scheduled time that is not done.
+    /// The first scheduled time that has not been served.
     pub(super) first: Timestamp,
-    /// The last one, which makes up for the others.
+    /// The latest scheduled time. One run for it makes up for all missed ones.
     pub(super) last: Timestamp,
 }
 
@@ -46,11 +46,12 @@ struct Round<'a> {
     first_due: Timestamp,
     budget: Budget,
     replacing: &'a [&'a str],
-    /// As whom those get their snapshots, if the quota has no room for them.
+    /// The actor as which the PVCs in `replacing` get their snapshots, if the quota has no space for them.
     at_quota: Option<Actor>,
 }
 
-/// The last attempt for each group that is not simply left to the snapshotter. Snapshots that no attempt here vouches for are taken again.
+/// The last attempt for each group that the operator handles itself, instead of leaving it to the snapshotter.
+/// Snapshots whose attempt is not known to have succeeded are taken again.
 #[derive(Default)]
 pub(super) struct Attempts(Mutex<BTreeMap<(Option<String>, String), Attempt>>);
 
@@ -63,7 +64,7 @@ struct Attempt {
 }
 
 impl Due<'_> {
-    /// The PVCs whose newest snapshots are of one group snapshot.
+    /// The sets of PVCs whose newest snapshots belong to the same group snapshot.
     fn earlier_groups(&self) -> Vec<Vec<&str>> {
         let mut by_instant: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
         for claim in self.claims {
@@ -95,7 +96,7 @@ impl Attempts {
         };
         let (mut result, mut plain): (Result<()>, Vec<&Claim>) = (Ok(()), Vec::new());
         let all: Vec<Vec<&Claim>> = groups::split(&pods, &due.earlier_groups(), due.claims, |claim| &claim.name);
-        // These come first, so that they do not queue behind the others at the snapshot controller.
+        // Groups with hooks or group snapshots come first, so that they do not queue at the snapshot controller.
         for group in all {
             let is_hooked: bool = pods
                 .iter()
@@ -135,7 +136,7 @@ impl Attempts {
 }
 
 impl Round<'_> {
-    /// As whom the operator takes the group's snapshots itself. `None` if the snapshotter can take them.
+    /// The actor as which the operator takes the group's snapshots itself. `None` if the snapshotter can take them.
     fn actor(&self, group: &[&Claim]) -> Option<Actor> {
         let is_replacing: bool = group.iter().all(|claim| self.replacing.contains(&claim.name.as_str()));
         self.at_quota
@@ -173,7 +174,8 @@ impl Round<'_> {
             return self.take_together(group, &together, actor).await;
         }
         if let Err(error) = self.between_hooks(group, self.cut(group)).await {
-            // They may be taken after the second command. The first failure is the one to report.
+            // The snapshots are discarded, since they may be taken after the post-snapshot hook. Only the first failure
+            // is reported.
             let _ = self.discard(group).await;
             return Err(error);
         }
@@ -202,7 +204,7 @@ impl Round<'_> {
             .and(self.context.hooks.after(quiesced, &self.budget).await)
     }
 
-    /// Returns once their names are free.
+    /// Deletes the group's snapshots for this time, and waits until their names are free.
     async fn discard(&self, group: &[&Claim]) -> Result<()> {
         let begun: Instant = Instant::now();
         loop {

@@ -2,17 +2,16 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-/// A snapshot that a schedule has made.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ScheduledSnapshot {
     pub(crate) name: String,
     pub(crate) claim: String,
-    /// The name of its group snapshot.
+    /// The name of the group snapshot that this snapshot belongs to.
     pub(crate) instant: Option<String>,
     pub(crate) at: Timestamp,
     pub(crate) is_good: bool,
-    /// Its instant has passed, although a backup may still be uploading.
+    /// Whether the snapshot's point in time is fixed, although a backup may still be uploading.
     pub(crate) is_cut: bool,
-    /// Why it is not, if the snapshotter says so.
+    /// The snapshotter's error, if the snapshot is not ready.
     pub(crate) problem: Option<String>,
 }

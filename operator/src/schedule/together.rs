@@ -29,7 +29,7 @@ struct Member<'a> {
     volume_mode: Option<String>,
 }
 
-/// One attempt.
+/// One attempt to take a group snapshot and import its members.
 pub(super) struct Together<'a> {
     context: &'a Context,
     schedule: &'a SnapshotSchedule,
@@ -41,7 +41,7 @@ pub(super) struct Together<'a> {
     name: String,
 }
 
-/// What a class asks for. `None` if its snapshots are backups.
+/// The filesystem freeze mode that a VolumeSnapshotClass asks for. `None` if its snapshots are backups.
 fn freeze_of(class: &Value) -> Result<Option<Freeze>> {
     ensure!(class["driver"] == DRIVER, "it is not Cairn's");
     let parameters: &Value = &class["parameters"];
@@ -69,13 +69,14 @@ fn content_name(snapshot: &str, volume: &str) -> String {
     format!("{snapshot}-{}", hash(volume))
 }
 
-/// The value of [`INSTANT`]. The name alone will not do: groups that are taken in the same second share it.
+/// The value of the label [`INSTANT`]. The snapshot's name is not enough, because groups taken in the same second share
+/// it.
 fn instant(snapshot: &str, members: &[Member<'_>]) -> String {
     content_name(snapshot, &members[0].volume)
 }
 
 impl<'a> Together<'a> {
-    /// `None` for a single PVC whose class makes backups, which is left to the snapshotter.
+    /// Prepares an attempt. `None` for a single PVC whose class makes backups, which is left to the snapshotter.
     pub(super) async fn new(
         context: &'a Context,
         schedule: &'a SnapshotSchedule,
@@ -198,8 +199,8 @@ impl<'a> Together<'a> {
         bail!("both names for the snapshot of PVC {} are taken by others", claim.name)
     }
 
-    /// Deletes the snapshots that Kubernetes has not taken over, of the attempts from `since` on. An older one without a content was
-    /// retained on purpose.
+    /// Deletes the snapshots that attempts from `since` on have left without a VolumeSnapshot. An older snapshot
+    /// without a content was retained on purpose.
     pub(super) async fn clean(&self, since: Timestamp) -> Result<()> {
         let (prefix, contents): (String, Api<DynamicObject>) =
             (prefix(self.schedule), binding::contents(&self.context.client));

@@ -6,10 +6,10 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-/// If it is set, the process ends at each point that it does not list yet.
+/// The variable that enables crash points. It lists the points that have fired, and the process restarts at any other.
 const PASSED: &str = "CAIRN_OPERATOR_CRASHES";
 
-/// Follows a change that no status records yet.
+/// A crash point. It is placed after a change that no status records yet.
 pub(super) fn point(request: &str, place: &str) {
     let word: String = format!("[{request} {place}]");
     if let (Ok(passed), Ok(program)) = (std::env::var(PASSED), std::env::current_exe())

@@ -26,13 +26,13 @@ pub(super) async fn run(context: &Context) {
     }
 }
 
-/// The snapshots that go with a record; `None` while it stays.
+/// The snapshots to delete when a revert's record ends; `None` while the record stays.
 fn due(own: &RevertRecord, is_requested: bool, now: u64) -> Option<Vec<String>> {
     let has_expired: bool = (1..=now).contains(&own.expires_unix_s);
     match own.stage() {
-        // Somebody has removed the finalizer.
+        // A reservation without its request means that somebody has removed the finalizer.
         RevertStage::Reserved => (!is_requested).then(Vec::new),
-        // The kept point is needed for another attempt.
+        // The kept recovery point is needed for another attempt.
         RevertStage::Prepared if !has_expired => None,
         _ if is_requested && !has_expired => None,
         _ => Some(
@@ -57,7 +57,7 @@ async fn look(context: &Context) -> Result<(), Error> {
     if volumes.is_empty() {
         return Ok(());
     }
-    // After the volumes: a request is there before its records are.
+    // Requests are listed after the volumes, because a request exists before its records do.
     let mut requests: BTreeSet<String> = uids::<WorkloadRollback>(context).await?;
     requests.extend(uids::<VolumeRevert>(context).await?);
     // Once a revert has begun, only an administrator can tell whether its volumes fit together.
@@ -75,7 +75,7 @@ async fn look(context: &Context) -> Result<(), Error> {
     }
     let mut result: Result<(), Failure> = Ok(());
     for volume in &volumes {
-        // A running revert may need the snapshots of the others.
+        // While a volume is reserved, the other records stay, because the running revert may need their snapshots.
         for own in volume.reservation().map_or(&volume.reverts[..], std::slice::from_ref) {
             let Some(names) = due(own, requests.contains(&own.uid), cairn_backup::now_unix_s()) else {
                 continue;

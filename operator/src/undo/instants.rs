@@ -1,4 +1,4 @@
-//! Refuses to take PVCs that belong together back to different instants: a database's data would not match its WAL.
+//! Refuses to revert PVCs that belong together to different points in time: a database's data would not match its WAL.
 
 use cairn_api::history::{Point, UNDO_PREFIX};
 use cairn_client::{Engines, Kind};
@@ -9,10 +9,11 @@ use crate::context::Error;
 use crate::crds::ClaimRevert;
 use crate::snapshots;
 
-/// What the targets of two PVCs have in common if no write lies between them. Equal names or times do not show that.
+/// Identifies the point in time that the revert targets of two PVCs share if they are crash-consistent. Equal names or
+/// times do not prove that.
 #[derive(PartialEq, Eq, Debug)]
 enum Instant {
-    /// The recovery points before the pod with this tag.
+    /// The recovery points that were taken before the start of the pod with this tag.
     PodStart(u64),
     /// The undo snapshots of one request, which has detached all its volumes first.
     BeforeRevert(String),
@@ -21,7 +22,7 @@ enum Instant {
 }
 
 impl Instant {
-    /// `together_id` is 0 unless the target is in a group snapshot.
+    /// The point in time of a revert's target, if it can be shared. `together_id` is its group snapshot's id, or 0.
     fn of(target: &str, together_id: u64) -> Option<Self> {
         match Point::named(target) {
             _ if together_id != 0 => Some(Self::Group(together_id)),
@@ -33,7 +34,7 @@ impl Instant {
     }
 }
 
-/// The first two PVCs that belong together, and are not known to be of one instant.
+/// The first two PVCs that belong together, but whose targets are not known to be crash-consistent.
 fn torn<'a>(
     targets: &[(&'a ClaimRevert, Option<Instant>)],
     belong_together: impl Fn(&str, &str) -> bool,
@@ -48,7 +49,8 @@ fn torn<'a>(
     None
 }
 
-/// Checks what [`Group::plan`] has returned. `belong_together` takes the names of two PVCs, and `consent` says how to accept a difference.
+/// Refuses a result of [`Group::plan`] that is not crash-consistent. `belong_together` takes the names of two PVCs, and
+/// `consent` tells the user how to accept a difference.
 pub(crate) async fn require_one(
     group: &Group<'_>,
     reverts: &[ClaimRevert],
@@ -60,7 +62,8 @@ pub(crate) async fn require_one(
     }
     let mut targets: Vec<(&ClaimRevert, Option<Instant>)> = Vec::new();
     for (member, planned) in group.members.iter().zip(reverts) {
-        // The plan gives a backup's snapshot a second name, under which it is in no group.
+        // The plan gives a backup's snapshot a second name, under which it is in no group, so the requested name is
+        // used.
         let is_time: bool = cairn_backup::parse_instant(&member.to).is_ok();
         let name: &str = if is_time { &planned.snapshot } else { &member.to };
         let engines: Engines = group.pass.engines().await?;

@@ -1,4 +1,5 @@
-//! Returns the permissions that an administrator's plugin has lent, once the requests that it has lent them for have ended.
+//! Revokes the temporary permissions that an administrator's `kubectl cairn` has granted the operator, once their
+//! requests have ended.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::context::Error;
 use crate::crds::{VolumeUndelete, WorkloadRollback};
 use crate::objects::Objects;
 
-/// The ClusterRoleBinding. It has the annotation `cairn.storage/UID` for each request.
+/// The ClusterRoleBinding that lends the permissions. It has the annotation `cairn.storage/UID` for each request.
 const LOAN: &str = "cairn-undo-temporary";
 const PAUSE: Duration = Duration::from_secs(20);
 

@@ -30,7 +30,6 @@ use crate::context::Context;
 use crate::crds::{VolumeUndelete, WorkloadRollback};
 use crate::decoding;
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     tokio::join!(
         decoding::control(

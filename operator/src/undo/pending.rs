@@ -1,8 +1,8 @@
-//! How far a `VolumeRevert` is, for its own controller and for the requests that it could meet.
+//! The progress of a `VolumeRevert`, for its own controller and for the requests that it could conflict with.
 
 use crate::crds::{Phase, VolumeRevert};
 
-/// Reasons of its condition `Ready`.
+/// The first of the reasons that a `VolumeRevert`'s condition `Ready` can have.
 pub(crate) const REVERTING: &str = "Reverting";
 pub(crate) const REVERTED: &str = "Reverted";
 pub(crate) const FAILED: &str = "RevertFailed";
@@ -15,12 +15,12 @@ pub(crate) fn has_reason(object: &VolumeRevert, reasons: &[&str]) -> bool {
         .any(|own| reasons.contains(&own.reason.as_str()))
 }
 
-/// Whether it is a [request](super::request), which reserves its volumes.
+/// Whether the revert is a [request](super::request) with phases, which reserves its volumes.
 pub(crate) fn has_phases(object: &VolumeRevert) -> bool {
     !object.spec.other_claims.is_empty() || object.spec.keep_days.is_some()
 }
 
-/// Whether it may yet revert this PVC. One that is still being planned looks for its rivals itself.
+/// Whether the `VolumeRevert` may still revert this PVC. One that is being planned checks for conflicts itself.
 pub(super) fn is_pending(object: &VolumeRevert, claim: &str) -> bool {
     let is_open: bool = if has_phases(object) {
         let phase: Option<Phase> = object

@@ -1,8 +1,8 @@
-//! Takes a request through its phases.
+//! Drives a rollback, an undeletion or a multi-PVC revert (a request) through its phases.
 //!
-//! Each pass reads the request afresh, does the work of its phase, and then records the next one. So all work must be repeatable. A
-//! finalizer turns the deletion of an unfinished request into an abort. One pass runs at a time for each namespace, which keeps its
-//! requests from meeting, and from crowding out those of others.
+//! Each pass reads the request afresh, does the work of its phase, and then records the next one. So all work must be
+//! repeatable. A finalizer turns the deletion of an unfinished request into an abort. One pass runs at a time for each
+//! namespace, which keeps its requests from racing, and from crowding out those of others.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -30,19 +30,18 @@ use crate::{decoding, health};
 
 const MANAGER: &str = "cairn-operator-undo";
 const FINALIZER: &str = "cairn.storage/undo";
-/// Velero's label on what it restores, which it does without the status.
+/// Velero's label on the objects that it restores. It restores no status, so such a request would run again.
 pub(crate) const RESTORED: &str = "velero.io/restore-name";
 
-/// A forgotten request must not strike later.
+/// How long a request may wait to begin, so that a forgotten one does not run unexpectedly later.
 pub(crate) const CONFIRMATION_S: u64 = 3600;
 const WAIT_S_MAX: u64 = 600;
-/// The plugin lends permissions just after it has created the request.
+/// How long a refusal by the API server is retried, since the plugin lends permissions just after it creates the
+/// request.
 const FORBIDDEN_S_MAX: u64 = 15;
 
-/// The result of a phase's work.
 pub(crate) enum Step {
     Next(Phase),
-    /// With the reason.
     Wait(String),
 }
 
@@ -50,7 +49,7 @@ pub(crate) fn refusal(kind: Kind, what: impl Into<String>, remedy: impl Into<Str
     Failure::new(kind, what, remedy).into()
 }
 
-/// What a phase's work needs.
+/// The context of one reconciliation of a request.
 pub(crate) struct Pass<'a> {
     pub(crate) context: &'a Context,
     pub(crate) client: &'a Client,
@@ -83,19 +82,19 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// For one call from now.
+    /// A client of the engines, with the deadline for one call.
     pub(crate) async fn engines(&self) -> Result<Engines, Failure> {
         let find = health::engines(self.context);
         Ok(self.engines.get_or_try_init(|| find).await?.renewed())
     }
 
-    /// Marks a change after which a test ends the operator.
+    /// Marks a change that was just made as a crash point for tests.
     pub(super) fn changed(&self, what: &str, subject: &str) {
         crash::point(&self.uid, &format!("{:?}: {what} {subject}", self.phase));
     }
 }
 
-/// A resource that is carried out once.
+/// A custom resource that requests a one-time operation, such as a rollback or an undeletion.
 pub(crate) trait Request:
     Resource<DynamicType = (), Scope = NamespaceResourceScope>
     + HasStatus<Status: Clone + Default + PartialEq + Serialize + Send + Sync>
@@ -108,12 +107,12 @@ pub(crate) trait Request:
 {
     fn parts(status: &mut Self::Status) -> (&mut Option<Progress>, &mut Vec<Condition>);
 
-    /// The reason of the condition `Ready`.
+    /// The reason of the condition `Ready` in this phase.
     fn reason(phase: Phase) -> &'static str;
 
     fn step(&self, pass: &Pass<'_>, status: &mut Self::Status) -> impl Future<Output = Result<Step, Error>> + Send;
 
-    /// The namespace of its PVCs.
+    /// The namespace of the PVCs that the request acts on.
     fn target(&self, _context: &Context) -> String {
         self.namespace().unwrap_or_default()
     }
@@ -131,7 +130,7 @@ pub(crate) trait Request:
     }
 }
 
-/// For a phase that only a forged status can have.
+/// The error for a phase that this kind of request has only if its status was forged.
 pub(crate) fn misplaced(phase: Phase) -> Error {
     refusal(Kind::Usage, format!("its status does not fit the phase {phase:?}"), "")
 }
@@ -175,7 +174,7 @@ pub(super) async fn all<K: Request>(client: &Client) -> kube::Result<Vec<K>> {
     decoding::list(&Api::all(client.clone())).await
 }
 
-/// Where a refusal leads; `None` if there is no way back, and the phase is tried until it works.
+/// The phase that follows a refusal; `None` if there is no way back, and the phase is retried until it succeeds.
 const fn way_back(phase: Phase) -> Option<Phase> {
     match phase {
         Phase::Planning | Phase::Planned => Some(Phase::Failed),
@@ -186,7 +185,8 @@ const fn way_back(phase: Phase) -> Option<Phase> {
     }
 }
 
-/// Why a request ends before the work of its phase. A template may be restored already, so that phase goes on.
+/// Why a request is aborted before the work of its phase. `RestoringTemplate` always runs, because the template may be
+/// restored already.
 fn veto<K: Request>(object: &K, phase: Phase, age_s: u64) -> Option<&'static str> {
     match phase {
         Phase::RestoringTemplate => None,
@@ -198,7 +198,7 @@ fn veto<K: Request>(object: &K, phase: Phase, age_s: u64) -> Option<&'static str
     }
 }
 
-/// Tells refusals from errors that may pass.
+/// Classifies a phase's error as a refusal, which ends the request, or as transient, which makes it wait.
 fn judge(result: Result<Step, Error>, phase: Phase, age_s: u64) -> Result<Step, Failure> {
     let why: String = match result {
         Ok(Step::Next(next)) => return Ok(Step::Next(next)),
@@ -281,7 +281,7 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
         conditions(listed, &findings, object.meta().generation.unwrap_or_default()),
     );
     if status != object.status_or_default() {
-        // The version keeps a former leader from setting the phase back.
+        // The `resourceVersion` keeps a former leader from setting the phase back.
         let patch: Value = json!({
             "apiVersion": K::api_version(&()), "kind": K::kind(&()), "status": status,
             "metadata": {"name": object.name_any(), "resourceVersion": object.resource_version()},

@@ -1,7 +1,8 @@
-//! Reverts all of some volumes, or none.
+//! Reverts a set of volumes atomically: all of them, or none.
 //!
-//! The engines admit the reverts together. The volumes are then reserved, so that no client attaches one until all are reverted or all
-//! are taken back. A revert is identified by its undo snapshot, which is named after the request's uid, so none begins twice.
+//! The engines admit the reverts together. The volumes are then reserved, so that no client attaches one until all are
+//! reverted or all reverts are undone. A revert is identified by its undo snapshot, which is named after the request's
+//! uid, so none begins twice.
 
 use cairn_api::control::{
     AdmitRevertsRequest, CancelRevertRequest, GetVolumeRequest, ProtectVolumeRequest, RevertPlan, RevertProgress,
@@ -25,7 +26,7 @@ use crate::{binding, decoding, snapshots};
 pub(crate) const KEEP_DAYS: u16 = 7;
 const DAY_S: u64 = 86_400;
 
-/// The snapshots before a request's revert, and before the one that takes it back.
+/// The names of a request's undo snapshots: the one before its revert, and the one before that revert is undone.
 pub(crate) fn snapshot_names(uid: &str) -> [String; 2] {
     ["", "-back"].map(|end| format!("{UNDO_PREFIX}{uid}{end}"))
 }
@@ -34,7 +35,8 @@ pub(crate) fn percent(progress: &RevertProgress) -> u64 {
     progress.reverted_bytes / (progress.size_bytes / 100).max(1)
 }
 
-/// The volume that a PVC may write. `recorded` is from a status, where a tenant may be able to name any volume, so it can only confirm.
+/// The name of a writable PVC's volume. `recorded` is from a status, in which a tenant may be able to name any volume,
+/// so it can only confirm the result.
 pub(crate) async fn volume_of(client: &Client, namespace: &str, claim: &str, recorded: &str) -> Result<String, Error> {
     let missing = |what: String| refusal(Kind::NotFound, what, "");
     let unbound = || missing(format!("there is no PVC '{claim}' that is bound to a Cairn volume"));
@@ -57,7 +59,7 @@ pub(super) async fn get(pass: &Pass<'_>, name: &str) -> Result<Volume, Failure> 
     read(&pass.engines().await?, name).await
 }
 
-/// Refuses a volume that another request than the one with this uid has reserved.
+/// Refuses a volume that is reserved for a request other than the one with this uid.
 pub(crate) fn require_unreserved(volume: &Volume, claim: &str, uid: &str) -> Result<(), Error> {
     let Some(other) = volume.reservation().filter(|own| own.uid != uid) else {
         return Ok(());
@@ -143,7 +145,7 @@ impl Member {
         })
     }
 
-    /// A volume whose PVC is gone, if it has this request's record.
+    /// The member for a volume whose PVC is gone, if the volume has this request's record.
     async fn recorded(pass: &Pass<'_>, own: &ClaimRevert) -> Result<Option<Self>, Failure> {
         let volume: Volume = match get(pass, &own.volume).await {
             Err(failure) if matches!(failure.kind, Kind::NotFound | Kind::Usage) => return Ok(None),
@@ -157,7 +159,8 @@ impl Member {
         .filter(|member| member.record(pass).is_some()))
     }
 
-    /// A cancellation may come too late, so a revert to the undo snapshot always follows it.
+    /// Undoes this volume's revert, and returns what that waits for. A cancellation may come too late, so a revert to
+    /// the undo snapshot always follows it.
     async fn take_back(&self, pass: &Pass<'_>) -> Result<Option<String>, Failure> {
         let ([undo, back], name): ([String; 2], &str) = (snapshot_names(&pass.uid), &self.volume.name);
         if let Some(progress) = self.progress(pass, &back).await? {
@@ -198,7 +201,7 @@ impl Member {
         self.volume.reverts.iter().find(|own| own.uid == pass.uid)
     }
 
-    /// `None` if that revert has not begun, or was cancelled.
+    /// The progress of the revert with this undo snapshot. `None` if it has not begun, or was cancelled.
     async fn progress(&self, pass: &Pass<'_>, undo: &str) -> Result<Option<RevertProgress>, Failure> {
         match revert::progress(&pass.engines().await?, &self.volume.name, undo).await {
             Err(failure) if failure.kind == Kind::Conflict => Ok(None),
@@ -222,14 +225,14 @@ impl Member {
     }
 }
 
-/// The volumes of one request. The methods that return a text say by it what they wait for.
+/// The volumes of one request. Methods that return a text say what they are waiting for.
 pub(crate) struct Group<'a> {
     pub(crate) pass: &'a Pass<'a>,
     pub(crate) members: Vec<Member>,
 }
 
 impl<'a> Group<'a> {
-    /// Of the PVCs that a status plans to revert. One that is gone is an error if `needs_all`.
+    /// The group of the PVCs that a status plans to revert. With `needs_all`, a missing PVC is an error.
     pub(crate) async fn of(pass: &'a Pass<'a>, reverts: &[ClaimRevert], needs_all: bool) -> Result<Self, Error> {
         let mut members: Vec<Member> = Vec::new();
         for own in reverts.iter().filter(|own| !own.snapshot.is_empty()) {
@@ -243,7 +246,8 @@ impl<'a> Group<'a> {
         Ok(Self { pass, members })
     }
 
-    /// A revert that waits for the pods to stop would strike just after this one, and perhaps only some of its PVCs.
+    /// Refuses if another `VolumeRevert` waits for one of these PVCs. It would run right after this request, and might
+    /// revert only some of them.
     async fn require_no_rival(&self) -> Result<(), Error> {
         let api: Api<VolumeRevert> = Api::namespaced(self.pass.client.clone(), &self.pass.namespace);
         for other in decoding::list(&api).await? {
@@ -283,13 +287,14 @@ impl<'a> Group<'a> {
         Ok(plans)
     }
 
-    /// Deletes the points that abandoned requests have kept, which count against the quota and which no tenant can delete otherwise.
+    /// Deletes the recovery points that abandoned requests have kept. They count against the quota, and no tenant can
+    /// delete them otherwise.
     async fn drop_abandoned(&self) -> Result<(), Error> {
         for member in &self.members {
             let (name, target): (&str, String) = (&member.volume.name, member.plan(self.pass).await?.to);
             for own in &member.volume.reverts {
                 let is_spare: bool = has_kept_point(own) && own.kept != target;
-                // With an undo snapshot, it was aborted too late to be taken back.
+                // If the request has an undo snapshot, it was aborted too late to be undone, and its record stays.
                 if is_spare && !has_snapshot(&self.pass.engines().await?, name, &snapshot_names(&own.uid)[0]).await? {
                     end_record(&self.pass.engines().await?, name, own, vec![own.kept.clone()]).await?;
                 }
@@ -298,7 +303,8 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    /// What would change, if the engines admit all of it. Unless it is a dry run, abandoned requests make space in the quota.
+    /// Plans the revert of each PVC, and has the engines admit them together. Unless this is a dry run, the points of
+    /// abandoned requests are deleted if the quota needs it.
     pub(crate) async fn plan(&self, is_dry_run: bool) -> Result<Vec<ClaimRevert>, Error> {
         let has_kept = |member: &Member| member.volume.reverts.iter().any(has_kept_point);
         let plans: Vec<RevertPlan> = match self.admit().await {
@@ -326,7 +332,7 @@ impl<'a> Group<'a> {
         Ok(self.members.iter().zip(plans).map(describe).collect())
     }
 
-    /// Keeps the recovery points, so that they do not give way, and has them expire after so many days.
+    /// Turns the target recovery points into snapshots, so that they are not dropped, and has them expire after `days`.
     pub(crate) async fn keep(&self, days: u16) -> Result<(), Error> {
         for member in &self.members {
             let plan: RevertPlan = member.plan(self.pass).await?;
@@ -356,7 +362,7 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    /// A reservation exempts from quotas, so it always follows an admission.
+    /// Reserves the volumes for this request. A reservation exempts from quotas, so it always follows an admission.
     pub(crate) async fn reserve(&self) -> Result<(), Error> {
         let is_reserved = |member: &Member| {
             member
@@ -373,7 +379,8 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    /// Lets clients attach the volumes again. The snapshots of reverts that were taken back hold nothing of their own.
+    /// Ends the reservations, so that clients can attach the volumes again. The undo snapshots of reverts that were
+    /// undone are deleted, since they have no data of their own.
     pub(crate) async fn release(&self, stage: RevertStage) -> Result<(), Error> {
         for member in &self.members {
             if let Some(old) = member.record(self.pass).filter(|own| own.stage() != stage) {
@@ -385,7 +392,8 @@ impl<'a> Group<'a> {
                     )
                     .await?;
                 }
-                // An abort that comes too late must not also cost the replaced data.
+                // If the request was deleted too late to abort, the snapshot of the replaced data must not be deleted
+                // with it.
                 let next: RevertStage = if self.pass.is_deleted {
                     RevertStage::Prepared
                 } else {
@@ -419,7 +427,7 @@ impl<'a> Group<'a> {
         Ok(waiting)
     }
 
-    /// Gives each volume its earlier content. One that has to wait does not hold up the others.
+    /// Restores each volume's content from before the revert. A volume that has to wait does not block the others.
     pub(crate) async fn take_back(&self) -> Option<String> {
         let mut waiting: Option<String> = None;
         for member in &self.members {

@@ -15,7 +15,8 @@ use crate::binding;
 use crate::context::Error;
 use crate::objects::{Objects, has_ended, items, name, text};
 
-/// The volumes of a pod template. A claim template takes the place of one of its name, which some manifests have as a placeholder.
+/// The volumes of a pod template, except those that a volume claim template of the same name overrides. Some manifests
+/// have such placeholders.
 pub(super) fn volumes_of<'a>(workload: &'a Value, pod_template: &'a Value) -> impl Iterator<Item = &'a Value> {
     let claim_templates: &[Value] = items(&workload["spec"]["volumeClaimTemplates"]);
     items(&pod_template["spec"]["volumes"])
@@ -31,7 +32,7 @@ pub(super) fn writes(workload: &Value, pod_template: &Value, claim: &str) -> boo
     volumes_of(workload, pod_template).any(is_named) || ordinal(workload, claim).is_some()
 }
 
-/// The pod for which a claim template has made this PVC, if one has.
+/// The StatefulSet ordinal of the pod for which a volume claim template has created this PVC, if any.
 fn ordinal(workload: &Value, claim: &str) -> Option<u32> {
     let of = |template: &Value| -> Option<u32> {
         claim
@@ -48,13 +49,14 @@ pub(super) fn share_a_pod(workload: &Value, one: &str, other: &str) -> bool {
     ordinals.is_none_or(|(one, other)| one == other)
 }
 
-/// A pod is its own template.
+/// The pod template of a workload, or the pod itself.
 fn template_of(writer: &Value) -> &Value {
     let workload: &Value = writer["spec"].get("jobTemplate").unwrap_or(writer);
     workload["spec"].get("template").unwrap_or(writer)
 }
 
-/// The custom resource that owns a PVC. A pod or a StatefulSet tells more precisely what belongs together.
+/// The custom resource that owns a PVC. Pods and StatefulSets are ignored, since their specs show more precisely which
+/// PVCs belong together.
 fn owner_of(claim: &Value) -> Option<&Value> {
     owners(claim)
         .iter()
@@ -65,7 +67,6 @@ fn owners(object: &Value) -> &[Value] {
     items(&object["metadata"]["ownerReferences"])
 }
 
-/// The pods and workloads of a namespace.
 struct Writers {
     /// Pods that have not finished, and the workloads that keep pods running.
     servers: Vec<Value>,
@@ -81,7 +82,7 @@ impl Writers {
         for kind in ["StatefulSet", "Deployment"] {
             servers.extend(of("apps", kind).list().await?);
         }
-        // Those of a Deployment are its history.
+        // The ReplicaSets of a Deployment are its old revisions, and are ignored.
         let is_independent = |set: &Value| owners(set).iter().all(|owner| owner["kind"] != "Deployment");
         servers.extend(of("apps", "ReplicaSet").list_where(is_independent).await?);
         for kind in ["Job", "CronJob"] {
@@ -129,7 +130,7 @@ pub(crate) async fn require_all(client: &Client, namespace: &str, named: &BTreeS
     if missing.is_empty() {
         return Ok(());
     }
-    // The condition of a revert of one PVC shows no remedy, so this is all one sentence.
+    // The remedy is part of the message, because the condition of a single-PVC revert shows no separate remedy.
     let what: String = format!(
         "the same workload also writes PVC {}, so a database on them may not recover: add these to otherClaims, or set allowDifferentInstants: true if they are independent",
         missing.join(", ")

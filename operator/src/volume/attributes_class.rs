@@ -12,16 +12,17 @@ use tokio::sync::OnceCell;
 use crate::conditions::{Finding, State};
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// The first minor version of Kubernetes that keeps the field by default.
+/// The first minor version of Kubernetes that keeps `volumeAttributesClassName` by default.
 const MINOR_MIN: u32 = 34;
 
-/// Whether this manager has set a PVC's class.
+/// Whether this field manager has set a PVC's `volumeAttributesClassName`.
 pub(super) fn is_set_by(entry: &ManagedFieldsEntry) -> bool {
     let fields = entry.fields_v1.as_ref();
     fields.is_some_and(|fields| !fields.0["f:spec"]["f:volumeAttributesClassName"].is_null())
 }
 
-/// Whether the API server keeps the field. It is asked once, so that idle volumes cause no requests.
+/// Whether the API server supports `volumeAttributesClassName`. It is asked once, so that idle volumes cause no
+/// requests.
 async fn is_kept(client: &Client) -> kube::Result<bool> {
     static IS_KEPT: OnceCell<bool> = OnceCell::const_new();
     let ask = || async {
@@ -32,7 +33,7 @@ async fn is_kept(client: &Client) -> kube::Result<bool> {
     IS_KEPT.get_or_try_init(ask).await.copied()
 }
 
-/// Whether the manifest that was last applied has the field without a class in it.
+/// Whether the last applied manifest sets `volumeAttributesClassName` to null or an empty string.
 fn is_applied_empty(claim: &PersistentVolumeClaim) -> bool {
     let applied: Option<&String> = claim.annotations().get(LAST_APPLIED);
     let applied: Value = applied
@@ -42,7 +43,8 @@ fn is_applied_empty(claim: &PersistentVolumeClaim) -> bool {
     class.is_some_and(|class| class.as_str().is_none_or(str::is_empty))
 }
 
-/// Where the API server keeps the field, a server-side apply that has left none has set it to `null`.
+/// Whether the API server has dropped the PVC's class. If it supports the field, a server-side apply that left no value
+/// must have set `null`.
 fn is_dropped(claim: &PersistentVolumeClaim, is_kept: bool) -> bool {
     let is_absent: bool = claim
         .spec
@@ -53,7 +55,7 @@ fn is_dropped(claim: &PersistentVolumeClaim, is_kept: bool) -> bool {
     is_absent && claim.managed_fields().iter().any(has_named_one) && !is_applied_empty(claim)
 }
 
-/// What to report in place of `taken`, the finding on the volume's other settings.
+/// Returns a finding about a dropped class, if there is one, and otherwise `taken`, the finding on the volume's spec.
 pub(super) async fn or_dropped(
     client: &Client,
     taken: Finding,

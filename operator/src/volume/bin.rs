@@ -1,4 +1,5 @@
-//! The operator's part of the bin: it notes what is needed to recreate a PVC, and moves old orphans there if asked to.
+//! The operator's part of the bin: it records a note on each volume with what is needed to recreate its PVC, and
+//! optionally moves old orphans to the bin.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use crate::context::Context;
 use crate::health::HealthReport;
 use crate::pool::bytes;
 
-/// The most that the count of one part's omitted entries adds to a note.
+/// The most bytes that the count of one part's omitted entries adds to a PVC's note.
 const COUNT_BYTES_MAX: usize = 48;
 
 fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
@@ -28,8 +29,8 @@ fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
     name.starts_with(MIGRATION_PREFIX) || owners.any(|owner| owner.kind == "Pod" && is_ephemeral_of(&name, &owner.name))
 }
 
-/// A note as text. What does not fit is left out, the longest entries of a part first, and counted under [`OMITTED`]. The PVC's labels
-/// go last, because backup schedules select by them.
+/// Serializes a PVC's note within the size limit. Entries that do not fit are dropped, the longest of each part first,
+/// and counted under [`OMITTED`]. The PVC's labels go last, because backup schedules select by them.
 pub(crate) fn fitted(mut note: Map<String, Value>) -> Option<String> {
     for part in [
         "annotations",
@@ -68,7 +69,7 @@ pub(crate) fn fitted(mut note: Map<String, Value>) -> Option<String> {
     Some(json!(note).to_string()).filter(|text| text.len() <= CLAIM_BYTES_MAX)
 }
 
-/// As an undeletion and a copy read it.
+/// The note from which an undeletion or a standby cluster recreates a PVC and its PersistentVolume.
 fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace: &Namespace) -> Option<String> {
     let mut spec: PersistentVolumeSpec = PersistentVolumeSpec {
         capacity: None,
@@ -86,14 +87,15 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
     annotations.retain(|key, _| is_carried_over(key));
     let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
     let requested: Option<&Quantity> = requests.get("storage");
-    // During an expansion it asks for more than the volume has, and could not be bound.
+    // During an expansion the PVC requests more than the volume has. Recreated with that request, it could not be
+    // bound.
     let bytes_of = |size: &Quantity| bytes(&size.0);
     let capacities = volume.spec.as_ref()?.capacity.as_ref()?;
     let capacity: Option<i64> = capacities.get("storage").and_then(bytes_of);
-    // A manifest that has one of these cannot be applied to a PVC without it.
+    // These fields are immutable, so a manifest that has one cannot be applied to a PVC without it.
     let mut immutable: Map<String, Value> = serde_json::from_value(json!(claim.spec)).ok()?;
     immutable.retain(|key, _| ["dataSource", "dataSourceRef", "selector"].contains(&key.as_str()));
-    // On OpenShift they hold the user ids and the SELinux level that the volume's files have.
+    // On OpenShift, these annotations have the user ids and the SELinux level of the volume's files.
     let mut identity: BTreeMap<String, String> = namespace.annotations().clone();
     identity.retain(|key, _| key.starts_with("openshift.io/sa.scc."));
     let mut note: Map<String, Value> = serde_json::from_value(json!({
@@ -108,7 +110,7 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
     fitted(note)
 }
 
-/// Failures are retried with the next pass.
+/// Updates the note about a volume's PVC, or moves an old orphan to the bin. Failures are retried in the next pass.
 pub(super) async fn look(context: &Context, health_report: &HealthReport, claims: &Claims, volume: &Volume) {
     let wanted: Option<String> = claims
         .bound(volume)

@@ -19,15 +19,13 @@ use crate::health::HealthReport;
 
 const LABEL_BYTES_MAX: usize = 255;
 
-/// What Kubernetes wants.
+/// A snapshot of Kubernetes' PersistentVolumes, PVCs and namespaces, indexed for lookups by volume.
 pub(super) struct Claims {
-    /// Those of our driver that are not released, by their volume's name.
+    /// Cairn's PersistentVolumes that are not released, by their volume's name.
     volumes: BTreeMap<String, Arc<PersistentVolume>>,
-    /// By uid.
     claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
-    /// The volumes that any PersistentVolume names, also a retained one.
+    /// The names of all volumes that any PersistentVolume refers to, including retained ones.
     handles: BTreeSet<String>,
-    /// By name.
     namespaces: BTreeMap<String, Arc<Namespace>>,
 }
 
@@ -58,19 +56,19 @@ impl Claims {
         }
     }
 
-    /// The objects of a volume that is bound.
+    /// The PersistentVolume and PVC of a volume, if it is bound.
     pub(super) fn bound(&self, volume: &Volume) -> Option<(&PersistentVolume, &PersistentVolumeClaim)> {
         let object: &PersistentVolume = self.volumes.get(&volume.name)?;
         let uid: &String = object.spec.as_ref()?.claim_ref.as_ref()?.uid.as_ref()?;
         Some((object, self.claims.get(uid)?))
     }
 
-    /// `None` until the watch has seen it.
+    /// A PVC's namespace. `None` until the watch has seen it.
     pub(super) fn namespace_of(&self, claim: &PersistentVolumeClaim) -> Option<&Namespace> {
         self.namespaces.get(claim.metadata.namespace.as_ref()?).map(Arc::as_ref)
     }
 
-    /// NAMESPACE/NAME of the claim that has the volume, or had it last.
+    /// NAMESPACE/NAME of the volume's current or last PVC.
     pub(super) fn name(&self, volume: &Volume) -> Option<String> {
         let Some((_, claim)) = self.bound(volume) else {
             return CLAIM.text(&volume.labels).map(str::to_owned);
@@ -90,7 +88,7 @@ impl Claims {
     fn changes(&self, volume: &Volume, now_s: i64) -> HashMap<String, String> {
         let is_uid = |uid: &&str| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
         let made_for: Option<&str> = volume.name.strip_prefix("pvc-").filter(is_uid);
-        // The PersistentVolume comes after the volume.
+        // A volume is created before its PersistentVolume, so the PVC that it was provisioned for counts too.
         let is_wanted: bool =
             self.volumes.contains_key(&volume.name) || made_for.is_some_and(|uid| self.claims.contains_key(uid));
         let is_orphan: bool = !is_wanted && (made_for.is_some() || CLAIM.is_set(&volume.labels));
@@ -103,7 +101,6 @@ impl Claims {
         since.into_iter().chain(claim).collect()
     }
 
-    /// Brings a volume's labels up to date.
     pub(super) async fn mark(
         &self,
         context: &Context,

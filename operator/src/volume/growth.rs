@@ -18,22 +18,22 @@ use crate::conditions::Finding;
 use crate::context::Context;
 use crate::engines::thousandths;
 
-/// The class's limit, which the CSI driver leaves in the PersistentVolume.
+/// The volume attribute in which the CSI driver passes on the StorageClass's limit for automatic expansion.
 const CLASS_LIMIT: &str = "growUpTo";
-/// The claim's annotation that goes before it.
+/// The PVC annotation that overrides the class's limit for automatic expansion.
 const CLAIM_LIMIT: &str = "cairn.storage/grow-up-to";
-/// The type of the condition.
 const ABOUT: &str = "HasRoom";
-/// A volume grows by a quarter, and at least by this: a small one would be full again before the next step.
+/// The smallest expansion. A step is otherwise a quarter of the size, after which a small volume would soon be full
+/// again.
 const STEP_BYTES_MIN: u64 = 1 << 30;
 const MIB: u64 = 1 << 20;
 
-/// Whether its filesystem is nearly full at the size that the volume has now.
+/// Whether the volume's filesystem was reported as nearly full at the volume's current size.
 pub(super) fn is_nearly_full(volume: &Volume) -> bool {
     NEARLY_FULL.read(&volume.labels) == Some(volume.size_bytes)
 }
 
-/// Enlarges the volume's claim if it needs that and may, and says how it is.
+/// Expands the volume's PVC if that is needed and allowed, and returns the condition `HasRoom`.
 pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) -> Finding {
     let fine = Finding::good(ABOUT, "NotFull", "");
     let Some((object, claim)) = claims.bound(volume) else {
@@ -65,7 +65,7 @@ pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) ->
     }
 }
 
-/// Never asks for less than somebody else has: the claim must still be the one that was read.
+/// Raises a PVC's requested size. The patch fails if the PVC has changed, so it never lowers somebody else's request.
 async fn enlarge(context: &Context, claim: &PersistentVolumeClaim, bytes: u64) -> Result<(), kube::Error> {
     let requests = claim
         .spec
@@ -91,7 +91,7 @@ fn quantity(text: &str) -> Option<u64> {
     thousandths(text).map(|thousandths| thousandths / 1000)
 }
 
-/// Up to where it may grow; 0 if nobody allows it to.
+/// The limit for a PVC's automatic expansion; 0 if none is allowed.
 fn limit_bytes(object: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<u64, String> {
     let source = object.spec.as_ref().and_then(|spec| spec.csi.as_ref());
     let of_class = || source?.volume_attributes.as_ref()?.get(CLASS_LIMIT);

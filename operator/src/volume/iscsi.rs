@@ -11,7 +11,7 @@ use crate::engines;
 use crate::hash::hash;
 use crate::health::HealthReport;
 
-/// Brings `status` up to date, or says why the spec cannot be applied.
+/// Applies the iSCSI spec and updates `status`, or says why the spec cannot be applied.
 pub(super) async fn apply(
     context: &Context,
     health_report: &HealthReport,
@@ -25,7 +25,8 @@ pub(super) async fn apply(
         return Ok(());
     };
     if !is_exported && status.is_some() {
-        // Initiators would go on with what they have cached, although a salvage may have lost writes.
+        // The export is not restored automatically: initiators would reuse their caches, although a salvage may have
+        // lost writes.
         return Err("a salvage, a copy or a command ended the iSCSI export: log its initiators out, then set iscsi.enabled to false and back".to_owned());
     }
     if let [node, ..] = volume.attached() {
@@ -75,7 +76,7 @@ pub(super) async fn apply(
     Ok(())
 }
 
-/// Entries that were made from files end with a line break, which is not part of the value.
+/// Reads CHAP credentials from a Secret. Entries created from files end with a line break, which is removed.
 fn credential(secret: &Secret, prefix: &str) -> Option<ChapCredential> {
     let [user, secret] = ["user", "secret"].map(|key| -> Option<String> {
         let bytes: &[u8] = &secret.data.as_ref()?.get(&format!("{prefix}{key}"))?.0;

@@ -48,14 +48,13 @@ use crate::health::{self, HealthReport};
 
 pub(crate) use status::object_name;
 
-/// The manager of the fields that are written here.
 const MANAGER: &str = "cairn-operator-volume";
-/// The pause between two looks: how long a filesystem fills on before its claim is enlarged.
+/// The pause between two polls, and so how long a nearly full filesystem may wait for its expansion.
 const PAUSE: Duration = Duration::from_secs(5);
-/// An unchanged volume waits for nothing, and failovers and the webhook run in the same task.
+/// The loop yields after this many volumes, because unchanged ones await nothing, and failover and the webhook share
+/// its task.
 const VOLUMES_PER_TURN: usize = 100;
 
-/// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     let (mirrors, keep_mirrors) = follow::<Volume>(&context);
     let (volumes, keep_volumes) = follow::<PersistentVolume>(&context);
@@ -93,7 +92,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     tokio::join!(looks, keep_mirrors, keep_volumes, keep_claims, keep_namespaces);
 }
 
-/// All objects of a kind, and what has to be driven to keep them current.
+/// A cache of all objects of a kind, and the future that has to be polled to keep it current.
 pub(crate) fn follow<K>(context: &Context) -> (Store<K>, impl Future<Output = ()> + use<K>)
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
@@ -102,7 +101,7 @@ where
     let changes = watcher(Api::<K>::all(context.watching.clone()), watcher::Config::default())
         .default_backoff()
         .modify(|object| {
-            // They are most of an object's size.
+            // Managed fields are most of an object's size, so only the entries that are needed are cached.
             if let Some(entries) = &mut object.meta_mut().managed_fields {
                 entries.retain(attributes_class::is_set_by);
             }
@@ -123,9 +122,9 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
         return Ok(());
     };
     let mut volumes: Vec<api::Volume> = health_report.watched_volumes(context).await?;
-    // After the volumes: a claim is there before its volume is.
+    // PVCs are read after the volumes, because a PVC exists before its volume does.
     let claims: Claims = claims();
-    // Growth cannot wait for thousands of mirrors.
+    // Nearly full volumes come first, because their expansion cannot wait for thousands of status updates.
     volumes.sort_by_key(|volume| !growth::is_nearly_full(volume));
     let mut names: BTreeSet<String> = BTreeSet::new();
     for volume in &volumes {
@@ -167,7 +166,7 @@ async fn look_at(
     };
     let mut old: VolumeStatus = mirror.status.clone().unwrap_or_default();
     if !old.id.is_empty() && old.id != volume.volume_id.to_string() && !tenancy::has_slept_as(volume, &old.id) {
-        // Its wishes were for an earlier volume of this name.
+        // The resource's spec was meant for an earlier volume of the same name.
         return remove(context, &mirror).await;
     }
     if !version::admit(context, health_report, volume, &mirror).await? {
@@ -196,7 +195,7 @@ async fn look_at(
     let new: VolumeStatus = status::status(&old, volume, claims.name(volume), &findings, generation);
     write_status(&context.client, MANAGER, &*mirror, &new).await?;
     let news: Vec<&Finding> = news(&old.conditions, &findings);
-    // Who has a claim may not see more than its namespace.
+    // Events go to the PVC if there is one, because its owner may only see their own namespace.
     match claims.bound(volume) {
         Some((_, claim)) => context.tell(claim, &news).await,
         None => context.tell(&*mirror, &news).await,

@@ -1,7 +1,7 @@
-//! Notes on each volume what an undeletion or a rollback will need.
+//! Records on each volume what an undeletion or a rollback will need.
 //!
-//! A PVC or pod that is gone before it was noted cannot be undone. So this does not wait for the `Volume` resources, and namespaces take
-//! turns: one that creates many PVCs delays no other.
+//! A PVC or pod that is gone before it was recorded cannot be recovered. So this does not wait for the `Volume`
+//! resources, and namespaces take turns: one that creates many PVCs delays no other.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ fn tenant_of(volume: &Volume) -> String {
         .unwrap_or_default()
 }
 
-/// Each tenant's first volume, then each one's second, and so on.
+/// Interleaves the volumes by tenant: each tenant's first volume, then each one's second, and so on.
 fn in_turns(volumes: Vec<Volume>) -> impl Iterator<Item = Volume> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut turns: Vec<Vec<Volume>> = Vec::new();
@@ -43,7 +43,7 @@ pub(super) async fn look(context: &Context, claims: impl FnOnce() -> Claims) -> 
         return Ok(());
     };
     let volumes: Vec<Volume> = health_report.watched_volumes(context).await?;
-    // After the volumes: a claim is there before its volume is.
+    // PVCs are read after the volumes, because a PVC exists before its volume does.
     let (claims, health_report): (&Claims, &HealthReport) = (&claims(), &health_report);
     futures::stream::iter(in_turns(volumes).enumerate())
         .for_each_concurrent(VOLUMES_AT_ONCE, |(number, volume)| async move {

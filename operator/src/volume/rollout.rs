@@ -1,4 +1,4 @@
-//! Notes which recovery point lies between two revisions of the workload that uses a volume.
+//! Records which recovery point lies between two revisions of the workload that uses a volume.
 //!
 //! The node plugin has no access to the Kubernetes API. It tags the point before each pod with the pod's uid, and the operator looks the
 //! revision up. A pod that is gone by then counts as a revision of its own, across which nothing is rolled back.
@@ -14,10 +14,10 @@ use crate::context::{Context, Error};
 use crate::groups;
 use crate::health::HealthReport;
 
-/// Of the pods of StatefulSets, and of Deployments.
+/// The labels that name a pod's revision, for StatefulSets and for Deployments.
 pub(crate) const REVISION_LABELS: [&str; 2] = ["controller-revision-hash", "pod-template-hash"];
 
-/// A Job that starts so shortly before a revision may be its migration, as with Helm's hooks.
+/// A Job that starts within this time before a revision may be its data migration, as with Helm's hooks.
 const HOOK_S: u64 = 3600;
 
 fn revision_of(pod: &Pod) -> Option<String> {
@@ -31,7 +31,7 @@ pub(crate) fn known(volume: &Volume) -> Rollout {
     ROLLOUT.read(&volume.labels).unwrap_or_default()
 }
 
-/// Whether every pod that has started on the volume was considered.
+/// Whether the revision of every pod that has started on the volume is recorded.
 pub(crate) fn is_noted(volume: &Volume) -> bool {
     let seen = known(volume).seen.get();
     let mut statuses = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
@@ -48,12 +48,13 @@ fn last_change(rollout: &Rollout) -> RevisionChange {
     }
 }
 
-/// The last change, if only the label has it. This is for stored data: builds before 0.1.0 kept no list of changes.
+/// The last change of revision, if only the volume's label has it. This is for stored data: builds before 0.1.0 kept no
+/// list of changes.
 pub(crate) fn unrecorded(volume: &Volume, known: &Rollout) -> Option<RevisionChange> {
     (known.point.get() > volume.revision_changes.last().map_or(0, |own| own.point)).then(|| last_change(known))
 }
 
-/// Takes the next point before a pod into account.
+/// Updates the rollout state for the next recovery point that was taken before a pod's start.
 fn advance(mut rollout: Rollout, point: Point, pods: &[Pod], changes: &mut Vec<RevisionChange>) -> Rollout {
     let pod: Option<&Pod> = pods
         .iter()
@@ -111,10 +112,10 @@ pub(super) async fn note(
     let mut rollout: Rollout = new.fold(known.clone(), |rollout, point| {
         advance(rollout, point, &pods, &mut changes)
     });
-    // Before the label, which marks these points as seen.
+    // The changes are recorded before the label, which marks these recovery points as seen.
     record(&engines.renewed(), volume, changes).await?;
     if rollout == Rollout::default() {
-        // Points were switched on under a running pod.
+        // Recovery points were enabled while a pod was already running.
         let is_running = |pod: &&Pod| {
             pod.status
                 .as_ref()

@@ -9,7 +9,7 @@ use crate::crds::VolumeSpec;
 use crate::health::HealthReport;
 use crate::pool::bytes;
 
-/// A call that brings a volume nearer to what is wished for. Each may be repeated while it is under way.
+/// A call that moves a volume towards its spec. Each is idempotent while its change is in progress.
 #[derive(Clone, PartialEq, Debug)]
 enum Change {
     Limits(UpdateVolumeRequest),
@@ -17,7 +17,8 @@ enum Change {
     Pool(MoveVolumeRequest),
 }
 
-/// Asks for each change; one that is refused holds up no other. `refusal` is that of the iSCSI export.
+/// Requests each change that the spec needs. One refusal does not block the others. `refusal` is the iSCSI export's
+/// error.
 pub(super) async fn apply(
     context: &Context,
     health_report: &HealthReport,
@@ -47,10 +48,10 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
     let name = || volume.name.clone();
     let mut changes: Vec<Change> = Vec::new();
     let limits = volume.limits.unwrap_or_default();
-    // A limit that follows the tenant's default is none of the volume's own, even if the spec has the same number.
+    // A limit that is inherited from the tenant's default counts as unset, even if the spec has the same number.
     let own = |limit: u64, is_explicit: Option<bool>| if is_explicit == Some(false) { 0 } else { limit };
     let iops: Option<u64> = spec.iops.filter(|iops| *iops != own(limits.iops, volume.iops_explicit));
-    // The definition lets nothing in that cannot be read.
+    // The CRD's validation rule has already rejected an unparsable bandwidth.
     let bandwidth: Option<u64> = spec.bandwidth.as_deref().and_then(bytes).map(i64::unsigned_abs);
     let bytes_per_s: Option<u64> =
         bandwidth.filter(|bytes| *bytes != own(limits.bytes_per_s, volume.bandwidth_explicit));

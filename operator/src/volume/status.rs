@@ -26,7 +26,7 @@ pub(crate) fn object_name(volume: &str) -> String {
     format!("volume-{plain}-{}", hash(volume))
 }
 
-/// Whether its replicas are where they should be, or the engines' reason why not.
+/// The condition `Placed`: whether the volume's replicas are where they should be, or the engines' reason why not.
 pub(super) fn placed(volume: &Volume, health: &Health) -> Finding {
     let about: &str = "Placed";
     if let Some(found) = health.waiting.iter().find(|found| found.volume == volume.name) {
@@ -41,7 +41,7 @@ pub(super) fn placed(volume: &Volume, health: &Health) -> Finding {
     }
 }
 
-/// The status. What only a leader knows stays as it was while there is none.
+/// Computes the status. Fields that only the volume's leader knows keep their old values while there is none.
 pub(super) fn status(
     old: &VolumeStatus,
     volume: &Volume,
@@ -79,7 +79,7 @@ pub(super) fn status(
     };
     let mut answers = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
     if let Some(leader) = answers.find(|status| status.role == MemberRole::Leader) {
-        // Up to the next step of 3 to 6 % of the volume.
+        // Sizes are rounded up to steps of 3 to 6 % of the volume, so that few writes change the status.
         let step: u64 = (volume.size_bytes / 32).next_power_of_two();
         let about = |bytes: u64| bytes.div_ceil(step).saturating_mul(step);
         new.allocated = ByteSize(about(leader.allocated_bytes).min(volume.size_bytes)).to_string();
@@ -90,7 +90,7 @@ pub(super) fn status(
     new
 }
 
-/// Each change of its reason is an event on the claim.
+/// The condition `Healthy`. Each change of its reason becomes an event on the PVC.
 pub(super) fn healthy(volume: &Volume) -> Finding {
     let backup: &str = volume.origin.as_ref().map_or("", |origin| &origin.name);
     match VolumeHealth::parse(&volume.health) {

@@ -1,4 +1,5 @@
-//! What a bound volume and its PVC have to know of each other for quotas, usage reports and sleep.
+//! Copies a PVC's namespace, class and labels to its volume, for quotas and usage reports, and marks the PVC while the
+//! volume sleeps.
 
 use std::collections::HashMap;
 
@@ -17,7 +18,8 @@ use serde_json::{Value, json};
 use crate::context::{Context, Error};
 use crate::health::HealthReport;
 
-/// A volume gets a new id when it falls asleep. The name of its backup has the old one.
+/// Whether the volume had this id before it fell asleep. Sleep gives it a new id, and its backup's name has the old
+/// one.
 pub(super) fn has_slept_as(volume: &Volume, id: &str) -> bool {
     volume
         .origin

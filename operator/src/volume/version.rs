@@ -14,7 +14,7 @@ use crate::context::{Context, Error};
 use crate::crds::{Volume, VolumeSpec};
 use crate::health::HealthReport;
 
-/// When the object was created, and its generation.
+/// The version of a `Volume`'s spec: the object's creation time and its generation.
 type Version = (i64, i64);
 
 #[derive(PartialEq, Debug)]
@@ -40,7 +40,7 @@ fn judge(volume: &api::Volume, mirror: &Volume) -> Verdict {
     }
 }
 
-/// Whether the spec may be applied.
+/// Records the spec's version, or removes an outdated spec. Returns whether the spec may be applied.
 pub(super) async fn admit(
     context: &Context,
     health_report: &HealthReport,
@@ -55,7 +55,7 @@ pub(super) async fn admit(
             let recorded = health_report
                 .update(context, "its labels were not changed", request)
                 .await;
-            // The status must go on, and the next look tries again.
+            // A failure must not block the status update, and the next poll tries again.
             if let Err(error) = recorded {
                 tracing::debug!(volume = volume.name, %error, "the version of a spec is not recorded");
             }
@@ -65,7 +65,7 @@ pub(super) async fn admit(
             let old: Value = json!(mirror.spec);
             let fields = old.as_object().into_iter().flatten();
             let removed: Value = fields.map(|(field, _)| (field.clone(), Value::Null)).collect();
-            // It fails if only the cache is behind.
+            // The `resourceVersion` makes the patch fail if the spec only looks outdated because the cache is stale.
             let patch: Value = json!({"metadata": {"resourceVersion": mirror.resource_version()}, "spec": removed});
             Api::<Volume>::all(context.client.clone())
                 .patch(&mirror.name_any(), &PatchParams::default(), &Patch::Merge(patch))

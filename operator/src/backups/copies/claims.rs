@@ -18,7 +18,7 @@ use crate::claims::{Claim, create, find, recreate};
 use crate::engines::thousandths;
 use crate::objects::text;
 
-/// The volumes of a round that no PVC of the namespace has.
+/// The volumes of a replication round (sync cycle) that are bound to no PVC in the namespace.
 async fn unbound(pod: &Pod, bound: &[Claim], round: &Round) -> Result<BTreeMap<String, Volume>> {
     let mut volumes: BTreeMap<String, Volume> = BTreeMap::new();
     for (name, member) in &round.members {
@@ -30,7 +30,8 @@ async fn unbound(pod: &Pod, bound: &[Claim], round: &Round) -> Result<BTreeMap<S
     Ok(volumes)
 }
 
-/// Two clusters share only a namespace's name. But a volume that had a PVC here shows whether the name has changed hands since.
+/// Fails if a volume's last PVC was in an earlier namespace of the same name. The two clusters share only the name, so
+/// the recorded uid is the only sign that the name has passed to another team.
 fn check_owner<'a>(mut volumes: impl Iterator<Item = &'a Volume>, uid: &str) -> Result<()> {
     let is_foreign = |volume: &&Volume| {
         let note: Value = serde_json::from_str(&volume.claim_manifest).unwrap_or_default();
@@ -63,8 +64,8 @@ pub(super) async fn check_members(pod: &Pod, namespace: &str, copy: String) -> R
     check_owner(members.iter(), &uid_of(pod, namespace).await?)
 }
 
-/// Gives a standby's PVC the size to which its volume has grown. The capacity comes before the request, so that no resizer acts, and the
-/// PersistentVolume comes last, since it says what is done.
+/// Updates a standby's PVC to the size of its expanded volume. The capacity is set before the request, so that no
+/// resizer acts. The PersistentVolume is updated last, because its size marks the update as complete.
 async fn follow_size(client: &Client, namespace: &str, claim: &Claim, note: &str, size_bytes: u64) -> Result<()> {
     let shown: &str = text(&claim.objects[1]["spec"]["capacity"]["storage"]);
     if thousandths(shown).is_none_or(|shown| shown / 1000 >= size_bytes) {
@@ -84,7 +85,7 @@ async fn follow_size(client: &Client, namespace: &str, claim: &Claim, note: &str
         .await?;
     let request: Value = json!({"spec": {"resources": wanted["spec"]["resources"]}});
     match claims.patch(&claim.name, &params, &Patch::Merge(request)).await {
-        // Its class or a ResourceQuota forbids that. The capacity is true all the same.
+        // The PVC's class or a ResourceQuota forbids the larger request. The reported capacity is still correct.
         Err(kube::Error::Api(status)) if [403, 422].contains(&status.code) => {}
         requested => drop(requested?),
     }
@@ -96,7 +97,7 @@ async fn follow_size(client: &Client, namespace: &str, claim: &Claim, note: &str
     Ok(())
 }
 
-/// A PVC that was bound here once, and that somebody has deleted, is not created again.
+/// Creates the missing PVCs of a round's volumes. A PVC that was once bound here and then deleted is not recreated.
 pub(super) async fn provide(pod: &Pod, namespace: &str, round: &Round, is_standby: bool) -> Result<()> {
     let bound: Vec<Claim> = find(&pod.client, namespace, &Default::default()).await?;
     for claim in bound.iter().filter(|_| is_standby) {

@@ -1,4 +1,4 @@
-//! The threads of one copy, which no backup job delays.
+//! The threads that replicate one `VolumeCopy`, separate from backup jobs so that those cannot delay them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,14 +12,14 @@ const RETIRE_PAUSE: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Default)]
 pub(super) struct Shared {
-    /// With the volumes of the selected PVCs.
+    /// The settings from the `VolumeCopy`'s spec, including the volumes of the selected PVCs.
     pub(super) wanted: Option<Settings>,
     pub(super) may_create: bool,
     pub(super) status: Option<Status>,
     pub(super) failure: Option<Error>,
 }
 
-/// Stops after its current step when it is dropped.
+/// The thread that replicates one copy. When this is dropped, the thread stops after its current step.
 pub(super) struct Lane {
     state: Arc<(AtomicBool, Mutex<Shared>)>,
     thread: JoinHandle<()>,
@@ -57,13 +57,13 @@ impl Lane {
         }
     }
 
-    /// The name of its copy.
+    /// The name of the copy that this lane replicates.
     pub(super) fn name(&self) -> &str {
         &self.worker.replicator().journal.name
     }
 
-    /// Its object was deleted. Nobody will renew the leases, so `fenceAfter` is switched off, and the lane stops after that. An
-    /// unreachable store or cluster is retried until the lane is dropped.
+    /// Winds the lane down after its `VolumeCopy` was deleted. Nobody will renew the leases, so `fenceAfter` is
+    /// switched off first. An unreachable store or cluster is retried until the lane is dropped.
     pub(super) fn retire(&self) {
         self.shared().wanted = None;
         let (state, worker): (Arc<(AtomicBool, Mutex<Shared>)>, Arc<CopyWorker>) =
@@ -84,7 +84,7 @@ impl Lane {
                 }
                 _ => Ok(()),
             };
-            // Twice, since a step that has just begun may undo it.
+            // The leases are ended twice, because a replication step that has just begun may undo the first attempt.
             let mut left: u8 = 2;
             while left > 0 && !state.0.load(Ordering::Relaxed) {
                 let ended: Result<()> = end_leases().inspect_err(
@@ -112,7 +112,8 @@ impl Drop for Lane {
     }
 }
 
-/// A volume stays in the group for as long as it exists, since a new primary may not have its PVC yet.
+/// Creates the copy or updates its settings. A volume stays in the copy for as long as it exists, because a new primary
+/// may not have its PVC yet.
 fn configure(copy: Replicator<'_>, mut wanted: Settings, may_create: bool) -> Result<()> {
     match copy.journal.last_role()?.filter(|role| role.phase != Phase::Deleted) {
         None if may_create => copy.create(&wanted),

@@ -25,10 +25,10 @@ use crate::context::write_status;
 use crate::crds::{InitialRole, VolumeCopy, VolumeCopyStatus};
 use crate::decoding;
 
-/// A step that fails is soon repeated.
+/// The timeout for requests to the backup target. It is short, because a failed step is soon repeated.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A lane, and what it was started with.
+/// A copy's replication thread, with the repository and placement that it was started with.
 type Running = Option<(Lane, (Location, Placement))>;
 
 pub(super) async fn run(pod: &Pod, metrics: &Metrics) {
@@ -45,7 +45,7 @@ pub(super) async fn run(pod: &Pod, metrics: &Metrics) {
                     .iter()
                     .map(|copy| look(pod, copy, lanes.remove(&copy.uid()).flatten()));
                 let current = copies.iter().map(VolumeCopy::uid).zip(join_all(looks).await).collect();
-                // An object of the same name takes over, with its own `fenceAfter`.
+                // A new `VolumeCopy` of the same name takes the copy over, with its own `fenceAfter`.
                 let is_orphan = |lane: &Lane| lane.is_alive() && copies.iter().all(|copy| name_of(copy) != lane.name());
                 retiring.retain(is_orphan);
                 let deleted = std::mem::replace(&mut lanes, current).into_values().flatten();
@@ -73,7 +73,7 @@ async fn look(pod: &Pod, copy: &VolumeCopy, mut running: Running) -> Running {
     running
 }
 
-/// A namespace's name has no dot, so no namespace can name another's copy.
+/// The copy's name in the repository. Namespace names have no dot, so no namespace can name another's copy.
 fn name_of(copy: &VolumeCopy) -> String {
     format!("{}.{}", copy.namespace().unwrap_or_default(), copy.name_any())
 }

@@ -2,14 +2,17 @@
 //!
 //! A backup's name has its schedule, cluster and namespace ([`BackupOwner`]), so no schedule shows or expires another's backups.
 //!
-//! It also has the time for which the backup was due, and the members of a group share the name. If only some of them have it and their
-//! instant cannot be completed, all are backed up again under a later time, which then is the one that each needs.
+//! It also has the time for which the backup was due, and the members of a group share the name. If only some members
+//! have that backup and it cannot be completed, all are backed up again under a later time, which then is the one that
+//! each needs.
 //!
-//! The same happens when a PVC joins a group after its instant, or two groups merge, because a restore takes the newest backup of each.
-//! A PVC for each run of a job would then push out the history of the others. So `keep` is applied twice: to all backups of a volume, and
-//! to the first good one after each scheduled time. What either keeps stays, so a change of the schedule's times deletes nothing early.
+//! A group is also backed up again when a PVC joins it after its backup, or two groups merge, because a restore takes
+//! the newest backup of each. A PVC for each run of a job would then push out the history of the others. So `keep` is
+//! applied twice: to all backups of a volume, and to the first good one after each scheduled time. What either keeps
+//! stays, so a change of the schedule's times deletes nothing early.
 //!
-//! The first is the group's: a newcomer's own first backup does not count, or every join would keep one more instant for all members.
+//! That first backup is the group's: a new member's own first backup does not count, or every join would keep one more
+//! backup of all members.
 
 #[cfg(test)]
 mod tests;
@@ -31,26 +34,26 @@ use crate::groups::{self, Set};
 use crate::schedule::{Calendar, ScheduledSnapshot};
 
 const DAY_S: u64 = 86_400;
-/// Backups of a week are not exactly a week apart.
+/// Tolerance for the verification interval, because weekly backups are not exactly a week apart.
 const SLACK_S: u64 = 1800;
 
 pub(super) struct Plan {
     pub(super) schedule: BackupSchedule,
     pub(super) calendar: Calendar,
-    /// Without those that sleep.
+    /// The selected PVCs, except those whose volume is asleep (archived).
     pub(super) claims: Vec<Claim>,
     sleepers: Vec<Claim>,
-    /// Those that are awake, by their pods.
+    /// The PVCs of `claims`, grouped by the pods that use them.
     groups: Vec<Vec<Claim>>,
-    /// By volume, the earliest time for the name of its next backup.
+    /// For each volume, the earliest time that the name of its next backup may have.
     earliest_unix_s: BTreeMap<String, u64>,
-    /// The names of those that wait for a confirmation ([`Subjects::is_suspect`]).
+    /// The PVCs that began empty in place of one with backups, and wait for confirmation ([`Subjects::is_suspect`]).
     pub(super) suspects: Vec<String>,
-    /// The volumes whose replicas may differ. Their new backups may be of the wrong version, so none of theirs expires.
+    /// The volumes whose replicas may have diverged. Their new backups may be of the wrong version, so none expires.
     pub(super) differing: BTreeSet<String>,
     pub(super) subjects: Arc<Subjects>,
     pub(super) is_all_asleep: bool,
-    /// The last time that it was time.
+    /// The latest time at which backups were due.
     pub(super) due: Timestamp,
     now: Timestamp,
     owner: BackupOwner,
@@ -68,7 +71,7 @@ impl Plan {
         let suspects = claims.extract_if(.., |claim| subjects.is_suspect(&namespace, claim));
         let suspects: Vec<String> = suspects.map(|claim| claim.name).collect();
         let made: Timestamp = schedule.creation_timestamp().map_or(now, |time| time.0);
-        // A group needs a new instant for all when a member joins, falls asleep or wakes.
+        // A whole group needs a new backup when a member joins, falls asleep or wakes.
         let joined = claims
             .iter()
             .filter(|_| schedule.spec.together)
@@ -96,12 +99,12 @@ impl Plan {
         }
     }
 
-    /// The volumes with which a claim was last backed up.
+    /// The volumes that were in the same group backup as this PVC's latest backup.
     fn last_group(&self, all: &[Listed], claim: &Claim) -> Option<&[String]> {
         Some(&self.subjects.of(&self.of(all, &claim.volume).pop()?.id)?.together)
     }
 
-    /// Joins the claims of each pod.
+    /// Groups the PVCs by the pods that use them.
     pub(super) fn group(&mut self, pods: &[Pod], all: &[Listed]) {
         let last_group = |claim: &Claim| {
             let together: &[String] = self.last_group(all, claim)?;
@@ -123,7 +126,8 @@ impl Plan {
         self.groups = found;
     }
 
-    /// A group's next instant is after those that only parts of it have had, and not before the arrival of a claim that has had none.
+    /// The earliest time for a group's next backup: after backups that covered only part of the group, and not before
+    /// the arrival of a PVC that has no backup yet.
     fn earliest(&self, all: &[Listed], group: &[Claim]) -> u64 {
         let parts: Vec<Set> = self.served_parts(all, group);
         let is_divided: bool = parts.iter().any(|part| part.len() < group.len());
@@ -137,14 +141,14 @@ impl Plan {
             .unwrap_or(0)
     }
 
-    /// The parts of a group that have had an instant since the schedule was due, complete or not.
+    /// The subsets of a group that were backed up together since the schedule was due, even if incompletely.
     fn served_parts(&self, all: &[Listed], group: &[Claim]) -> Vec<Set> {
         let due_s: u64 = self.due.as_second().cast_unsigned();
         let served = group
             .iter()
             .filter(|claim| self.times(all, claim).iter().any(|unix_s| *unix_s >= due_s));
         groups::join(served.map(|claim| {
-            // Without its manifest, any of the others may be missing from its instant.
+            // Without the backup's manifest, any other member may have been meant to be in the same group backup.
             let together: Option<&[String]> = self.last_group(all, claim);
             let is_with = |volume: &String| *volume == claim.volume || together.is_none_or(|own| own.contains(volume));
             (0..group.len())
@@ -153,7 +157,7 @@ impl Plan {
         }))
     }
 
-    /// The times in the names of a claim's backups, without those in the future.
+    /// The times in the names of a PVC's backups, except those in the future.
     fn times(&self, all: &[Listed], claim: &Claim) -> Vec<u64> {
         self.of(all, &claim.volume)
             .into_iter()
@@ -162,7 +166,7 @@ impl Plan {
             .collect()
     }
 
-    /// The claims that are backed up at one instant.
+    /// The groups of PVCs that each get one crash-consistent group backup.
     pub(super) fn groups(&self) -> Vec<&[Claim]> {
         match self.schedule.spec.together {
             true => vec![&self.claims],
@@ -170,12 +174,13 @@ impl Plan {
         }
     }
 
-    /// That of the backups for this time.
+    /// The name of this schedule's backups for the given time.
     pub(super) fn name(&self, unix_s: u64) -> String {
         self.owner.backup_name(&self.schedule.name_any(), unix_s)
     }
 
-    /// The time for which each of a group needs a backup. A member that falls asleep gets a newer backup, so the others need one without it.
+    /// The time for which every member of a group needs a backup. A member that falls asleep gets a newer backup, so
+    /// the others then need one without it.
     pub(super) fn instant(&self, all: &[Listed], group: &[Claim]) -> u64 {
         let times = group.iter().flat_map(|claim| self.times(all, claim));
         let earliest = group.iter().filter_map(|claim| self.earliest_unix_s.get(&claim.volume));
@@ -189,7 +194,7 @@ impl Plan {
             .fold(self.due.as_second().cast_unsigned(), u64::max)
     }
 
-    /// The time for a group that cannot complete this one.
+    /// A later time to back a group up for, when its backup for `unix_s` cannot be completed.
     pub(super) fn instant_after(&self, unix_s: u64) -> u64 {
         self.now.as_second().cast_unsigned().max(unix_s + 1)
     }
@@ -209,7 +214,7 @@ impl Plan {
             .collect()
     }
 
-    /// A volume's, the oldest first.
+    /// This schedule's backups of one volume, oldest first.
     fn of<'a>(&self, all: &'a [Listed], volume: &str) -> Vec<&'a Listed> {
         let rest: &[Listed] = &all[all.partition_point(|backup| backup.id.volume.as_str() < volume)..];
         self.own(&rest[..rest.partition_point(|backup| backup.id.volume == volume)])
@@ -225,7 +230,7 @@ impl Plan {
             .map(|backup| &backup.id)
     }
 
-    /// The claims without the backup that is due.
+    /// The PVCs that lack the backup that is due.
     pub(super) fn lacking(&self, all: &[Listed]) -> Vec<&Claim> {
         self.groups()
             .into_iter()
@@ -233,7 +238,7 @@ impl Plan {
             .collect()
     }
 
-    /// The same of one group.
+    /// The PVCs of one group that lack the backup that is due.
     pub(super) fn lacking_in<'a>(&self, all: &[Listed], group: &'a [Claim]) -> Vec<&'a Claim> {
         let time: String = cairn_backup::name_at(self.instant(all, group));
         let lacks = |claim: &&Claim| {
@@ -244,7 +249,7 @@ impl Plan {
         group.iter().filter(lacks).collect()
     }
 
-    /// Whether each of a group loses a backup once it has a new and verified one.
+    /// Whether retention will delete a backup of every member of the group, once each has a new, verified one.
     pub(super) fn replaces(&self, all: &[Listed], group: &[Claim]) -> bool {
         let now_s: u64 = self.now.as_second().cast_unsigned();
         let with_next = |claim: &Claim| {
@@ -272,13 +277,13 @@ impl Plan {
             .all(|claim| gone.iter().any(|id| id.volume == claim.volume))
     }
 
-    /// The claims whose last backup is damaged or lacks blocks, with that backup.
+    /// The PVCs whose last backup is corrupt or lacks blocks, each with that backup.
     pub(super) fn flawed<'a>(&self, all: &'a [Listed]) -> Vec<(&Claim, &'a Listed)> {
         let lasts = (self.claims.iter()).filter_map(|claim| Some((claim, self.of(all, &claim.volume).pop()?)));
         lasts.filter(|(_, backup)| !backup.is_good()).collect()
     }
 
-    /// The backups that are to be restored for a proof.
+    /// The backups that are due for verification by a test restore.
     pub(super) fn unproved<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
         let days: u64 = match self.schedule.spec.verify.restore {
             Frequency::Always => 0,
@@ -300,10 +305,10 @@ impl Plan {
             .collect()
     }
 
-    /// Those that nothing asks to keep. Of a group, nothing goes before the next instant is whole.
+    /// The backups that no retention rule keeps. No backup of a group expires before its next group backup is complete.
     ///
-    /// A note of damage may be wrong, so it never shortens a backup's term. Neither such a backup nor one that lacks
-    /// blocks takes the place of a good one.
+    /// A backup may be wrongly marked as corrupt, so the mark never shortens its retention. Neither a corrupt backup
+    /// nor one that lacks blocks counts in place of a good one.
     pub(super) fn expired<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
         let mut expired: Vec<&BackupId> = Vec::new();
         let joins: BTreeSet<&BackupId> = self
@@ -313,7 +318,8 @@ impl Plan {
             .collect();
         for backups in self.own(all).chunk_by(|one, next| one.id.volume == next.id.volume) {
             let mut unneeded: BTreeSet<String> = self.beyond_keep(backups, false);
-            // That a backup lacks blocks is certain, and it may be so every night for months.
+            // Unlike corruption, missing blocks are certain, and may recur every night for months, so such backups can
+            // expire.
             let incomplete = backups.iter().filter(|backup| backup.lost_bytes > 0);
             unneeded.extend(incomplete.map(|backup| backup.id.name.clone()));
             let mut scheduled: Vec<&Listed> = self.first_of_each_time(backups);
@@ -347,10 +353,10 @@ impl Plan {
         expired
     }
 
-    /// The members' first backups after a scheduled time that do not stand for that time.
+    /// The backups that are a member's first after a scheduled time, but that retention does not count for that time.
     ///
-    /// The group's first instant does. It may lack a PVC that existed then, for example after a failure, so the instant at which the
-    /// last such PVC caught up does too.
+    /// The group's first backup counts. It may lack a PVC that existed then, for example after a failure, so the backup
+    /// in which the last such PVC caught up counts too.
     fn joins<'a>(&self, all: &'a [Listed], group: &[Claim]) -> Vec<&'a BackupId> {
         let mut firsts: Vec<(u64, u64, &BackupId)> = Vec::new();
         for claim in group {
@@ -393,7 +399,8 @@ impl Plan {
         firsts
     }
 
-    /// The names of a group's backups that stay for all members: those that any member keeps, and the last that all have undamaged.
+    /// The names of the group backups that are kept for all members: those that any member keeps, and the last one that
+    /// is intact for all.
     fn kept_instants<'a>(
         &self,
         all: &'a [Listed],
@@ -411,7 +418,7 @@ impl Plan {
         kept.chain(last_intact).map(|backup| &backup.id.name).collect()
     }
 
-    /// The names of those backups of one volume that `keep` does not ask for.
+    /// The names of the backups of one volume that the schedule's `keep` rules do not retain.
     fn beyond_keep(&self, backups: &[&Listed], counts_damaged: bool) -> BTreeSet<String> {
         let dated = |backup: &&Listed| ScheduledSnapshot {
             name: backup.id.name.clone(),

@@ -8,20 +8,20 @@ use cairn_api::notes::Rollout;
 
 use crate::volume::rollout;
 
-/// The revisions that have used a volume.
+/// The history of the workload revisions that have used a volume.
 pub(super) struct Trail {
     pub(super) changes: Vec<RevisionChange>,
-    /// Of its latest pod; empty if that is unknown.
+    /// The revision of the volume's latest pod; empty if that is unknown.
     revision: String,
 }
 
-/// Why a PVC's point is not known.
+/// Why the recovery point at which a PVC left a revision is not known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Doubt {
     NeverLeft,
-    /// A Job ran shortly before this point.
+    /// A Job used the PVC shortly before this recovery point, and may have migrated its data.
     Job(u64),
-    /// A pod of an unknown revision ran after this point.
+    /// A pod of an unknown revision used the PVC after this recovery point.
     Gap(u64),
 }
 
@@ -36,21 +36,21 @@ impl Trail {
         }
     }
 
-    /// The last departure from these revisions, and all changes since.
+    /// The last change away from the revisions `target`, and all changes after it.
     fn since_leaving(&self, target: &[&str]) -> &[RevisionChange] {
         let leaves = |own: &RevisionChange| target.contains(&own.from.as_str()) && !target.contains(&own.to.as_str());
         &self.changes[self.changes.iter().rposition(leaves).unwrap_or(self.changes.len())..]
     }
 
-    /// Whether one of these revisions has started at that point or later.
+    /// Whether one of these revisions has started at the recovery point `since` or later.
     pub(super) fn has_run(&self, revisions: &[&str], since: u64) -> bool {
         self.changes
             .iter()
             .any(|own| own.point >= since && revisions.contains(&own.to.as_str()))
     }
 
-    /// For a volume that is on the revisions `target`, and is not known to have left them: whether it may have come back to them. Its
-    /// departure is then missing, because a pod was gone before it was noted, or because the list has dropped it.
+    /// Whether a volume that is on the revisions `target`, with no recorded departure, may have left them and come
+    /// back. A departure goes missing if a pod is gone before it is recorded, or if the list has dropped it.
     fn may_have_returned(&self, target: &[&str], current: &str, latest: u64) -> bool {
         let Some(arrival) = self
             .changes
@@ -60,7 +60,8 @@ impl Trail {
             return false;
         };
         let is_first_pod: bool = arrival == 0 && self.changes[0].from.is_empty();
-        // A template that is back on the revision, with no departure of any PVC, leaves open when the undone rollout was.
+        // If the template is back on the revision and no PVC has a departure, the time of the undone rollout is
+        // unknown.
         let is_earlier: bool =
             self.changes[arrival].point < latest && (latest < u64::MAX || !target.contains(&current));
         !is_first_pod && !is_earlier
@@ -101,7 +102,8 @@ impl Trail {
     }
 }
 
-/// For each trail, the point at which it left the revisions `target`, or `None` if it stays.
+/// For each volume's history, the recovery point at which it left the revisions `target`, or `None` if it needs no
+/// revert.
 pub(super) fn points(trails: &[Trail], target: &[&str], current: &str) -> Vec<Result<Option<u64>, Doubt>> {
     let departures = trails.iter().filter_map(|trail| trail.since_leaving(target).first());
     let latest: u64 = departures.map(|own| own.point).max().unwrap_or(u64::MAX);

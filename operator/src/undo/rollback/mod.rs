@@ -73,7 +73,7 @@ fn changed(workload: &Workload) -> Error {
     )
 }
 
-/// A second rollback would take the first one's zero replicas for the workload's own.
+/// Refuses a second rollback of the same workload, which would take the first one's zero replicas for the real count.
 async fn require_alone(object: &WorkloadRollback, pass: &Pass<'_>) -> Result<(), Error> {
     let all: Vec<WorkloadRollback> = decoding::list(&Api::namespaced(pass.client.clone(), &pass.namespace)).await?;
     let is_running = |other: &&WorkloadRollback| {
@@ -92,7 +92,7 @@ async fn require_alone(object: &WorkloadRollback, pass: &Pass<'_>) -> Result<(),
     })
 }
 
-/// Makes the plan. After the confirmation it is made again, and must be the same.
+/// Plans the rollback. After the confirmation it is planned again, and the two plans must match.
 async fn prepare(
     object: &WorkloadRollback,
     pass: &Pass<'_>,
@@ -113,7 +113,7 @@ async fn prepare(
     Ok(Step::Next(next))
 }
 
-/// With the PVCs of the planned revision. The default choice changes once that is restored.
+/// Reads the workload with the PVCs of the planned revision. The default choice would change once that is restored.
 async fn planned(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -> Result<Workload, Error> {
     let mut spec: WorkloadRollbackSpec = object.spec.clone();
     spec.revision.clone_from(&plan.revision);
@@ -136,7 +136,8 @@ async fn stop(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -
     Ok(waiting)
 }
 
-/// A deployment tool may have scaled the workload up meanwhile. Its pods could not attach their volumes, and go before the reservation does.
+/// Restores the pod template, and returns what that waits for. A deployment tool may have scaled the workload up
+/// meanwhile. Those pods could not attach their volumes, and are stopped before the reservation ends.
 async fn restore(object: &WorkloadRollback, pass: &Pass<'_>, plan: &RollbackPlan) -> Result<Option<String>, Error> {
     let workload: Workload = planned(object, pass, plan).await?;
     let is_aborted: bool = pass.is_deleted;
@@ -185,7 +186,7 @@ fn obstacle(workload: &Workload, plan: &RollbackPlan, stage: RevertStage) -> Opt
     })
 }
 
-/// Returns why the workload stays at zero replicas.
+/// Ends the reservations and scales the workload up. Returns why it stays at zero replicas, if it does.
 async fn start(
     object: &WorkloadRollback,
     pass: &Pass<'_>,
@@ -193,7 +194,8 @@ async fn start(
     stage: RevertStage,
 ) -> Result<Option<String>, Error> {
     Group::of(pass, &plan.reverts, false).await?.release(stage).await?;
-    // The request's finalizer must not keep the namespace, even if the permissions to edit workloads have ended.
+    // The request's finalizer must not block the namespace's deletion, even if the permission to edit workloads has
+    // ended.
     if is_terminating(
         &Objects::new(pass.client, "", "Namespace", None)
             .get(&pass.namespace)

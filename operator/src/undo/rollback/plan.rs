@@ -1,4 +1,4 @@
-//! Decides what a rollback takes back, and finds everything that would refuse it.
+//! Plans what a rollback reverts, and finds everything that would refuse it.
 
 use cairn_api::claims::deployment_tool;
 use cairn_api::history::Point;
@@ -19,7 +19,8 @@ use crate::undo::reverts::{Group, Member, snapshot_names};
 use crate::undo::writers::{share_a_pod, volumes_of};
 use crate::volume::rollout;
 
-/// The annotations with the revision that the last rollback has undone, and the time that it went back to.
+/// The workload annotation with the revision that the last rollback has undone. [`UNDONE_TO`] has the time that it went
+/// back to.
 const UNDONE: &str = "cairn.storage/undone";
 const UNDONE_TO: &str = "cairn.storage/undone-to";
 const CHOICES_MAX: usize = 20;
@@ -28,7 +29,7 @@ fn time_of(point: u64) -> String {
     time_text(Point::of(SnapshotId(point)).map_or(0, |own| own.unix_s))
 }
 
-/// A workload's PVCs and their pasts.
+/// A workload's PVCs, and the revisions that have used each.
 struct Past<'a> {
     workload: &'a Workload,
     current: &'a Revision,
@@ -71,7 +72,7 @@ impl<'a> Past<'a> {
         })
     }
 
-    /// The revision and its restarts. To undo a restart of the current one, each counts alone.
+    /// The names of a revision and of its restarts. To undo a restart of the current revision, each counts alone.
     fn names_of(&self, revision: &Revision) -> Vec<&str> {
         let is_alone: bool = revision.name != self.current.name && revision.is_like(self.current);
         let all = self.workload.revisions.iter();
@@ -80,7 +81,7 @@ impl<'a> Past<'a> {
             .collect()
     }
 
-    /// For each PVC, the point at which it left the revision.
+    /// For each PVC, the recovery point at which it left the revision.
     fn points(&self, revision: &Revision) -> Result<Vec<Option<u64>>, Error> {
         let names: Vec<&str> = self.names_of(revision);
         let has_left =
@@ -135,7 +136,7 @@ impl<'a> Past<'a> {
             .collect()
     }
 
-    /// `None` if only the data goes back.
+    /// The revision to roll back to. `None` if only the data is reverted.
     fn target(&self, spec: &WorkloadRollbackSpec, plan: &mut RollbackPlan) -> Result<Option<&'a Revision>, Error> {
         let Workload {
             revisions: all,
@@ -185,7 +186,7 @@ impl<'a> Past<'a> {
         Ok(Some(target))
     }
 
-    /// Tells each member where it goes back to, unless it stays.
+    /// Sets the snapshot or time that each PVC is reverted to. It stays empty for a PVC that needs no revert.
     fn choose_moments(
         &mut self,
         spec: &WorkloadRollbackSpec,
@@ -193,7 +194,7 @@ impl<'a> Past<'a> {
         plan: &mut RollbackPlan,
     ) -> Result<(), Error> {
         let Some(revision) = target.filter(|_| spec.to.is_empty()) else {
-            // The undo snapshot of an earlier rollback is only on the PVCs which that has reverted.
+            // The undo snapshot of an earlier rollback exists only on the PVCs that this rollback has reverted.
             let took_part = |member: &Member| {
                 member
                     .volume
@@ -211,7 +212,8 @@ impl<'a> Past<'a> {
         let points: Vec<Option<u64>> = self.points(revision)?;
         let undone = self.workload.revisions.iter().filter(|own| own.name == plan.undone);
         let undone: Vec<&str> = undone.flat_map(|own| self.names_of(own)).collect();
-        // Otherwise the points are those of an earlier rollout, which nobody has asked for.
+        // If the undone revision has not run since these points, they belong to an earlier rollout, which must not be
+        // undone.
         let has_run: bool = self
             .trails
             .iter()
@@ -229,7 +231,7 @@ impl<'a> Past<'a> {
         Ok(())
     }
 
-    /// If the revision that is undone had run before the chosen points, too.
+    /// A warning if the revision that is undone had also run before the chosen recovery points.
     fn earlier_run(&self, undone: &str, points: &[Option<u64>]) -> Option<String> {
         let runs = self.trails.iter().zip(points).filter_map(|(trail, point)| {
             trail
@@ -312,7 +314,7 @@ fn warnings(workload: &Workload, plan: &RollbackPlan) -> impl Iterator<Item = St
     .flatten()
 }
 
-/// `choices` is filled even if the plan is refused.
+/// Plans a rollback. `choices` gets the revisions to choose from, even if the plan is refused.
 pub(super) async fn make(
     pass: &Pass<'_>,
     workload: &Workload,
@@ -344,7 +346,7 @@ pub(super) async fn make(
     workload.set_template(template, true).await?;
     let group: Group<'_> = Group { pass, members };
     plan.reverts = group.plan(!spec.confirmed).await?;
-    // Without `to`, each PVC goes back to a pod's start, when the pod before it had stopped.
+    // Without `to`, each PVC returns to a pod's start, when the previous pod had stopped, which is crash-consistent.
     if !spec.to.is_empty() && !spec.allow_different_instants {
         let belong_together = |one: &str, other: &str| share_a_pod(&workload.object, one, other);
         let consent: &str = "add --allow-different-instants";
@@ -398,7 +400,7 @@ pub(super) async fn still_covers(
         .all(|(own, point)| is_reverted(&own.claim) || point == Ok(None)))
 }
 
-/// What a completed rollback leaves on its workload, so that it is not repeated by accident.
+/// The annotations that a completed rollback leaves on its workload, so that it is not repeated by accident.
 pub(super) fn annotations(plan: &RollbackPlan) -> Value {
     match plan.undone.as_str() {
         "" => json!({}),

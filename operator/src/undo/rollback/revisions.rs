@@ -11,12 +11,12 @@ use crate::objects::{items, name, text, uid};
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 pub(super) struct Revision {
-    /// It rises when the revision is deployed again.
+    /// The revision's number, which rises when it is deployed again.
     pub(super) number: u64,
-    /// What its pods are labelled with.
+    /// The revision's name, as in the label of its pods.
     pub(super) name: String,
     pub(super) uid: String,
-    /// When it was first deployed.
+    /// When the revision was first deployed.
     created: String,
     pub(super) template: Value,
 }
@@ -31,7 +31,7 @@ pub(super) fn images(template: &Value) -> Vec<String> {
 }
 
 impl Revision {
-    /// From a ControllerRevision or a ReplicaSet.
+    /// Reads a revision from a ControllerRevision or a ReplicaSet.
     pub(super) fn read(own: &Value) -> Option<Self> {
         let mut template: Value = own.get("data").unwrap_or(own)["spec"]["template"].clone();
         template.as_object_mut()?.remove("$patch");
@@ -53,7 +53,7 @@ impl Revision {
         })
     }
 
-    /// Whether at most a restart tells them apart.
+    /// Whether two revisions differ at most by a `kubectl rollout restart`.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         let [one, other] = [self, other].map(|own| {
             let annotations = own.template["metadata"]["annotations"]
@@ -70,13 +70,14 @@ impl Revision {
     }
 }
 
-/// The revision before the current one, which is the last of `all`, and its restarts.
+/// The last revision before the current one, which is the last of `all`, skipping restarts of the current one.
 pub(super) fn previous(all: &[Revision]) -> Option<&Revision> {
     let (current, earlier): (&Revision, &[Revision]) = all.split_last()?;
     earlier.iter().rfind(|own| !own.is_like(current)).or(earlier.last())
 }
 
-/// If the current revision's program ran before the previous one's: the revision as which it did.
+/// If the workload was already rolled back to a program that ran before the previous revision's, the revision to
+/// restore for it.
 pub(super) fn returned_to(all: &[Revision]) -> Option<&Revision> {
     let (current, previous): (&Revision, &Revision) = (all.last()?, previous(all)?);
     let is_program_changed: bool = previous.template["spec"] != current.template["spec"];
@@ -95,7 +96,7 @@ pub(super) fn returned_to(all: &[Revision]) -> Option<&Revision> {
     Some(if older.is_like(current) { current } else { older })
 }
 
-/// The revision that a request goes back to. `None` if there is no such, or if only the data goes back.
+/// The revision that a request rolls back to. `None` if there is no such revision, or if only the data is reverted.
 pub(super) fn wanted<'a>(all: &'a [Revision], spec: &WorkloadRollbackSpec) -> Option<&'a Revision> {
     match spec.revision.as_str() {
         "" if !spec.to.is_empty() => None,

@@ -15,15 +15,14 @@ use crate::volume::rollout::REVISION_LABELS;
 pub(super) struct Workload {
     objects: Objects,
     pub(super) object: Value,
-    /// KIND/NAME.
     pub(super) title: String,
-    /// The current one last.
+    /// The workload's revisions, with the current one last.
     pub(super) revisions: Vec<Revision>,
-    /// The PVCs that its pods write after the rollback, also those of pods that it was scaled down from.
+    /// The PVCs that the workload's pods write after the rollback, including those of pods that were scaled away.
     pub(super) claims: Vec<Value>,
     /// The namespace's other bound PVCs.
     other_claims: Vec<Value>,
-    /// Its own, and all that use one of its PVCs.
+    /// The workload's own pods, and all others that use one of its PVCs.
     pub(super) pods: Vec<Value>,
 }
 
@@ -93,7 +92,8 @@ impl Workload {
         names.find(|wanted| self.bound_claims().all(|claim| name(claim) != *wanted))
     }
 
-    /// A pod that the rollout has not reached. After a scale to zero Kubernetes takes the rollout for complete, also with a partition.
+    /// A pod that the rollout has not reached. After a scale to zero, Kubernetes considers the rollout complete, even
+    /// with a partition.
     pub(super) fn unreached(&self) -> Option<&str> {
         let current: &Revision = self.revisions.last()?;
         let earlier = self.revisions.iter().filter(|own| !own.is_like(current));
@@ -140,7 +140,8 @@ impl Workload {
         })
     }
 
-    /// What is missing until its revisions and pods can be trusted.
+    /// A message if Kubernetes has not yet observed the workload's last change, so that its revisions and pods may be
+    /// stale.
     pub(super) fn unobserved(&self) -> Option<String> {
         (self.object["status"]["observedGeneration"] != self.object["metadata"]["generation"])
             .then(|| format!("Kubernetes has not acted on the last change of {}", self.title))
@@ -160,7 +161,7 @@ impl Workload {
         })
     }
 
-    /// Also scales it to zero. Returns whether the template is another one afterwards.
+    /// Sets the pod template and scales the workload to zero. Returns whether the stored template changes.
     pub(super) async fn set_template(&self, template: &Value, is_dry_run: bool) -> Result<bool, Error> {
         let mut next: Value = self.object.clone();
         (next["spec"]["template"], next["spec"]["replicas"]) = (template.clone(), json!(0));
@@ -172,7 +173,8 @@ impl Workload {
         Ok(objects.replace(&next).await?["spec"]["template"] != self.object["spec"]["template"])
     }
 
-    /// Returns what it waits for. A StatefulSet does not scale down past a pod that is not ready, so such pods are deleted here.
+    /// Scales the workload to zero, and returns what that waits for. A StatefulSet does not scale down past a pod that
+    /// is not ready, so such pods are deleted here.
     pub(super) async fn stop(&self, pass: &Pass<'_>) -> Result<Option<String>, Error> {
         if self.object["spec"]["replicas"] != 0 {
             self.objects
@@ -191,7 +193,7 @@ impl Workload {
                 Objects::pods(pass.client, &pass.namespace).delete(pod).await?;
             }
         }
-        // Another's pod is of no revision, and cannot attach a reserved volume.
+        // Another workload's pod matters only while it runs, because it cannot attach a reserved volume.
         let left: Option<&Value> = self
             .pods
             .iter()
@@ -201,7 +203,7 @@ impl Workload {
             .or_else(|| left.map(|pod| format!("pod {} is still there", name(pod)))))
     }
 
-    /// A count that somebody else has set meanwhile stays.
+    /// Scales the workload up and annotates it. A replica count that somebody else has set meanwhile stays.
     pub(super) async fn start(&self, pass: &Pass<'_>, replicas: u32, annotations: &Value) -> Result<(), Error> {
         let mut patch: Value = json!({"metadata": {"annotations": annotations}});
         if self.object["spec"]["replicas"] == 0 {

@@ -11,12 +11,13 @@ use crate::context::Error;
 use crate::crds::{DeletedVolume, Deletions};
 use crate::undo::request::refusal;
 
-/// The key in the note of a volume that `replace` has moved to the bin. Otherwise a repetition would swap the two back.
+/// The key that marks the PVC note of a volume that `replace` has moved to the bin. Without it, repeating the request
+/// would swap the two volumes back.
 pub(super) const REPLACED: &str = "replaced";
 /// The annotation of a namespace with the uid of the request that has created it again.
 pub(super) const CREATED_FOR: &str = "cairn.storage/undeleted-by";
 
-/// What the operator had noted of its PVC; `Null` if nothing.
+/// The PVC's settings that the operator has recorded on the volume; `Null` if there are none.
 pub(super) fn note(own: &DeletedVolume) -> Value {
     serde_json::from_str(&own.manifest).unwrap_or_default()
 }
@@ -28,7 +29,7 @@ fn instant(time: Option<&String>) -> Result<Option<u64>, Error> {
     time.map(read).transpose()
 }
 
-/// All that the request means, which may be several for one PVC.
+/// All deleted volumes that the request selects, possibly several for one PVC.
 pub(super) fn matching(
     all: &[DeletedVolume],
     wanted: &Deletions,
@@ -63,7 +64,7 @@ pub(super) fn matching(
     ))
 }
 
-/// The PVCs that several of these had.
+/// The PVC names that more than one of these volumes had.
 pub(super) fn ambiguous(found: &[DeletedVolume]) -> BTreeSet<&str> {
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     found
@@ -73,8 +74,9 @@ pub(super) fn ambiguous(found: &[DeletedVolume]) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The PVCs of another namespace than the present one of that name, or if there is none, than the one that had it last. An earlier
-/// release has not noted the uid, and nothing can be said of its volumes. Neither has the CSI driver, so its notes go by the time.
+/// The PVCs that belonged to an earlier namespace of this name than the present one, or than the last one if none
+/// exists. Volumes whose note is from an earlier release have no namespace uid, and never count. Nor has a note by the
+/// CSI driver, so it is judged by the deletion time.
 pub(super) fn foreign<'a>(found: &'a [DeletedVolume], present: &Value) -> BTreeSet<&'a str> {
     let owner_of = |own: &DeletedVolume| note(own)["namespaceUid"].as_str().map(str::to_owned);
     let owner: Option<String> = present["metadata"]["uid"]
@@ -91,7 +93,8 @@ pub(super) fn foreign<'a>(found: &'a [DeletedVolume], present: &Value) -> BTreeS
     others.map(|own| own.claim.as_str()).collect()
 }
 
-/// With the labels that it had last, such as those for Pod Security, and OpenShift's annotations for its users.
+/// The manifest that recreates a namespace, with its last labels, such as those for Pod Security, and OpenShift's
+/// annotations for its user ids.
 pub(super) fn namespace_object(found: &[DeletedVolume], name: &str, request: &str) -> Value {
     let last: Value = found.last().map(note).unwrap_or_default();
     let mut annotations: Value = json!(last["namespaceAnnotations"].as_object());

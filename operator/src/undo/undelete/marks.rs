@@ -13,11 +13,11 @@ const POLICY: &str = "persistentVolumeReclaimPolicy";
 
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Origin {
-    /// Its PVC was Terminating.
+    /// The PersistentVolume's PVC was Terminating.
     Rescued,
-    /// It was created for a volume in the bin.
+    /// The PersistentVolume was created for a volume in the bin.
     Bin,
-    /// It belongs to a newer PVC, which gives way.
+    /// The PersistentVolume belongs to a newer PVC, which the undeletion replaces.
     Replaced,
 }
 
@@ -25,15 +25,15 @@ pub(super) enum Origin {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Mark {
     pub(super) origin: Origin,
-    /// The reclaim policy that it gets back.
+    /// The reclaim policy to restore when the mark is removed.
     pub(super) policy: String,
-    /// When it was marked first.
+    /// When the PersistentVolume was first marked.
     pub(super) unix_s: u64,
-    /// The uid of the request that works on it.
+    /// The uid of the request that is working on the PersistentVolume.
     pub(super) request: Option<String>,
-    /// The PersistentVolume that gives way to it.
+    /// The name of the PersistentVolume that this one replaces.
     pub(super) replaces: Option<String>,
-    /// The id of the volume in the bin. Until that is undeleted, another tenant's may have its name.
+    /// The id of the volume in the bin. Until that is undeleted, another tenant's volume may have its name.
     pub(super) binned_id: Option<u64>,
 }
 
@@ -50,12 +50,12 @@ impl Mark {
         serde_json::from_str(text(&volume["metadata"]["annotations"][ANNOTATION])).ok()
     }
 
-    /// Only if this request has made it.
+    /// The PersistentVolume's mark, if this request has set it.
     pub(super) fn own(pass: &Pass<'_>, volume: &Value) -> Option<Self> {
         Self::of(volume).filter(|mark| mark.request.as_ref() == Some(&pass.uid))
     }
 
-    /// The mark that it has, or else a new one.
+    /// The PersistentVolume's existing mark, or else a new one.
     pub(super) fn or_new(volume: &Value, origin: Origin) -> Self {
         Self::of(volume).unwrap_or_else(|| Self {
             origin,
@@ -71,12 +71,12 @@ impl Mark {
         self.binned_id.is_none_or(|id| id == volume.volume_id)
     }
 
-    /// Whether the volume goes with its PVC.
+    /// Whether the original reclaim policy deletes the volume with its PVC.
     pub(super) fn deletes(&self) -> bool {
         self.policy == "Delete"
     }
 
-    /// An object or a patch, with this mark.
+    /// Adds this mark and the reclaim policy `Retain` to a PersistentVolume, or to a patch for one.
     pub(super) fn on(&self, mut volume: Value) -> Value {
         volume["metadata"]["annotations"][ANNOTATION] = json!(json!(self).to_string());
         volume["spec"][POLICY] = json!("Retain");

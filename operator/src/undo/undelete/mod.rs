@@ -21,7 +21,8 @@ use crate::context::{Context, Error};
 use crate::crds::{DeletedVolume, Phase, Progress, VolumeUndelete, VolumeUndeleteStatus};
 use crate::objects::{is_terminating, uid};
 
-/// Whoever can write in Cairn's namespace controls every volume anyway.
+/// Whether the request is in Cairn's namespace, and so is trusted: whoever can write there controls every volume
+/// anyway.
 fn is_administrators(object: &VolumeUndelete, context: &Context) -> bool {
     object.metadata.namespace.as_ref() == Some(&context.args.namespace)
 }
@@ -96,7 +97,7 @@ impl Request for VolumeUndelete {
     }
 }
 
-/// Makes the plan. Before it is carried out it is made again, and may displace no other PVCs.
+/// Plans the undeletion. It is planned again before it is executed, and must then displace no further PVCs.
 async fn prepare(object: &VolumeUndelete, pass: &Pass<'_>, status: &mut VolumeUndeleteStatus) -> Result<Step, Error> {
     let is_trusted: bool = is_administrators(object, pass.context);
     let is_elsewhere: bool = object

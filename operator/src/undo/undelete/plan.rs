@@ -21,10 +21,11 @@ use crate::pool::bytes;
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts;
 
-/// What a status may take of the API server's limit for an object.
+/// The most of the API server's size limit for an object that the list of volumes in a status may use.
 const STATUS_BYTES_MAX: usize = 1_000_000;
 
-/// No PVC binds a PersistentVolume that was deleted, too. So that gives way to a new one for the same volume.
+/// Marks a PersistentVolume as retained. No PVC can bind one that is itself being deleted, so that is replaced by a new
+/// one for the same volume.
 async fn retain(pass: &Pass<'_>, volume: &Value) -> Result<(), Error> {
     let mark: Mark = Mark::or_new(volume, Origin::Rescued);
     if !is_terminating(volume) || mark.origin == Origin::Replaced {
@@ -46,7 +47,8 @@ async fn retain(pass: &Pass<'_>, volume: &Value) -> Result<(), Error> {
     .await
 }
 
-/// Needs no engine, and comes before any refusal: a volume with a retention of 0 would be gone for good when its pod restarts.
+/// Retains the volumes of Terminating PVCs. This needs no engine and precedes any refusal, because a volume with a bin
+/// retention of 0 would be lost when its pod restarts.
 pub(super) async fn retain_terminating(pass: &Pass<'_>, wanted: &Deletions) -> Result<(), Error> {
     let all_go: bool = is_terminating(&namespaces(pass).get(&pass.namespace).await?);
     for claim in Objects::claims(pass.client, &pass.namespace).list().await? {
@@ -117,7 +119,7 @@ fn require_no_conflict(
     ))
 }
 
-/// Says what is in the way of a volume.
+/// Describes the PVC and pods that have to be deleted before this volume can be undeleted.
 async fn describe(pass: &Pass<'_>, scene: &Scene, own: &DeletedVolume, pods: &[Value]) -> Result<String, Error> {
     let claim: &Value = scene.claim(&own.claim);
     let state: String = match scene.rival(own).filter(|_| is_taken(scene, own)) {
@@ -156,7 +158,7 @@ fn check(scene: &Scene, own: &DeletedVolume) -> Result<(), Error> {
             remedy,
         ))
     };
-    // While the PVC exists, the operator is about to note all of it.
+    // While the PVC exists, the operator will soon record its full settings, so the request only has to wait.
     if !note(own).is_object() || note(own)[PROVISIONED_FOR].is_string() && is_bound(volume, claim) {
         let kind: Kind = if is_bound(volume, claim) {
             Kind::Unavailable
@@ -232,7 +234,7 @@ async fn check_restart(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume],
     Ok(())
 }
 
-/// Has the API server and the engines admit every change.
+/// Checks by dry runs that the API server and the engines would accept every change.
 async fn admit(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume]) -> Result<(), Error> {
     let claims: Objects = Objects::claims(pass.client, &pass.namespace).dry_run();
     let quotas: Vec<Value> = Objects::new(pass.client, "", "ResourceQuota", Some(&pass.namespace))
@@ -242,7 +244,8 @@ async fn admit(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume]) -> Resu
     for own in chosen {
         let [volume, claim]: [Value; 2] = objects(pass, own);
         marks::volumes(pass).dry_run().create(volume).await?;
-        // A dry run would count the PVC that goes first.
+        // The API server's dry run is skipped at the quota's limit, because it would still count the PVC that is
+        // deleted first.
         let is_over = |quota: &Value| resource_quota::exceeded(quota, std::slice::from_ref(&claim), &[]).is_some();
         if !scene.namespace.is_null() && !quotas.iter().any(is_over) {
             claims.create(claim.clone()).await?;
@@ -267,7 +270,7 @@ async fn admit(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume]) -> Resu
     scene.undelete(pass, chosen, true).await
 }
 
-/// Warns of what did not fit into a PVC's note. The namespace's parts matter only if that is recreated.
+/// Warnings about the settings that did not fit into a PVC's note. The namespace's matter only if that is recreated.
 fn omission_warnings(noted: &Value, claim: &str, recreated_namespace: Option<&str>) -> Vec<String> {
     let warning = |kind: &str, object: &str, parts: &[(&str, &str)]| {
         omissions(noted, parts).map(|lacking| {
@@ -285,7 +288,7 @@ fn omission_warnings(noted: &Value, claim: &str, recreated_namespace: Option<&st
         .collect()
 }
 
-/// The status lists the volumes even if the plan is refused.
+/// Plans an undeletion into `status`, which lists the volumes even if the plan is refused.
 pub(super) async fn make(
     pass: &Pass<'_>,
     scene: &Scene,

@@ -1,4 +1,4 @@
-//! Carries an undeletion out.
+//! Executes an undeletion: reserves the volumes, binds them to PVCs, and cleans up.
 //!
 //! The status only says where to look. [`reserve`] checks it against the namespace's own deleted volumes, and marks their
 //! PersistentVolumes. The later steps touch only those with the request's mark.
@@ -17,7 +17,7 @@ use crate::objects::{Objects, is_terminating, items, name, text, uid, uses};
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts;
 
-/// The PersistentVolume and the PVC.
+/// The manifests of the PersistentVolume and the PVC for a deleted volume.
 pub(super) fn objects(pass: &Pass<'_>, own: &DeletedVolume) -> [Value; 2] {
     let [mut volume, mut claim]: [Value; 2] =
         cairn_backup::claims::objects(&note(own), (&pass.namespace, &own.claim), &own.volume, own.size_bytes);
@@ -84,7 +84,7 @@ pub(super) async fn reserve(pass: &Pass<'_>, scene: &Scene, planned: &[DeletedVo
     scene.undelete(pass, &chosen, false).await
 }
 
-/// A planned volume's objects as they are now.
+/// A planned volume's current PersistentVolume and PVC.
 struct Pair {
     mark: Mark,
     volume: Value,
@@ -109,7 +109,7 @@ impl Pair {
     }
 }
 
-/// Those that are not bound yet.
+/// The planned volumes whose PVC is not bound yet.
 async fn unbound<'a>(pass: &Pass<'_>, planned: &'a [DeletedVolume]) -> Result<Vec<(&'a DeletedVolume, Pair)>, Error> {
     let mut open: Vec<(&DeletedVolume, Pair)> = Vec::new();
     for own in planned {
@@ -140,7 +140,8 @@ fn foreign_finalizer(claim: &Value) -> Option<&str> {
     all.find(|own| *own != "kubernetes.io/pvc-protection" && is_terminating(claim))
 }
 
-/// Returns what it waits for. Each stage is complete for all PVCs before the next, so no pod starts with some old and some new volumes.
+/// Binds the volumes to their PVCs, and returns what that waits for. Each stage is completed for all PVCs before the
+/// next, so that no pod starts with some old and some new volumes.
 pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<Option<String>, Error> {
     let (claims, pods): (Objects, Objects) = (
         Objects::claims(pass.client, &pass.namespace),
@@ -169,7 +170,7 @@ pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<O
             pass.changed("deleted", &own.claim);
         }
     }
-    // The pods would be down for as long as it stays.
+    // No pod is deleted while a foreign finalizer keeps its PVC, because the pod would be down for as long.
     if let Some((own, finalizer)) = open
         .iter()
         .find_map(|(own, pair)| Some((own, foreign_finalizer(&pair.claim)?)))
@@ -198,7 +199,7 @@ pub(super) async fn bind(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<O
     Ok(waiting)
 }
 
-/// Notes on a volume what a later undeletion has to know. Returns whether the volume is there.
+/// Adds to a volume's PVC note what a later undeletion has to know. Returns whether the volume exists.
 async fn amend_note(pass: &Pass<'_>, pair: &Pair) -> Result<bool, Error> {
     let name: &str = handle(&pair.volume);
     let text: String = match reverts::get(pass, name).await {
@@ -231,7 +232,7 @@ async fn discard(pass: &Pass<'_>, pair: &Pair) -> Result<(), Error> {
     marks::volumes(pass).delete(&pair.volume).await
 }
 
-/// A PVC that its workload has created lacks what was added to its predecessor later.
+/// Restores missing labels and annotations, which a PVC that its workload has recreated lacks if they were added later.
 async fn complete_metadata(pass: &Pass<'_>, own: &DeletedVolume, claim: &Value) -> Result<(), Error> {
     let [labels, annotations]: [Map<String, Value>; 2] = ["labels", "annotations"].map(|map| {
         let mut missing: Map<String, Value> = note(own)[map].as_object().cloned().unwrap_or_default();
@@ -248,7 +249,7 @@ async fn complete_metadata(pass: &Pass<'_>, own: &DeletedVolume, claim: &Value) 
     field_managers::release(&claims, name(claim)).await
 }
 
-/// Completes what is bound, and takes the rest back. One that has to wait does not hold up the others.
+/// Completes the undeletion of bound volumes, and undoes it for the rest. One failure does not block the others.
 pub(super) async fn finish(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result<(), Error> {
     let mut result: Result<(), Error> = Ok(());
     for own in planned {
@@ -257,7 +258,8 @@ pub(super) async fn finish(pass: &Pass<'_>, planned: &[DeletedVolume]) -> Result
     result
 }
 
-/// A volume that has never been in the bin stays retained for another request.
+/// Completes or undoes one volume's undeletion. A volume that has never been in the bin stays retained for another
+/// request.
 async fn finish_one(pass: &Pass<'_>, own: &DeletedVolume) -> Result<(), Error> {
     let Some(mut pair) = Pair::read(pass, &own.persistent_volume)
         .await?
@@ -266,7 +268,7 @@ async fn finish_one(pass: &Pass<'_>, own: &DeletedVolume) -> Result<(), Error> {
         return Ok(());
     };
     if !pair.volume["spec"]["claimRef"]["uid"].is_string() {
-        // No later PVC or namespace of the same name may get it.
+        // The `claimRef` gets a uid, so that no later PVC or namespace of the same name can bind the volume.
         pair.volume = marks::volumes(pass)
             .patch(&pair.volume, json!({"spec": {"claimRef": {"uid": pass.uid}}}))
             .await?;
@@ -294,7 +296,7 @@ async fn finish_one(pass: &Pass<'_>, own: &DeletedVolume) -> Result<(), Error> {
         complete_metadata(pass, own, &pair.claim).await?;
         pair.mark.remove(pass, &pair.volume).await?;
     } else if pair.mark.origin == Origin::Bin && !is_bound(&pair.volume, &pair.claim) {
-        // A PVC that waits for it by name binds with the next request.
+        // The volume returns to the bin. A PVC that waits for it by name is bound by the next request.
         discard(pass, &pair).await?;
     } else {
         Mark {

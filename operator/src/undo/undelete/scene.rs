@@ -1,4 +1,4 @@
-//! What there is of a namespace: its PVCs, their PersistentVolumes, and the volumes that it can get back.
+//! A namespace's observed state: its PVCs, their PersistentVolumes, and the volumes that can be undeleted.
 
 use cairn_api::claims::PROVISIONED_FOR;
 use cairn_api::control::{BinEntry, DeleteVolumeRequest, ListBinRequest, UndeleteVolumesRequest, Volume};
@@ -16,16 +16,17 @@ use crate::objects::{Objects, is_terminating, name, text, uid};
 use crate::undo::request::Pass;
 use crate::undo::reverts;
 
-/// A retained volume that was released longer ago comes back only if the request names it or a time. It is the bin's default retention.
+/// A retained volume that was released longer ago than this is undeleted only if the request names it or a time. This
+/// equals the bin's default retention.
 const RECENT_S: u64 = 3 * 86_400;
 
 pub(super) struct Scene {
-    /// `Null` if it is gone.
+    /// The Namespace object, or `Null` if it is gone.
     pub(super) namespace: Value,
     claims: Vec<Value>,
     /// Cairn's PersistentVolumes whose `claimRef` names the namespace.
     volumes: Vec<Value>,
-    /// Those that the request may know of, the oldest deletion first.
+    /// The deleted volumes that the request is allowed to see, oldest deletion first.
     pub(super) deleted: Vec<DeletedVolume>,
 }
 
@@ -37,13 +38,14 @@ pub(super) fn is_bound(volume: &Value, claim: &Value) -> bool {
     !claim.is_null() && volume["spec"]["claimRef"]["uid"] == uid(claim) && volume["spec"]["csi"]["driver"] == DRIVER
 }
 
-/// Whether it was bound to a PVC, and has this reclaim policy. The caller has seen that the PVC is gone.
+/// Whether a PersistentVolume was bound to a PVC, and has this reclaim policy. The caller checks that the PVC is gone.
 fn is_released(volume: &Value, policy: &str) -> bool {
     volume["spec"]["claimRef"]["uid"].is_string() && volume["spec"]["persistentVolumeReclaimPolicy"] == policy
 }
 
-/// Whether somebody has bound a PVC to another PersistentVolume than this one, as a migration or a repair does. Its predecessor was not
-/// deleted by mistake. A `dataSource` shows no such intent: a deployment tool applies it again with the rest of the manifest.
+/// Whether somebody has explicitly bound the PVC to another PersistentVolume, as a migration or a repair does, so that
+/// its predecessor was not deleted by mistake. A `dataSource` shows no such intent, because a deployment tool applies
+/// it again with the rest of the manifest.
 fn is_deliberate(claim: &Value, volume: &Value) -> bool {
     let is_chosen: bool = claim["metadata"]["annotations"]["pv.kubernetes.io/bound-by-controller"].is_null();
     let named: &Value = &claim["spec"]["volumeName"];
@@ -77,7 +79,7 @@ pub(super) fn used_bytes(volume: &Volume) -> Option<u64> {
         .max()
 }
 
-/// Also a volume that would bypass it.
+/// Moves a volume to the bin, even if its retention of 0 would bypass the bin.
 pub(super) async fn move_to_bin(pass: &Pass<'_>, volume: &str) -> Result<(), Error> {
     let request: DeleteVolumeRequest = DeleteVolumeRequest {
         name: volume.to_owned(),
@@ -116,12 +118,14 @@ fn binned(entry: BinEntry, namespace: &str) -> Option<DeletedVolume> {
 }
 
 impl Scene {
-    /// A request that is not trusted sees only volumes that were noted for this very namespace.
+    /// Reads the namespace's state. An untrusted request sees only volumes that were recorded with this namespace's
+    /// uid.
     pub(super) async fn read(pass: &Pass<'_>, wanted: &Deletions, is_trusted: bool) -> Result<Self, Error> {
         let is_own = |own: &Value| {
             own["spec"]["csi"]["driver"] == DRIVER && own["spec"]["claimRef"]["namespace"] == pass.namespace
         };
-        // In the order of a deletion, so that a volume on its way to the bin is seen at least once.
+        // Objects are read in the order of their deletion, so that a volume on its way to the bin is seen at least
+        // once.
         let scene: Self = Self {
             namespace: namespaces(pass).get(&pass.namespace).await?,
             claims: Objects::claims(pass.client, &pass.namespace).list().await?,
@@ -157,7 +161,7 @@ impl Scene {
         Ok(Self { deleted, ..scene })
     }
 
-    /// When the PVC of a PersistentVolume was deleted, if that is Terminating, or the volume is retained.
+    /// When a PersistentVolume's PVC was deleted, if that PVC is Terminating or the volume is retained.
     fn deleted_at(&self, object: &Value, wanted: &Deletions, now: u64) -> Option<u64> {
         let claim_name: &str = text(&object["spec"]["claimRef"]["name"]);
         let (claim, time) = (self.claim(claim_name), |time: &Value| {
@@ -228,7 +232,6 @@ impl Scene {
         }))
     }
 
-    /// `Null` if there is none.
     pub(super) fn claim(&self, wanted: &str) -> &Value {
         self.claims
             .iter()
@@ -236,7 +239,6 @@ impl Scene {
             .unwrap_or(&Value::Null)
     }
 
-    /// `Null` if there is none.
     pub(super) fn volume(&self, wanted: &str) -> &Value {
         self.volumes
             .iter()
@@ -252,7 +254,8 @@ impl Scene {
             .find(|volume| is_bound(volume, claim) && name(volume) != own.persistent_volume)
     }
 
-    /// What is still on its way to the bin. The provisioner would delete a volume once more while its old PersistentVolume is there.
+    /// A message if a deletion is still in progress. The provisioner would delete an undeleted volume again while its
+    /// old PersistentVolume exists.
     pub(super) fn unsettled(&self, wanted: &Deletions) -> Option<String> {
         if is_terminating(&self.namespace) {
             return Some(format!("namespace {} is still being deleted", name(&self.namespace)));
@@ -269,7 +272,8 @@ impl Scene {
         })
     }
 
-    /// Moves their volumes to the bin, which one with a retention of 0 would bypass. The engines decide whether the provisioner was first.
+    /// Moves the volumes that the provisioner is about to delete to the bin, which a retention of 0 would bypass. The
+    /// engines decide the race with the provisioner.
     pub(super) async fn intercept(&self, pass: &Pass<'_>, wanted: &Deletions, is_trusted: bool) {
         for object in self.going(wanted) {
             let Ok(volume) = reverts::get(pass, handle(object)).await else {
@@ -286,7 +290,7 @@ impl Scene {
         }
     }
 
-    /// Takes the volumes out of the bin, if the quota allows all of them once their rivals are gone.
+    /// Takes the volumes out of the bin, if the quota allows all of them once the volumes that they replace are gone.
     pub(super) async fn undelete(&self, pass: &Pass<'_>, chosen: &[DeletedVolume], dry_run: bool) -> Result<(), Error> {
         let mut request: UndeleteVolumesRequest = UndeleteVolumesRequest {
             volume_ids: chosen.iter().filter(|own| own.expires > 0).map(|own| own.id).collect(),
@@ -299,7 +303,7 @@ impl Scene {
         for own in chosen {
             let Some(rival) = self.rival(own) else { continue };
             let mark: Mark = Mark::or_new(rival, Origin::Replaced);
-            // It makes space only once.
+            // A replaced volume frees quota for only one request.
             if mark.deletes() && mark.request.is_none_or(|request| request == pass.uid) {
                 request
                     .replaced_ids
