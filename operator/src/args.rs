@@ -23,8 +23,8 @@ pub(crate) struct OperatorArgs {
     pub(crate) metrics: std::net::SocketAddr,
     /// A JSON file with a list of objects to create, such as the chart's default StorageCluster. Later manual changes
     /// to them are preserved.
-    #[arg(long, env = "CAIRN_WISHES")]
-    pub(crate) wishes: Option<std::path::PathBuf>,
+    #[arg(long = "wishes", env = "CAIRN_WISHES", value_name = "WISHES")]
+    pub(crate) default_objects: Option<std::path::PathBuf>,
     /// The host name of the changed block tracking sidecar. If set, the operator issues its certificate and publishes it.
     #[arg(long, env = "CAIRN_CHANGED_BLOCKS", value_name = "HOST")]
     pub(crate) changed_blocks: Option<String>,

@@ -44,12 +44,12 @@ mod tests {
     fn an_hour_of_one_problem_costs_about_as_many_looks_as_a_healthy_hour() {
         let (backoff, start): (Backoff, Instant) = (Backoff::default(), Instant::now());
         let (soon, later): (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
-        let (mut now, mut looks): (Instant, u32) = (start, 0);
+        let (mut now, mut polls): (Instant, u32) = (start, 0);
         while now < start + Duration::from_secs(3600) {
             now += backoff.pause("a", "degraded", soon..=later, now);
-            looks += 1;
+            polls += 1;
         }
-        assert!((180..200).contains(&looks), "{looks}");
+        assert!((180..200).contains(&polls), "{polls}");
         assert_eq!(backoff.pause("b", "degraded", soon..=later, now), soon);
         assert_eq!(backoff.pause("a", "degraded", soon..=later, now), later);
         assert_eq!(backoff.pause("a", "unavailable", soon..=later, now), soon);

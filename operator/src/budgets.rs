@@ -36,7 +36,7 @@ pub(crate) async fn all(context: &Context) -> Result<Vec<PodDisruptionBudget>, E
 }
 
 /// The nodes whose PDB is open, and which may therefore go offline at any moment.
-pub(crate) async fn let_go(context: &Context) -> Result<BTreeSet<String>, Error> {
+pub(crate) async fn open_nodes(context: &Context) -> Result<BTreeSet<String>, Error> {
     let budgets = all(context).await?;
     Ok(budgets
         .iter()

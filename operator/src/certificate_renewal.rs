@@ -29,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
 pub(crate) async fn run(context: &Context) {
     let mut changes = context.cache.pod_changes();
     loop {
-        if let Err(error) = hand_out(context).await {
+        if let Err(error) = issue_all(context).await {
             tracing::warn!(%error, "certificates could not be issued; trying again");
             tokio::time::sleep(RETRY_PAUSE).await;
             continue;
@@ -40,7 +40,7 @@ pub(crate) async fn run(context: &Context) {
 }
 
 /// Issues a certificate to each engine, the CSI controller and the dashboard, unless they have one that is not due yet.
-pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
+pub(crate) async fn issue_all(context: &Context) -> Result<(), Error> {
     let pods: Vec<Arc<Pod>> = context.cache.pods();
     let applicants: Vec<Applicant> = pods.iter().filter_map(|pod| Applicant::of(pod)).collect();
     let (controller, viewer): (Kept, Kept) = tokio::try_join!(read(context, CSI_CONTROLLER), read(context, VIEWER))?;

@@ -109,19 +109,19 @@ pub(crate) fn conditions(old: &[Condition], findings: &[Finding], generation: i6
 
 /// The findings that differ from the old conditions and so deserve an event, one for each reason. A new condition that
 /// is already good gets none.
-pub(crate) fn news<'a>(old: &[Condition], findings: &'a [Finding]) -> Vec<&'a Finding> {
-    let mut news: Vec<&Finding> = Vec::new();
+pub(crate) fn transitions<'a>(old: &[Condition], findings: &'a [Finding]) -> Vec<&'a Finding> {
+    let mut transitions: Vec<&Finding> = Vec::new();
     for finding in findings {
         let before = old.iter().find(|condition| condition.type_ == finding.about);
         let known = match before {
             Some(before) => before.status == finding.status() && before.reason == finding.reason,
             None => finding.state == State::Good,
         };
-        if !known && !news.iter().any(|other| other.reason == finding.reason) {
-            news.push(finding);
+        if !known && !transitions.iter().any(|other| other.reason == finding.reason) {
+            transitions.push(finding);
         }
     }
-    news
+    transitions
 }
 
 /// Truncates text to `bytes_max` at a character boundary, and marks the cut with an ellipsis.
@@ -144,7 +144,7 @@ mod tests {
             Finding::underway("Ready", "WaitingForDisks", "1 of 3"),
         ];
         let mut old = conditions(&[], &first, 1);
-        assert_eq!(news(&[], &first).len(), 1, "the same reason twice is one event");
+        assert_eq!(transitions(&[], &first).len(), 1, "the same reason twice is one event");
         old[0].last_transition_time = Time(Timestamp::UNIX_EPOCH);
         let second = [
             Finding::underway("Founded", "WaitingForDisks", "2 of 3"),
@@ -153,7 +153,10 @@ mod tests {
         let now = conditions(&old, &second, 2);
         assert_eq!(now[0].last_transition_time, old[0].last_transition_time);
         assert_eq!((now[0].message.as_str(), now[1].status.as_str()), ("2 of 3", "True"));
-        let reasons: Vec<&str> = news(&old, &second).iter().map(|finding| finding.reason).collect();
+        let reasons: Vec<&str> = transitions(&old, &second)
+            .iter()
+            .map(|finding| finding.reason)
+            .collect();
         assert_eq!(reasons, ["Serving"]);
     }
 

@@ -138,8 +138,8 @@ impl Context {
     }
 
     /// Emits a Kubernetes event for each finding.
-    pub(crate) async fn tell<K: Resource<DynamicType = ()>>(&self, object: &K, news: &[&Finding]) {
-        tell(&self.recorder, object, news).await;
+    pub(crate) async fn emit_events<K: Resource<DynamicType = ()>>(&self, object: &K, transitions: &[&Finding]) {
+        emit_events(&self.recorder, object, transitions).await;
     }
 }
 
@@ -169,8 +169,12 @@ where
 }
 
 /// Emits a Kubernetes event for each finding. A failure is only logged, since the conditions have the same information.
-pub(crate) async fn tell<K: Resource<DynamicType = ()>>(recorder: &Recorder, object: &K, news: &[&Finding]) {
-    for finding in news {
+pub(crate) async fn emit_events<K: Resource<DynamicType = ()>>(
+    recorder: &Recorder,
+    object: &K,
+    transitions: &[&Finding],
+) {
+    for finding in transitions {
         let note = finding.text(NOTE_BYTES_MAX);
         tracing::info!(object = object.name_any(), reason = finding.reason, note);
         let event = Event {

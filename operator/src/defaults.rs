@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::conditions::Finding;
 use crate::context::Context;
-use crate::owners::WISHES;
+use crate::owners::VALUES_MAP;
 
 /// The field manager for the Helm values. Whoever changes such a field by hand owns it from then on.
 const MANAGER: &str = "cairn-chart";
@@ -25,8 +25,8 @@ const RETRY_PAUSES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration
 
 /// Tries once to apply all objects of the Helm values. Returns those that were refused, for [`retry`].
 pub(crate) async fn make(context: &Context) -> Vec<Value> {
-    match context.args.wishes.as_deref().map(read).transpose() {
-        Ok(wishes) => apply_all(context, wishes.unwrap_or_default()).await,
+    match context.args.default_objects.as_deref().map(read).transpose() {
+        Ok(objects) => apply_all(context, objects.unwrap_or_default()).await,
         Err(error) => {
             report(context, format!("{error:#}")).await;
             Vec::new()
@@ -44,11 +44,11 @@ pub(crate) async fn retry(context: &Context, mut refused: Vec<Value>) {
     }
 }
 
-async fn apply_all(context: &Context, wishes: Vec<Value>) -> Vec<Value> {
+async fn apply_all(context: &Context, objects: Vec<Value>) -> Vec<Value> {
     let mut refused: Vec<Value> = Vec::new();
-    for mut wish in wishes {
-        let [kind, name] = ["/kind", "/metadata/name"].map(|field| text(&wish, field).to_owned());
-        match apply_what_is_ours(context, &mut wish).await {
+    for mut desired in objects {
+        let [kind, name] = ["/kind", "/metadata/name"].map(|field| text(&desired, field).to_owned());
+        match apply_what_is_ours(context, &mut desired).await {
             Ok(left) if left.is_empty() => tracing::info!(kind, name, "applied the installation's objects"),
             Ok(left) => tracing::info!(
                 kind,
@@ -62,7 +62,7 @@ async fn apply_all(context: &Context, wishes: Vec<Value>) -> Vec<Value> {
                     other => other.to_string(),
                 };
                 report(context, format!("{kind} {name} of the Helm values was refused: {why}")).await;
-                refused.push(wish);
+                refused.push(desired);
             }
         }
     }
@@ -73,25 +73,25 @@ async fn apply_all(context: &Context, wishes: Vec<Value>) -> Vec<Value> {
 async fn report(context: &Context, message: String) {
     tracing::error!(error = message, "an object of the installation was not applied");
     let maps: Api<ConfigMap> = context.namespaced();
-    if let Ok(map) = maps.get(WISHES).await {
+    if let Ok(map) = maps.get(VALUES_MAP).await {
         let finding: Finding = Finding::bad("ApplyValues", "ValuesRefused", message);
-        context.tell(&map, &[&finding]).await;
+        context.emit_events(&map, &[&finding]).await;
     }
 }
 
 /// Applies an object without the fields that other managers have changed, and returns those fields. Kubernetes would
 /// refuse the whole object for one such conflict.
-async fn apply_what_is_ours(context: &Context, wish: &mut Value) -> Result<Vec<String>, kube::Error> {
+async fn apply_what_is_ours(context: &Context, desired: &mut Value) -> Result<Vec<String>, kube::Error> {
     let mut left = Vec::new();
     loop {
-        let status = match apply(context, wish).await {
+        let status = match apply(context, desired).await {
             Err(kube::Error::Api(status)) if status.code == 409 => status,
             done => return done.map(|()| left),
         };
         let causes = status.details.iter().flat_map(|details| &details.causes);
         let theirs: Vec<String> = causes
             .map(|cause| cause.field.clone())
-            .filter(|field| without(wish, field.trim_start_matches('.')))
+            .filter(|field| without(desired, field.trim_start_matches('.')))
             .collect();
         if theirs.is_empty() {
             return Err(kube::Error::Api(status));
@@ -128,14 +128,14 @@ fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-async fn apply(context: &Context, wish: &Value) -> Result<(), kube::Error> {
-    let (group, version) = text(wish, "/apiVersion").split_once('/').unwrap_or_default();
-    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, text(wish, "/kind")));
+async fn apply(context: &Context, desired: &Value) -> Result<(), kube::Error> {
+    let (group, version) = text(desired, "/apiVersion").split_once('/').unwrap_or_default();
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, text(desired, "/kind")));
     let api: Api<DynamicObject> = Api::all_with(context.client.clone(), &resource);
     api.patch(
-        text(wish, "/metadata/name"),
+        text(desired, "/metadata/name"),
         &PatchParams::apply(MANAGER),
-        &Patch::Apply(wish),
+        &Patch::Apply(desired),
     )
     .await?;
     Ok(())
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn only_the_field_that_somebody_has_changed_is_left_out() {
-        let mut wish = json!({"spec": {
+        let mut desired = json!({"spec": {
             "logLevel": "info",
             "nodeSelector": {"example.com/disks": "yes", "zone": "a"},
             "tolerations": [{"key": "a"}],
@@ -160,10 +160,10 @@ mod tests {
             ("spec.members", false),
             ("spec.log", false),
         ] {
-            assert_eq!(without(&mut wish, field), is_there, "{field}");
+            assert_eq!(without(&mut desired, field), is_there, "{field}");
         }
         assert_eq!(
-            wish,
+            desired,
             json!({"spec": {"logLevel": "info", "nodeSelector": {"zone": "a"}}})
         );
     }

@@ -150,7 +150,7 @@ impl HealthReport {
 
     /// Releases a drain approval or withdraws its request, if there is one. After a failure, the next poll still lists
     /// it.
-    pub(crate) async fn give_back(&self, context: &Context, node: &NodeHealth, holder: Holder) {
+    pub(crate) async fn release_approval(&self, context: &Context, node: &NodeHealth, holder: Holder) {
         if !holder.has_asked(node) {
             return;
         }

@@ -66,7 +66,7 @@ impl Candidate {
             }
             // A renewal counts from the time of the request, because the response may be delayed.
             let asked = Instant::now();
-            match tokio::time::timeout(RENEWED_MAX / 2, self.look()).await {
+            match tokio::time::timeout(RENEWED_MAX / 2, self.acquire()).await {
                 Ok(Ok(true)) => self.renewed = Some(asked),
                 Ok(Ok(false)) => self.renewed = None,
                 Ok(Err(error)) => {
@@ -78,14 +78,14 @@ impl Candidate {
             leads.send_if_modified(|leads| std::mem::replace(leads, has_it) != has_it);
         }
         if self.renewed.is_some()
-            && let Err(error) = self.give_back().await
+            && let Err(error) = self.release().await
         {
             tracing::info!(%error, "the lease was not released: the next replica waits until it expires");
         }
     }
 
     /// Reads the lease, and acquires or renews it if possible. Returns whether this replica holds it.
-    async fn look(&mut self) -> Result<bool, kube::Error> {
+    async fn acquire(&mut self) -> Result<bool, kube::Error> {
         let there = self.leases.get_opt(LEASE).await?;
         let version = there.as_ref().and_then(|lease| lease.metadata.resource_version.clone());
         let version = version.unwrap_or_default();
@@ -127,7 +127,7 @@ impl Candidate {
         spec
     }
 
-    async fn give_back(&self) -> Result<(), kube::Error> {
+    async fn release(&self) -> Result<(), kube::Error> {
         let mut lease = self.leases.get(LEASE).await?;
         let spec = lease.spec.get_or_insert_default();
         if spec.holder_identity.as_ref() == Some(&self.name) {

@@ -81,7 +81,7 @@ impl Existing {
 pub(crate) async fn run(context: &Context) {
     let mut settled: Option<BTreeSet<String>> = None;
     for pass in (0..PASSES).cycle() {
-        settled = look(context, settled.filter(|_| pass > 0))
+        settled = reconcile(context, settled.filter(|_| pass > 0))
             .await
             .unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot look for lost snapshots; retrying");
@@ -93,7 +93,7 @@ pub(crate) async fn run(context: &Context) {
 
 /// Marks and unmarks lost snapshots. Returns the catalogue's snapshots if none is lost. `settled` is that result from
 /// the last pass, which saves listing the contents.
-async fn look(context: &Context, settled: Option<BTreeSet<String>>) -> Result<Option<BTreeSet<String>>> {
+async fn reconcile(context: &Context, settled: Option<BTreeSet<String>>) -> Result<Option<BTreeSet<String>>> {
     let existing: Existing = Existing::read(context).await?;
     if settled.is_some_and(|before| before.is_subset(&existing.handles)) {
         return Ok(Some(existing.handles));

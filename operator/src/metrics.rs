@@ -35,9 +35,9 @@ type Page = Arc<dyn Fn() -> String + Send + Sync>;
 pub(crate) struct Metrics(Arc<Mutex<BTreeMap<&'static str, Page>>>);
 
 /// Removes a controller's metrics when it is dropped, since the next leader exports them from then on.
-pub(crate) struct Telling<'a>(&'a Metrics, &'static str);
+pub(crate) struct Export<'a>(&'a Metrics, &'static str);
 
-impl Drop for Telling<'_> {
+impl Drop for Export<'_> {
     fn drop(&mut self) {
         self.0.pages().remove(self.1);
     }
@@ -49,9 +49,9 @@ impl Metrics {
     }
 
     /// Adds a controller's page to the exported metrics, until the returned guard is dropped.
-    pub(crate) fn tell(&self, who: &'static str, page: impl Fn() -> String + Send + Sync + 'static) -> Telling<'_> {
+    pub(crate) fn export(&self, who: &'static str, page: impl Fn() -> String + Send + Sync + 'static) -> Export<'_> {
         self.pages().insert(who, Arc::new(page));
-        Telling(self, who)
+        Export(self, who)
     }
 
     pub(crate) fn text(&self) -> String {
@@ -121,10 +121,10 @@ mod tests {
     #[test]
     fn a_replica_that_leads_no_more_tells_nothing() {
         let metrics = Metrics::default();
-        let telling: Telling<'_> = metrics.tell("a", || format!("a 1\n{NOTHING}"));
-        let other: Telling<'_> = metrics.tell("b", || format!("b 2\n{NOTHING}"));
+        let first: Export<'_> = metrics.export("a", || format!("a 1\n{NOTHING}"));
+        let other: Export<'_> = metrics.export("b", || format!("b 2\n{NOTHING}"));
         assert_eq!(metrics.text(), "a 1\nb 2\n# EOF\n");
-        drop((telling, other));
+        drop((first, other));
         assert_eq!(metrics.text(), NOTHING);
     }
 }

@@ -16,7 +16,7 @@ use crate::args::OperatorArgs;
 use crate::error::Error;
 
 /// The chart's ConfigMap with the default objects. It is one of the engines' owners, like the service account below.
-pub(crate) const WISHES: &str = "cairn-wishes";
+pub(crate) const VALUES_MAP: &str = "cairn-wishes";
 const ACCOUNT: &str = "cairn-operator";
 
 /// The owner references for the engines' objects. Fails if no owner exists, as during an uninstall, because an object
@@ -29,7 +29,7 @@ pub(crate) async fn owners(client: &Client, args: &OperatorArgs) -> Result<Vec<O
     let drivers: Api<CSIDriver> = Api::all(client());
     let (deployment, map, account, driver) = tokio::try_join!(
         deployments.get_opt(&args.deployment),
-        maps.get_opt(WISHES),
+        maps.get_opt(VALUES_MAP),
         accounts.get_opt(ACCOUNT),
         drivers.get_opt(DRIVER),
     )?;

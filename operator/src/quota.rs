@@ -11,7 +11,7 @@ use cairn_client::{Engines, Failure, diagnosis};
 use kube::ResourceExt as _;
 use serde_json::Value;
 
-use crate::conditions::{Finding, conditions, news};
+use crate::conditions::{Finding, conditions, transitions};
 use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::crds::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
 use crate::objects::{Objects, name};
@@ -23,23 +23,23 @@ const PAUSE: Duration = Duration::from_secs(15);
 
 pub(crate) async fn run(context: &Context) {
     let (store, keep) = volume::follow::<StorageQuota>(context);
-    let looks = async {
-        let (mut applied, mut looked): (Option<BTreeMap<_, _>>, Instant) = (None, Instant::now());
+    let polls = async {
+        let (mut applied, mut polled): (Option<BTreeMap<_, _>>, Instant) = (None, Instant::now());
         // Before the first list, every quota would seem to be deleted.
         while store.wait_until_ready().await.is_ok() {
             let all: Vec<Arc<StorageQuota>> = store.state();
             let specs: BTreeMap<Option<String>, Option<i64>> =
                 all.iter().map(|own| (own.uid(), own.metadata.generation)).collect();
-            if applied.as_ref() != Some(&specs) || (!all.is_empty() && looked.elapsed() >= PAUSE) {
-                let done: Result<()> = look(context, &all)
+            if applied.as_ref() != Some(&specs) || (!all.is_empty() && polled.elapsed() >= PAUSE) {
+                let done: Result<()> = reconcile(context, &all)
                     .await
                     .inspect_err(|error| tracing::debug!(%error, "cannot reconcile quotas; retrying"));
-                (applied, looked) = (done.is_ok().then_some(specs), Instant::now());
+                (applied, polled) = (done.is_ok().then_some(specs), Instant::now());
             }
             tokio::time::sleep(if applied.is_some() { TICK } else { RETRY_PAUSE }).await;
         }
     };
-    tokio::join!(looks, keep);
+    tokio::join!(polls, keep);
 }
 
 /// Merges a namespace's quotas by taking the lowest value of each limit.
@@ -174,7 +174,7 @@ async fn pools(engines: &Engines, all: &[Arc<StorageQuota>]) -> Option<Vec<api::
     Some(listed.await.ok()?.into_inner().pools)
 }
 
-async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
+async fn reconcile(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
     let engines: Engines = health::engines(context).await?;
     let request: api::ListTenantsRequest = api::ListTenantsRequest {
         name: String::new(),
@@ -266,7 +266,9 @@ async fn report(context: &Context, object: &StorageQuota, tenant: &api::Tenant, 
         conditions: conditions(&old.conditions, &findings, generation),
     };
     write_status(&context.client, MANAGER, object, &new).await?;
-    context.tell(object, &news(&old.conditions, &findings)).await;
+    context
+        .emit_events(object, &transitions(&old.conditions, &findings))
+        .await;
     Ok(())
 }
 

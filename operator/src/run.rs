@@ -75,7 +75,7 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
         .context("the operator has no certificate")?;
     let context = Arc::new(context);
     // Certificates are issued before the election, because pods that wait for them retry with a growing backoff.
-    if let Err(error) = certificate_renewal::hand_out(&context).await {
+    if let Err(error) = certificate_renewal::issue_all(&context).await {
         tracing::warn!(%error, "certificates could not be issued yet");
     }
     let (leads, lease) = leader::lease(&context);

@@ -71,7 +71,7 @@ async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     let _restorer = pod.attend_restores();
     let jobs = async {
         loop {
-            if let Err(error) = look(&pod, &mut targets, &mut rota, &mut sleepers, &mut worker, metrics).await {
+            if let Err(error) = reconcile(&pod, &mut targets, &mut rota, &mut sleepers, &mut worker, metrics).await {
                 tracing::warn!(error = format!("{error:#}"), "cannot reconcile backups; retrying");
             }
             if let Some(target) = worker.work_for(PAUSE).await {
@@ -82,7 +82,7 @@ async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     tokio::join!(jobs, pod.hooks.recover(), copies::run(&pod, metrics)).0
 }
 
-async fn look(
+async fn reconcile(
     pod: &Pod,
     targets: &mut Targets,
     rota: &mut Rota,
@@ -90,13 +90,13 @@ async fn look(
     worker: &mut Worker,
     metrics: &Metrics,
 ) -> Result<()> {
-    let wished: Vec<BackupTarget> = decoding::list(&Api::all(pod.client.clone())).await?;
+    let desired: Vec<BackupTarget> = decoding::list(&Api::all(pod.client.clone())).await?;
     let schedules: Vec<BackupSchedule> = decoding::list(&Api::all(pod.client.clone())).await?;
-    metrics.set(&wished, &schedules);
-    targets.look(pod, &wished, worker).await?;
-    let result: Result<()> = sleep::look(pod, targets, sleepers, worker).await;
-    rota.pass(&schedules, SHARE, async |schedule, looked| {
-        if let Err(error) = schedules::look(pod, schedule, looked, targets, worker).await {
+    metrics.set(&desired, &schedules);
+    targets.reconcile(pod, &desired, worker).await?;
+    let result: Result<()> = sleep::reconcile(pod, targets, sleepers, worker).await;
+    rota.pass(&schedules, SHARE, async |schedule, last_pass| {
+        if let Err(error) = schedules::reconcile(pod, schedule, last_pass, targets, worker).await {
             let (namespace, name): (Option<String>, String) = (schedule.namespace(), schedule.name_any());
             tracing::warn!(namespace, name, %error, "cannot reconcile a BackupSchedule; retrying");
         }

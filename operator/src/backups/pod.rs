@@ -16,8 +16,8 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use crate::args::BackupArgs;
-use crate::conditions::{Finding, conditions, news};
-use crate::context::tell;
+use crate::conditions::{Finding, conditions, transitions};
+use crate::context::emit_events;
 use crate::hooks::Hooks;
 
 pub(super) const MANAGER: &str = "cairn-backup";
@@ -75,7 +75,7 @@ impl Pod {
         old: &[Condition],
         findings: &[Finding],
     ) -> Vec<Condition> {
-        tell(&self.recorder, object, &news(old, findings)).await;
+        emit_events(&self.recorder, object, &transitions(old, findings)).await;
         conditions(old, findings, object.meta().generation.unwrap_or_default())
     }
 }

@@ -20,23 +20,23 @@ impl Rota {
         &mut self,
         schedules: &[BackupSchedule],
         share: Duration,
-        mut look: impl AsyncFnMut(&BackupSchedule, Option<Instant>),
+        mut reconcile: impl AsyncFnMut(&BackupSchedule, Option<Instant>),
     ) {
         let mut order: Vec<(Option<Instant>, &BackupSchedule)> = schedules
             .iter()
             .map(|own| (self.0.get(&own.uid()).copied(), own))
             .collect();
-        order.sort_by_key(|(looked, _)| *looked);
+        order.sort_by_key(|(last_pass, _)| *last_pass);
         self.0.clear();
         let mut spent: BTreeMap<Option<String>, Duration> = BTreeMap::new();
-        for (mut looked, schedule) in order {
+        for (mut last_pass, schedule) in order {
             let spent: &mut Duration = spent.entry(schedule.namespace()).or_default();
             if *spent <= share {
                 let begun: Instant = Instant::now();
-                look(schedule, looked.replace(begun)).await;
+                reconcile(schedule, last_pass.replace(begun)).await;
                 *spent += begun.elapsed();
             }
-            self.0.extend(looked.map(|time| (schedule.uid(), time)));
+            self.0.extend(last_pass.map(|time| (schedule.uid(), time)));
         }
     }
 }

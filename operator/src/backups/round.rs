@@ -52,8 +52,8 @@ pub(super) fn run(
     if made > 0 {
         listed = repository.list(None)?;
     }
-    for id in plan.unproved(&listed) {
-        results.push(prove(plan, cluster, &repository, id).with_context(|| format!("backup {id} is not verified")));
+    for id in plan.unverified(&listed) {
+        results.push(verify(plan, cluster, &repository, id).with_context(|| format!("backup {id} is not verified")));
     }
     if results.len() > made {
         listed = repository.list(None)?;
@@ -147,7 +147,7 @@ fn back_up(
     Ok(())
 }
 
-fn prove(plan: &Plan, cluster: &Cluster, repository: &Repository, id: &BackupId) -> Result<(), Error> {
+fn verify(plan: &Plan, cluster: &Cluster, repository: &Repository, id: &BackupId) -> Result<(), Error> {
     cluster.test_restore(repository, id, None, bytes_per_s(plan), &|_, _, _| {})?;
     repository.note_verified(id, &repository.manifest(id)?, now_unix_s())
 }

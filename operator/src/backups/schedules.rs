@@ -25,11 +25,11 @@ use crate::groups;
 use crate::hooks::Hooks;
 use crate::schedule::Calendar;
 
-/// Reconciles one schedule. `looked` is the time of its previous reconciliation.
-pub(super) async fn look(
+/// Reconciles one schedule. `last_pass` is the time of its previous reconciliation.
+pub(super) async fn reconcile(
     pod: &Pod,
     schedule: &BackupSchedule,
-    looked: Option<Instant>,
+    last_pass: Option<Instant>,
     targets: &Targets,
     worker: &mut Worker,
 ) -> Result<()> {
@@ -47,7 +47,7 @@ pub(super) async fn look(
             );
             vec![Finding::bad("Ready", "NoTarget", message)]
         }
-        (Ok(calendar), Some(open)) => follow(pod, schedule, looked, calendar, open, worker, &mut status)
+        (Ok(calendar), Some(open)) => follow(pod, schedule, last_pass, calendar, open, worker, &mut status)
             .await
             .unwrap_or_else(|error| vec![Finding::bad("Ready", "Failed", format!("{error:#}"))]),
     };
@@ -116,7 +116,7 @@ fn oldest(plan: &Plan, all: &[Listed], must_be_verified: bool) -> Option<Time> {
 async fn follow(
     pod: &Pod,
     schedule: &BackupSchedule,
-    looked: Option<Instant>,
+    last_pass: Option<Instant>,
     calendar: Calendar,
     open: &Open,
     worker: &mut Worker,
@@ -126,7 +126,7 @@ async fn follow(
     let mut plan: Plan = plan(pod, &cluster, schedule, calendar, open).await?;
     [status.last_success, status.last_verified] = [false, true].map(|verified| oldest(&plan, &open.backups, verified));
     status.next = plan.calendar.next(now).filter(|_| !schedule.spec.suspend).map(Time);
-    if looked <= Some(open.listed)
+    if last_pass <= Some(open.listed)
         && let Err(error) = mirrors::show(pod, &plan, &open.backups).await
     {
         tracing::warn!(%error, "backups are not shown");
@@ -143,7 +143,7 @@ async fn follow(
         }
     }
     let due: Vec<Claim> = plan.lacking(&open.backups).into_iter().cloned().collect();
-    let is_due: bool = failure.is_some() || !due.is_empty() || !plan.unproved(&open.backups).is_empty();
+    let is_due: bool = failure.is_some() || !due.is_empty() || !plan.unverified(&open.backups).is_empty();
     if is_due && !schedule.spec.suspend {
         let (target, occasion): (Target, String) = (
             open.target.clone(),
@@ -163,7 +163,7 @@ async fn follow(
 
 /// The schedule's conditions `Ready`, `Recent` and `Verified`.
 fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Option<&str>) -> Vec<Finding> {
-    let is_verifying: bool = !plan.unproved(all).is_empty();
+    let is_verifying: bool = !plan.unverified(all).is_empty();
     let verified: Finding = match &status.last_verified {
         _ if is_verifying => Finding::underway("Verified", "Verifying", "backups are to be restored and compared"),
         Some(last) => Finding::good(

@@ -41,11 +41,11 @@ const SNAPSHOTS_LEFT: &str = "snapshots-of-";
 /// The annotation of a target that confirms a new repository at the URL or directory that is its value.
 const NEW_REPOSITORY: &str = "cairn.storage/new-repository";
 /// How long a reconciliation waits for an unresponsive backup store.
-pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 
-struct Given(Api<Secret>, Secret);
+struct UserSecret(Api<Secret>, Secret);
 
-impl Given {
+impl UserSecret {
     fn value(&self, key: &str) -> Option<Vec<u8>> {
         Some(self.1.data.as_ref()?.get(key)?.0.clone())
     }
@@ -64,12 +64,12 @@ impl Given {
             .await
     }
 
-    fn location(&self, wished: &BackupTarget) -> Result<Location> {
-        let Some(url) = &wished.spec.url else {
-            return Ok(Location::Dir(wished.spec.directory.clone().unwrap_or_default().into()));
+    fn location(&self, desired: &BackupTarget) -> Result<Location> {
+        let Some(url) = &desired.spec.url else {
+            return Ok(Location::Dir(desired.spec.directory.clone().unwrap_or_default().into()));
         };
         let provider = Provider::of(url);
-        let credentials: Option<Credentials> = match wished.spec.identity {
+        let credentials: Option<Credentials> = match desired.spec.identity {
             Some(TargetIdentity::Workload) => Some(Identity::Workload.into()),
             Some(TargetIdentity::Instance) => Some(Identity::Instance.into()),
             None => Credentials::find(provider, |key| String::from_utf8(self.value(key)?).ok()),
@@ -81,7 +81,7 @@ impl Given {
                 provider.variables()
             )
         })?;
-        let region: &str = wished.spec.region.as_deref().unwrap_or("us-east-1");
+        let region: &str = desired.spec.region.as_deref().unwrap_or("us-east-1");
         Ok(Location::Bucket(
             Bucket::parse(provider, url, region, None)?,
             credentials,
@@ -89,13 +89,13 @@ impl Given {
     }
 }
 
-impl fmt::Display for Given {
+impl fmt::Display for UserSecret {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{RECOVERY_KEY} in the Secret {}", self.1.name_any())
     }
 }
 
-impl KeyKeeper for Given {
+impl KeyKeeper for UserSecret {
     fn read(&self) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.recovery_key())
     }
@@ -114,16 +114,16 @@ impl KeyKeeper for Given {
     }
 }
 
-pub(super) fn name_of(wished: &BackupTarget) -> &str {
-    wished.spec.secret_name.as_deref().unwrap_or(DEFAULT)
+pub(super) fn name_of(desired: &BackupTarget) -> &str {
+    desired.spec.secret_name.as_deref().unwrap_or(DEFAULT)
 }
 
 /// The URL or directory of an edited target, unless an annotation confirms a new repository there. A recreated target
 /// needs no confirmation.
-fn unconfirmed_place(wished: &BackupTarget) -> Option<&String> {
-    let place: &String = wished.spec.url.as_ref().or(wished.spec.directory.as_ref())?;
-    let is_confirmed: bool = wished.annotations().get(NEW_REPOSITORY) == Some(place);
-    (wished.metadata.generation != Some(1) && !is_confirmed).then_some(place)
+fn unconfirmed_place(desired: &BackupTarget) -> Option<&String> {
+    let place: &String = desired.spec.url.as_ref().or(desired.spec.directory.as_ref())?;
+    let is_confirmed: bool = desired.annotations().get(NEW_REPOSITORY) == Some(place);
+    (desired.metadata.generation != Some(1) && !is_confirmed).then_some(place)
 }
 
 /// The key in the shared Secret for the recovery key of the target that is stored under `file`.
@@ -132,11 +132,11 @@ fn recovery_entry(file: &str) -> String {
 }
 
 /// The shared Secret, which stores every target that was opened before.
-pub(super) struct Kept(Api<Secret>, BTreeMap<String, ByteString>);
+pub(super) struct SharedSecret(Api<Secret>, BTreeMap<String, ByteString>);
 
-impl Kept {
+impl SharedSecret {
     /// Reads the shared Secret, and retires the targets whose `BackupTarget` was deleted.
-    pub(super) async fn read(pod: &Pod, wished: &[BackupTarget]) -> Result<Self> {
+    pub(super) async fn read(pod: &Pod, desired: &[BackupTarget]) -> Result<Self> {
         let api: Api<Secret> = Api::namespaced(pod.client.clone(), &pod.namespace);
         let kept = Self(api.clone(), api.get(TARGETS).await?.data.unwrap_or_default());
         for retired in kept.1.keys().filter_map(|entry| entry.strip_prefix(SNAPSHOTS_LEFT)) {
@@ -144,7 +144,7 @@ impl Kept {
                 kept.set(json!({format!("{SNAPSHOTS_LEFT}{retired}"): null})).await?;
             }
         }
-        let is_gone = |name: &str| wished.iter().all(|target| target.name_any() != name);
+        let is_gone = |name: &str| desired.iter().all(|target| target.name_any() != name);
         for file in kept
             .1
             .keys()
@@ -206,13 +206,13 @@ impl Kept {
         self.set(entries).await
     }
 
-    pub(super) async fn keep_recovery_key(&self, wished: &BackupTarget, key: &[u8]) -> Result<()> {
-        let entry: String = recovery_entry(&format!("{}.json", wished.name_any()));
+    pub(super) async fn keep_recovery_key(&self, desired: &BackupTarget, key: &[u8]) -> Result<()> {
+        let entry: String = recovery_entry(&format!("{}.json", desired.name_any()));
         self.set(json!({entry: ByteString(key.to_vec())})).await
     }
 
     /// Restores the recovery key in a user's Secret that was replaced by one without it.
-    async fn complete(&self, mut given: Given, file: &str) -> Given {
+    async fn complete(&self, mut given: UserSecret, file: &str) -> UserSecret {
         if let Some(key) = self
             .1
             .get(&recovery_entry(file))
@@ -235,14 +235,14 @@ impl Kept {
     }
 
     /// Opens or creates the repository at a location that is new to its target.
-    async fn add(&self, wished: &BackupTarget, location: Location, given: Given) -> Result<Added> {
+    async fn add(&self, desired: &BackupTarget, location: Location, given: UserSecret) -> Result<Added> {
         if let Location::Dir(path) = &location {
             std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
         }
-        let name: String = wished.name_any();
-        if let Some((old, place)) = self.known(&format!("{name}.json")).zip(unconfirmed_place(wished)) {
+        let name: String = desired.name_any();
+        if let Some((old, place)) = self.known(&format!("{name}.json")).zip(unconfirmed_place(desired)) {
             let new: Location = location.clone();
-            if blocking(move |runtime| new.is_empty(runtime, LOOK_TIMEOUT)).await? {
+            if blocking(move |runtime| new.is_empty(runtime, STORE_TIMEOUT)).await? {
                 bail!(
                     "{location} is empty, and the target's repository is at {}: correct the spec, copy the repository there, or start a new one with `kubectl annotate --overwrite backuptarget {name} {NEW_REPOSITORY}={place}`",
                     old.location
@@ -251,14 +251,14 @@ impl Kept {
         }
         // A renamed target is retired in this same reconciliation, so it is still listed under its old name here.
         let former: Vec<Target> = self.1.keys().filter_map(|file| self.known(file)).collect();
-        blocking(move |runtime| Target::add(&location, &given, None, former, runtime, LOOK_TIMEOUT)).await
+        blocking(move |runtime| Target::add(&location, &given, None, former, runtime, STORE_TIMEOUT)).await
     }
 
     /// Opens a target, and returns it with the recovery key in its Secret. A target that is known at this location only
     /// gets the current credentials, so a location that has become empty never turns into a new repository.
-    pub(super) async fn open(&self, pod: &Pod, wished: &BackupTarget) -> Result<(Target, Option<Vec<u8>>)> {
-        let (name, secret): (String, &str) = (wished.name_any(), name_of(wished));
-        let given: Given = match self.0.get(secret).await {
+    pub(super) async fn open(&self, pod: &Pod, desired: &BackupTarget) -> Result<(Target, Option<Vec<u8>>)> {
+        let (name, secret): (String, &str) = (desired.name_any(), name_of(desired));
+        let given: UserSecret = match self.0.get(secret).await {
             Err(kube::Error::Api(status)) if status.code == 404 => bail!(
                 "there is no Secret {secret}: create it in namespace {}, empty if the target is a directory or has an identity",
                 pod.namespace
@@ -266,14 +266,14 @@ impl Kept {
             Err(kube::Error::Api(status)) if status.code == 403 => {
                 bail!("the Secret {secret} may not be read: add it to the chart's value backups.secrets")
             }
-            read => Given(self.0.clone(), read?),
+            read => UserSecret(self.0.clone(), read?),
         };
-        let (location, file): (Location, String) = (given.location(wished)?, format!("{name}.json"));
+        let (location, file): (Location, String) = (given.location(desired)?, format!("{name}.json"));
         let known: Option<Target> = self
             .known(&file)
             .filter(|known| known.location.to_string() == location.to_string());
-        let may_start_repository: bool = known.is_none() && unconfirmed_place(wished).is_none();
-        let given: Given = if may_start_repository {
+        let may_start_repository: bool = known.is_none() && unconfirmed_place(desired).is_none();
+        let given: UserSecret = if may_start_repository {
             given
         } else {
             self.complete(given, &file).await
@@ -285,9 +285,9 @@ impl Kept {
                 known
             }
             None => {
-                let added: Added = self.add(wished, location, given).await?;
+                let added: Added = self.add(desired, location, given).await?;
                 for warning in added.warnings {
-                    pod.judge(wished, &[], &[Finding::bad("Add", "TargetAddedWithWarning", warning)])
+                    pod.judge(desired, &[], &[Finding::bad("Add", "TargetAddedWithWarning", warning)])
                         .await;
                 }
                 // The same repository at a new address keeps its snapshots, so that backups stay incremental.
@@ -295,13 +295,13 @@ impl Kept {
                 let has_snapshots: bool = is_another && !self.drop_snapshots(pod, &file).await;
                 self.retire(&file, has_snapshots).await?;
                 // Creating the repository may have just written the recovery key to the Secret.
-                recovery = Given(self.0.clone(), self.0.get(secret).await?)
+                recovery = UserSecret(self.0.clone(), self.0.get(secret).await?)
                     .recovery_key()
                     .or(recovery);
                 added.target
             }
         };
-        target.allows_local_sleep = wished.spec.allow_local_sleep == Some(true);
+        target.allows_local_sleep = desired.spec.allow_local_sleep == Some(true);
         let bytes = ByteString(serde_json::to_vec(&target)?);
         if self.1.get(&file) != Some(&bytes) {
             self.set(json!({file: bytes, target.retired_name(): null})).await?;
@@ -319,8 +319,8 @@ mod tests {
     fn an_edit_is_confirmed_only_by_an_annotation_with_its_url() {
         let is_confirmed = |generation: i64, annotation: &str| {
             let metadata: Value = json!({"generation": generation, "annotations": {NEW_REPOSITORY: annotation}});
-            let wished: Value = json!({"metadata": metadata, "spec": {"url": "s3://new"}});
-            unconfirmed_place(&serde_json::from_value(wished).unwrap()).is_none()
+            let desired: Value = json!({"metadata": metadata, "spec": {"url": "s3://new"}});
+            unconfirmed_place(&serde_json::from_value(desired).unwrap()).is_none()
         };
         assert!(is_confirmed(1, "") && is_confirmed(2, "s3://new"));
         assert!(!is_confirmed(2, "") && !is_confirmed(3, "s3://old"));

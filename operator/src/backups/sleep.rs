@@ -24,7 +24,12 @@ async fn namespace_of(cluster: Cluster, volume: String) -> Result<String> {
     Ok(notes::claim(&volume.labels).unwrap_or_default().0.to_owned())
 }
 
-pub(super) async fn look(pod: &Pod, targets: &Targets, sleepers: &mut Sleepers, worker: &mut Worker) -> Result<()> {
+pub(super) async fn reconcile(
+    pod: &Pod,
+    targets: &Targets,
+    sleepers: &mut Sleepers,
+    worker: &mut Worker,
+) -> Result<()> {
     let cluster: Cluster = pod.cluster().await?;
     let asking: Cluster = cluster.clone();
     let due: Vec<SleepOrder> = blocking(move |_| asking.plan_sleep(None)).await?.due;

@@ -13,7 +13,7 @@ use kube::ResourceExt as _;
 use tokio::time::Instant;
 
 use super::pod::{MANAGER, Pod, TIMEOUT, blocking};
-use super::secrets::{self, Kept, LOOK_TIMEOUT};
+use super::secrets::{self, STORE_TIMEOUT, SharedSecret};
 use super::subjects::Subjects;
 use super::worker::{Job, Worker};
 use crate::conditions::{Finding, State};
@@ -60,12 +60,12 @@ impl Targets {
         }
     }
 
-    pub(super) async fn look(&mut self, pod: &Pod, all: &[BackupTarget], worker: &mut Worker) -> Result<()> {
-        let (kept, mut before) = (Kept::read(pod, all).await?, std::mem::take(&mut self.0));
-        for wished in all {
-            let mut status: BackupTargetStatus = wished.status.clone().unwrap_or_default();
+    pub(super) async fn reconcile(&mut self, pod: &Pod, all: &[BackupTarget], worker: &mut Worker) -> Result<()> {
+        let (kept, mut before) = (SharedSecret::read(pod, all).await?, std::mem::take(&mut self.0));
+        for desired in all {
+            let mut status: BackupTargetStatus = desired.status.clone().unwrap_or_default();
             let begun: Instant = Instant::now();
-            let finding: Finding = match open(pod, &kept, wished, before.remove(&wished.name_any())).await {
+            let finding: Finding = match open(pod, &kept, desired, before.remove(&desired.name_any())).await {
                 Ok(open) => {
                     status.backups = open.backups.len().try_into()?;
                     if open.listed >= begun {
@@ -74,22 +74,22 @@ impl Targets {
                             Err(error) => tracing::warn!(%error, "the list of orphaned backups is out of date"),
                         }
                     }
-                    maintain(pod, wished, &open.target, &mut status, worker, &self.1);
-                    judge(wished, self.0.entry(wished.name_any()).or_insert(open), worker)
+                    maintain(pod, desired, &open.target, &mut status, worker, &self.1);
+                    judge(desired, self.0.entry(desired.name_any()).or_insert(open), worker)
                 }
                 Err(error) => Finding::bad("Ready", "Unusable", format!("{error:#}")),
             };
             status.conditions = pod
-                .judge(wished, &status.conditions, &[finding, accounted(wished, &status)])
+                .judge(desired, &status.conditions, &[finding, accounted(desired, &status)])
                 .await;
-            write_status(&pod.client, MANAGER, wished, &status).await?;
+            write_status(&pod.client, MANAGER, desired, &status).await?;
         }
         Ok(())
     }
 }
 
-async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open>) -> Result<Open> {
-    let (target, recovery): (Target, Option<Vec<u8>>) = kept.open(pod, wished).await?;
+async fn open(pod: &Pod, kept: &SharedSecret, desired: &BackupTarget, before: Option<Open>) -> Result<Open> {
+    let (target, recovery): (Target, Option<Vec<u8>>) = kept.open(pod, desired).await?;
     let known: Arc<Subjects> = before
         .as_ref()
         .map(|before| Arc::clone(&before.subjects))
@@ -103,7 +103,7 @@ async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open
         return Ok(before);
     }
     let open: Open = blocking(move |runtime| {
-        let repository: Repository = target.open(runtime, LOOK_TIMEOUT)?;
+        let repository: Repository = target.open(runtime, STORE_TIMEOUT)?;
         let backups: Vec<Listed> = repository.list(None)?;
         let key: Option<RecoveryKey> = recovery.as_deref().and_then(RecoveryKey::parse);
         Ok(Open {
@@ -118,7 +118,7 @@ async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open
     })
     .await?;
     if let Some(key) = open.recovery.as_ref().filter(|_| open.is_recoverable) {
-        kept.keep_recovery_key(wished, key).await?;
+        kept.keep_recovery_key(desired, key).await?;
     }
     Ok(open)
 }
@@ -131,18 +131,18 @@ async fn orphaned(pod: &Pod, open: &Open) -> Result<Vec<OrphanedBackups>> {
     open.subjects.orphaned(&pod.client, cluster.id(), &open.backups).await
 }
 
-fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
+fn judge(desired: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
     let (state, reason, message): (State, &str, String) = match (
         open.backups.iter().find(|backup| backup.is_damaged),
-        worker.failure(&wished.uid().unwrap_or_default()),
+        worker.failure(&desired.uid().unwrap_or_default()),
     ) {
         _ if !open.is_recoverable => (
             State::Bad,
             "RecoveryKeyLost",
             format!(
                 "recoveryKey in the Secret {} is missing, or does not open the repository; backups continue: put your copy back, or make a key with `kubectl cairn backup target add-key {} --recovery-key-file -`",
-                secrets::name_of(wished),
-                wished.name_any()
+                secrets::name_of(desired),
+                desired.name_any()
             ),
         ),
         (Some(backup), _) => (
@@ -159,7 +159,7 @@ fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
             "Open",
             format!(
                 "keep a copy of recoveryKey from the Secret {} outside of this cluster",
-                secrets::name_of(wished)
+                secrets::name_of(desired)
             ),
         ),
     };
@@ -167,32 +167,32 @@ fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
 }
 
 /// The condition `Accounted`: whether the last garbage collection found data of missing backups.
-fn accounted(wished: &BackupTarget, status: &BackupTargetStatus) -> Finding {
+fn accounted(desired: &BackupTarget, status: &BackupTargetStatus) -> Finding {
     if (status.missing_backups, status.unaccounted_bytes) == (0, 0) {
         return Finding::good("Accounted", "Accounted", "no backup is known to be missing");
     }
     let message: String = format!(
         "{} are kept for backups that the store does not show, and that nothing says were deleted: `kubectl cairn backup collect {}` says more",
         ByteSize(status.unaccounted_bytes.cast_unsigned()),
-        wished.name_any()
+        desired.name_any()
     );
     Finding::bad("Accounted", "BackupsMissing", message)
 }
 
 /// Checks the backups of sleeping volumes once, because the last maintenance may have been run by a release that did
 /// not record this check. A failure is left to the next maintenance.
-fn check_sleepers_once(pod: &Pod, wished: &BackupTarget, target: &Target, worker: &mut Worker) {
-    let uid: String = wished.uid().unwrap_or_default();
+fn check_sleepers_once(pod: &Pod, desired: &BackupTarget, target: &Target, worker: &mut Worker) {
+    let uid: String = desired.uid().unwrap_or_default();
     let owner: String = format!("sleepers of {uid}");
     if worker.has_done(&owner, "") || worker.has_ended(&uid) {
         return;
     }
-    let (pod, name, target): (Pod, String, Target) = (pod.clone(), wished.name_any(), target.clone());
+    let (pod, name, target): (Pod, String, Target) = (pod.clone(), desired.name_any(), target.clone());
     worker.offer(Job {
         namespace: String::new(),
         owner,
         occasion: String::new(),
-        target: wished.name_any(),
+        target: desired.name_any(),
         work: Box::new(move |runtime| {
             let repository: Repository = target.open(runtime, TIMEOUT)?;
             if let Err(error) = runtime.block_on(pod.cluster())?.check_sleepers(&name, &repository) {
@@ -225,17 +225,17 @@ fn complete_scrub(
 
 fn maintain(
     pod: &Pod,
-    wished: &BackupTarget,
+    desired: &BackupTarget,
     target: &Target,
     status: &mut BackupTargetStatus,
     worker: &mut Worker,
     reports: &Reports,
 ) {
     let (owner, occasion): (String, String) = (
-        wished.uid().unwrap_or_default(),
+        desired.uid().unwrap_or_default(),
         format!("{:?}", status.last_maintenance),
     );
-    let shares: u8 = wished.spec.scrub_days.unwrap_or(SCRUB_DAYS);
+    let shares: u8 = desired.spec.scrub_days.unwrap_or(SCRUB_DAYS);
     let share: Option<u8> = status.next_share.checked_rem(shares);
     if let Some(report) = reports.lock().unwrap_or_else(PoisonError::into_inner).remove(&owner) {
         status.woken_backups = report.woken_backups.cast_signed();
@@ -251,11 +251,11 @@ fn maintain(
         .as_ref()
         .is_some_and(|last| Timestamp::now().duration_since(last.0).unsigned_abs() < DAY)
     {
-        return check_sleepers_once(pod, wished, target, worker);
+        return check_sleepers_once(pod, desired, target, worker);
     }
     let (target, reports, reporter): (Target, Reports, String) = (target.clone(), Arc::clone(reports), owner.clone());
-    let (pod, name): (Pod, String) = (pod.clone(), wished.name_any());
-    let keep_woken: Option<Duration> = wished.spec.keep_woken_days.map(|days| DAY * u32::from(days));
+    let (pod, name): (Pod, String) = (pod.clone(), desired.name_any());
+    let keep_woken: Option<Duration> = desired.spec.keep_woken_days.map(|days| DAY * u32::from(days));
     let work = move |runtime: &tokio::runtime::Handle| {
         let repository: Repository = target.open(runtime, TIMEOUT)?;
         let maintained: Result<u64> = runtime
@@ -294,7 +294,7 @@ fn maintain(
         namespace: String::new(),
         owner,
         occasion,
-        target: wished.name_any(),
+        target: desired.name_any(),
         work: Box::new(work),
     });
 }
@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn a_lost_recovery_key_and_missing_backups_are_told() {
         let target = json!({"location": {"dir": "/backups"}, "key": "1".repeat(64)});
-        let wished = BackupTarget::new("vault", Default::default());
+        let desired = BackupTarget::new("vault", Default::default());
         let reason = |is_recoverable: bool| {
             let open = Open {
                 target: serde_json::from_value(target.clone()).unwrap(),
@@ -319,7 +319,7 @@ mod tests {
                 recovery: None,
                 is_recoverable,
             };
-            judge(&wished, &open, &Worker::new(1)).reason
+            judge(&desired, &open, &Worker::new(1)).reason
         };
         assert_eq!([true, false].map(reason), ["Open", "RecoveryKeyLost"]);
         let status = |unaccounted_bytes: i64| BackupTargetStatus {
@@ -327,7 +327,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            [0, 1].map(|bytes| accounted(&wished, &status(bytes)).reason),
+            [0, 1].map(|bytes| accounted(&desired, &status(bytes)).reason),
             ["Accounted", "BackupsMissing"]
         );
     }

@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(120);
+    const TIMEOUT: Duration = Duration::from_secs(120);
 
     /// The job has its namespace as its target, and lasts until the result is dropped.
     fn offer(worker: &mut Worker, namespace: &str, schedule: u8, occasion: u8) -> Sender<()> {
@@ -180,7 +180,7 @@ mod tests {
         for (occasion, wanted) in (0..).zip(["ci", "shop", "ci", "shop"]) {
             (0..20).for_each(|schedule| drop(offer(&mut worker, "ci", schedule, occasion)));
             offer(&mut worker, "shop", 0, occasion);
-            assert_eq!(worker.work_for(PATIENCE).await.unwrap(), wanted);
+            assert_eq!(worker.work_for(TIMEOUT).await.unwrap(), wanted);
             assert!(worker.running.is_empty());
         }
         assert!(worker.last.contains_key("ci/1"), "its schedules take turns, too");
@@ -192,7 +192,7 @@ mod tests {
         for occasion in 0..3 {
             endless.extend((0..3).map(|schedule| offer(&mut worker, "ci", schedule, occasion)));
             offer(&mut worker, "shop", 0, occasion);
-            assert_eq!(worker.work_for(PATIENCE).await.unwrap(), "shop");
+            assert_eq!(worker.work_for(TIMEOUT).await.unwrap(), "shop");
         }
     }
 }

@@ -31,7 +31,7 @@ use serde_json::Value;
 use self::grant::{Granted, Refusal, refuse};
 use self::imports::{Imports, import_name, own_volume, snapshot_name};
 use self::plan::Plan;
-use crate::conditions::{Finding, conditions, news};
+use crate::conditions::{Finding, conditions, transitions};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{BranchedVolume, VolumeBranch, VolumeBranchStatus};
 use crate::{binding, claims, decoding, health};
@@ -40,7 +40,7 @@ const MANAGER: &str = "cairn-operator-branch";
 const BRANCHED: &str = "Branched";
 const FAILED: &str = "BranchFailed";
 const TIMEOUT: SignedDuration = SignedDuration::from_mins(8);
-const LATER: Duration = Duration::from_secs(30);
+const POLL_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(context: Arc<Context>) {
     if !context.args.branches {
@@ -97,14 +97,16 @@ async fn reconcile(cached: Arc<VolumeBranch>, context: Arc<Context>) -> Result<A
         }
         Err(error) => underway(error.to_string()),
     }];
-    context.tell(&branch, &news(&status.conditions, &finding)).await;
+    context
+        .emit_events(&branch, &transitions(&status.conditions, &finding))
+        .await;
     let generation: i64 = branch.metadata.generation.unwrap_or_default();
     status.conditions = conditions(&status.conditions, &finding, generation);
     write_status(&context.client, MANAGER, &branch, &status).await?;
     Ok(Action::requeue(context.pause(
         &branch,
         &finding,
-        Duration::from_secs(1)..=LATER,
+        Duration::from_secs(1)..=POLL_MAX,
     )))
 }
 

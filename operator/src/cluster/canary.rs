@@ -35,7 +35,7 @@ const AT_ONCE_MAX: usize = 20;
 ///
 /// A new replication network is also tested on the nodes of `others`, because a node without it could not reach the
 /// engines that have moved there.
-pub(super) async fn hinders(
+pub(super) async fn obstacle(
     context: &Context,
     engines: &Value,
     pod: &EnginePod,

@@ -13,7 +13,7 @@ pub(super) enum Formation {
         reason: &'static str,
         message: String,
         /// Whether an administrator has to act.
-        needs_somebody: bool,
+        needs_intervention: bool,
     },
     /// Bootstrap a cluster from the engines at these addresses, or finish an interrupted bootstrap.
     Found(Vec<String>),
@@ -38,7 +38,7 @@ pub(super) fn next(
                     "the engines of {} and {} belong to different clusters, {} and {}: empty /var/lib/cairn and the disks of those that are to leave theirs",
                     first.name, other.name, first.cluster_id, other.cluster_id
                 ),
-                needs_somebody: true,
+                needs_intervention: true,
             };
         }
         return grow(&outside, cluster);
@@ -54,7 +54,7 @@ pub(super) fn next(
         return Formation::Wait {
             reason: "ClusterSilent",
             message,
-            needs_somebody: !answers.is_empty(),
+            needs_intervention: !answers.is_empty(),
         };
     }
     let with_disks: Vec<&(String, NodeInfo)> = answers.iter().filter(|(_, node)| has_disk(node)).collect();
@@ -65,7 +65,7 @@ pub(super) fn next(
                 "{} of {members} nodes have a disk. A StoragePool with a directory, `claim: true` or named devices gives them some; `kubectl describe storagenodes` shows their devices. With fewer nodes, set spec.members to 1",
                 with_disks.len()
             ),
-            needs_somebody: false,
+            needs_intervention: false,
         };
     }
     Formation::Found(with_disks.into_iter().map(|(address, _)| address.clone()).collect())
@@ -87,7 +87,7 @@ fn grow(outside: &[&(String, NodeInfo)], cluster: Option<&ClusterStatus>) -> For
         return Formation::Wait {
             reason: "NoMajority",
             message: "the engines cannot report their cluster's state: wait until they have a quorum".to_owned(),
-            needs_somebody: false,
+            needs_intervention: false,
         };
     };
     let is_planned = |node: &NodeInfo| {

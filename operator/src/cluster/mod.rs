@@ -44,8 +44,8 @@ const MANAGER: &str = "cairn-operator-cluster";
 /// The required name of the only `StorageCluster`.
 pub(crate) const NAME: &str = "cairn";
 /// The requeue interval while a change is in progress. It grows to [`POLL_MAX`] when all is well or nothing changes.
-const SOON: Duration = Duration::from_secs(2);
-const LATER: Duration = Duration::from_secs(20);
+const POLL_MIN: Duration = Duration::from_secs(2);
+const POLL_MAX: Duration = Duration::from_secs(20);
 
 pub(crate) async fn run(context: Arc<Context>) {
     let client = context.watching.clone();

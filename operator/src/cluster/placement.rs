@@ -65,9 +65,9 @@ pub(super) fn affinity(settings: &Settings) -> Value {
     let mut terms = vec![json!({"matchExpressions": [is(LABEL, "In", STAYS)]})];
     // With tolerations, only the operator can tell which taints exclude a node, so new nodes wait for its label.
     if settings.tolerations.is_empty() {
-        let mut wishes = vec![is(LABEL, "NotIn", GONE), is("kubernetes.io/os", "NotIn", "windows")];
-        wishes.extend(settings.node_selector.iter().map(|(key, value)| is(key, "In", value)));
-        terms.push(json!({"matchExpressions": wishes}));
+        let mut expressions = vec![is(LABEL, "NotIn", GONE), is("kubernetes.io/os", "NotIn", "windows")];
+        expressions.extend(settings.node_selector.iter().map(|(key, value)| is(key, "In", value)));
+        terms.push(json!({"matchExpressions": expressions}));
     }
     json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}})
 }
@@ -148,7 +148,10 @@ fn is_selected(settings: &Settings, node: &Node) -> bool {
     let keeps_away = |taint: &Taint| {
         taint.effect != "PreferNoSchedule"
             && !pods::is_transient(&taint.key)
-            && !settings.tolerations.iter().any(|toleration| bears(toleration, taint))
+            && !settings
+                .tolerations
+                .iter()
+                .any(|toleration| tolerates(toleration, taint))
     };
     settings
         .node_selector
@@ -159,7 +162,7 @@ fn is_selected(settings: &Settings, node: &Node) -> bool {
 }
 
 /// Whether a toleration matches a taint, by the rules of Kubernetes.
-fn bears(toleration: &Toleration, taint: &Taint) -> bool {
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let is_given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let is_any_value = toleration.operator.as_deref() == Some("Exists");
     (!is_given(&toleration.effect) || toleration.effect.as_ref() == Some(&taint.effect))
@@ -230,14 +233,14 @@ impl Placement {
     pub(super) fn finding(&self, settings: &Settings) -> Finding {
         let about = "Placed";
         if self.selected == 0 {
-            let wish: Vec<String> = settings
+            let desired: Vec<String> = settings
                 .node_selector
                 .iter()
                 .map(|(key, value)| format!("{key}={value}"))
                 .collect();
             let message = format!(
                 "no node has the labels {} of spec.nodeSelector, or all that have them have a taint that spec.tolerations does not name. Engines that run stay: correct the spec, or label nodes",
-                wish.join(",")
+                desired.join(",")
             );
             return Finding::bad(about, "NoNodeSelected", message);
         }
@@ -319,11 +322,11 @@ mod tests {
         let places = ["a", "b", "c"].map(|name| place(name, false, STAYS, true));
         let placement = decide(&places, false, nothing);
         assert_eq!((placement.release.as_ref(), placement.needed.len()), (None, 3));
-        let wish = Settings {
+        let desired = Settings {
             node_selector: BTreeMap::from([("a".to_owned(), "b".to_owned())]),
             ..Settings::default()
         };
-        let finding = placement.finding(&wish);
+        let finding = placement.finding(&desired);
         assert!(
             finding.state == State::Bad && finding.message.contains("a=b"),
             "{finding:?}"

@@ -49,7 +49,7 @@ pub(super) async fn end_others(
 }
 
 /// Starts the node's relay, and returns why its engine should not stop yet. `engines` is the new DaemonSet.
-pub(super) async fn hinders(
+pub(super) async fn obstacle(
     context: &Context,
     seen: &ObservedCluster,
     engines: &Value,

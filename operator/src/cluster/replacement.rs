@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_was_given_up_is_waited_for_only_while_it_answers() {
+    fn a_member_that_was_declared_lost_is_waited_for_only_while_it_answers() {
         for (down, waits) in [(&[][..], true), (&["b"][..], false)] {
             let mut seen: ObservedCluster = ObservedCluster {
                 pods: vec![pod("b", "new", false)],

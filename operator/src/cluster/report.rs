@@ -11,8 +11,8 @@ use super::formation::Formation;
 use super::observed::ObservedCluster;
 use super::replacement::Replacement;
 use super::volumes::{self, VOLUMES_WHOLE};
-use super::{LATER, MANAGER, SOON};
-use crate::conditions::{Finding, State, conditions, news, ready};
+use super::{MANAGER, POLL_MAX, POLL_MIN};
+use crate::conditions::{Finding, State, conditions, ready, transitions};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StorageCluster, StorageClusterStatus};
 use crate::engines::EnginePod;
@@ -42,11 +42,15 @@ pub(super) async fn report(
         findings[0] = stranded;
     }
     let is_ready = findings.iter().all(|finding| finding.state == State::Good);
-    let mut pause: Duration = context.pause(object, &findings, SOON..=LATER);
+    let mut pause: Duration = context.pause(object, &findings, POLL_MIN..=POLL_MAX);
     if applied.replacement != Replacement::UpToDate {
         // An upgrade has many steps with the same reason, so its backoff follows the message.
         let step: &str = &findings[3].message;
-        pause = pause.min(context.backoff.pause("upgrade", step, SOON..=LATER, Instant::now()));
+        pause = pause.min(
+            context
+                .backoff
+                .pause("upgrade", step, POLL_MIN..=POLL_MAX, Instant::now()),
+        );
     }
     findings.insert(0, ready);
     findings.push(applied.placed.clone());
@@ -67,7 +71,7 @@ pub(super) async fn report(
     };
     write_status(&context.client, MANAGER, object, &status).await?;
     context
-        .tell(object, &news(&old.conditions, &findings[..announced]))
+        .emit_events(object, &transitions(&old.conditions, &findings[..announced]))
         .await;
     tracing::debug!(cluster = object.name_any(), is_ready, "reconciled the StorageCluster");
     Ok(pause)
@@ -138,9 +142,13 @@ fn founded(seen: &ObservedCluster, applied: &Applied) -> Finding {
         Formation::Wait {
             reason,
             message,
-            needs_somebody,
+            needs_intervention,
         } => {
-            let state = if *needs_somebody { State::Bad } else { State::Underway };
+            let state = if *needs_intervention {
+                State::Bad
+            } else {
+                State::Underway
+            };
             Finding::new(about, state, reason, message.clone())
         }
         Formation::Found(addresses) => {

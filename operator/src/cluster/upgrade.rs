@@ -35,7 +35,7 @@ pub(super) async fn step(
     next: Replacement,
 ) -> Result<Replacement, Error> {
     let Replacement::Replace(pod) = &next else {
-        give_back(context, seen, None).await;
+        release_approvals(context, seen, None).await;
         relay::end_others(context, seen, None).await?;
         if matches!(next, Replacement::UpToDate | Replacement::Paused { .. }) {
             canary::end_all(context).await?;
@@ -46,16 +46,16 @@ pub(super) async fn step(
     let outdated: usize = seen.pods.iter().filter(|pod| *template != pod.template).count();
     let answers = |other: &&EnginePod| other.uid != pod.uid && seen.serving().any(|engine| engine.name == other.node);
     if pod.running
-        && let Some(why) = canary::hinders(context, engines, pod, seen.pods.iter().filter(answers).collect()).await?
+        && let Some(why) = canary::obstacle(context, engines, pod, seen.pods.iter().filter(answers).collect()).await?
     {
-        give_back(context, seen, None).await;
+        release_approvals(context, seen, None).await;
         relay::end_others(context, seen, None).await?;
         return Ok(Replacement::Wait { outdated, why });
     }
-    give_back(context, seen, Some(&pod.node)).await;
+    release_approvals(context, seen, Some(&pod.node)).await;
     if pod.running
         && seen.cluster.is_some()
-        && let Some(why) = relay::hinders(context, seen, engines, &pod.node).await?
+        && let Some(why) = relay::obstacle(context, seen, engines, &pod.node).await?
     {
         return Ok(Replacement::Wait { outdated, why });
     }
@@ -85,7 +85,7 @@ async fn is_current(context: &Context, cached: &[EnginePod]) -> Result<bool, Err
 }
 
 /// Releases the upgrade's drain approvals of all ready engines, except that of the node `turn`.
-async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>) {
+async fn release_approvals(context: &Context, seen: &ObservedCluster, turn: Option<&str>) {
     let Some(health_report) = &seen.health_report else {
         return;
     };
@@ -93,7 +93,7 @@ async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>
     for node in nodes.filter(|node| Holder::Upgrade.has_asked(node)) {
         let serves: bool = seen.serving().any(|engine| engine.node_id == node.node_id);
         if serves && turn != Some(&node.name) {
-            health_report.give_back(context, node, Holder::Upgrade).await;
+            health_report.release_approval(context, node, Holder::Upgrade).await;
         }
     }
 }
@@ -121,7 +121,7 @@ async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Resul
             format!("without {name} the cluster would lose quorum: delete its engine's pod yourself when a pause of some seconds suits you")
         }));
     }
-    let away: BTreeSet<String> = budgets::let_go(context).await?;
+    let away: BTreeSet<String> = budgets::open_nodes(context).await?;
     Ok(ask(context, health_report, name, &away).await)
 }
 
@@ -154,8 +154,8 @@ async fn ask(context: &Context, health_report: &HealthReport, name: &str, away: 
     let health: &Health = &health_report.health;
     // A node that is no member has no replicas, and needs no approval.
     let node = health::node(health, name)?;
-    let mut let_go = away.iter().filter_map(|other| health::node(health, other));
-    if let Some(other) = let_go.find(|other| !other.permitted) {
+    let mut released = away.iter().filter_map(|other| health::node(health, other));
+    if let Some(other) = released.find(|other| !other.permitted) {
         return Some(format!("{} was released, and the engines do not know yet", other.name));
     }
     match health_report.drain(context, node, Holder::Upgrade).await {

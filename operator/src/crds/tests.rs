@@ -144,7 +144,7 @@ fn a_schedule_that_keeps_nothing_is_refused() {
 }
 
 #[test]
-fn a_wish_that_no_volume_can_meet_is_refused() {
+fn a_spec_that_no_volume_can_meet_is_refused() {
     for (spec, is_taken) in [
         (r#"{"replicas": 5, "iops": 0, "bandwidth": "200Mi"}"#, true),
         (r#"{"replicas": 2}"#, true),

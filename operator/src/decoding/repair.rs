@@ -25,12 +25,12 @@ pub(super) fn repaired(json: String) -> String {
     if edits.is_empty() {
         return json;
     }
-    let (mut mended, mut copied): (String, usize) = (String::with_capacity(json.len()), 0);
+    let (mut fixed, mut copied): (String, usize) = (String::with_capacity(json.len()), 0);
     for (range, text) in edits {
-        mended.extend([&json[copied..range.start], &text]);
+        fixed.extend([&json[copied..range.start], &text]);
         copied = range.end;
     }
-    mended + &json[copied..]
+    fixed + &json[copied..]
 }
 
 fn edits(json: &str) -> Vec<(Range<usize>, String)> {

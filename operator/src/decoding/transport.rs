@@ -62,7 +62,7 @@ impl Transport {
             return Ok(Response::from_parts(head, Body::new(body)));
         }
         head.headers.remove(CONTENT_LENGTH);
-        let mend = move |bytes: Vec<u8>| {
+        let fix = move |bytes: Vec<u8>| {
             let json: String =
                 String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
             let json: String = repair::repaired(json);
@@ -72,9 +72,9 @@ impl Transport {
             }
         };
         if shape == Shape::Event {
-            return Ok(Response::from_parts(head, by_line(body, move |line| mend(line).0)));
+            return Ok(Response::from_parts(head, by_line(body, move |line| fix(line).0)));
         }
-        let (mut json, is_deleted): (String, bool) = mend(body.collect_bytes().await?.into());
+        let (mut json, is_deleted): (String, bool) = fix(body.collect_bytes().await?.into());
         if is_deleted && method == Method::GET {
             (head.status, json) = (StatusCode::NOT_FOUND, NOT_FOUND.to_owned());
         }
@@ -82,15 +82,15 @@ impl Transport {
     }
 }
 
-/// Applies `repair` to each line of a watch's body. A line that is cut off is dropped, and the watch resumes before it.
-fn by_line(body: KubeBody, mend: impl Fn(Vec<u8>) -> String + Send + 'static) -> Body {
+/// Applies `fix` to each line of a watch's body. A line that is cut off is dropped, and the watch resumes before it.
+fn by_line(body: KubeBody, fix: impl Fn(Vec<u8>) -> String + Send + 'static) -> Body {
     let mut line: Vec<u8> = Vec::new();
     Body::from_stream(Body::new(body).into_data_stream().map_ok(move |chunk: Bytes| {
         let mut whole: String = String::new();
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             line.extend_from_slice(part);
             if part.ends_with(b"\n") {
-                whole += &mend(std::mem::take(&mut line));
+                whole += &fix(std::mem::take(&mut line));
             }
         }
         whole

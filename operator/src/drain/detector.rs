@@ -13,14 +13,14 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::Api;
 use serde_json::{Value, json};
 
-use super::idle::{self, DETECTOR, Maker, Phase};
+use super::idle::{self, DETECTOR, Phase, PodFactory};
 use super::node::NodeView;
 use super::signs::{self, Cause};
 use crate::context::{Context, Error};
 use crate::drain_verdict::Verdict;
 
 pub(super) async fn apply(
-    maker: &Maker<'_>,
+    factory: &PodFactory<'_>,
     nodes: &[NodeView],
     verdicts: &BTreeMap<String, Verdict>,
 ) -> Result<(), Error> {
@@ -30,28 +30,28 @@ pub(super) async fn apply(
             // back.
             Some(Verdict::Free) => node.leaves.is_none() || node.cause != Cause::Cordon,
             Some(Verdict::Held) if node.detector == Phase::Absent => {
-                create(maker, &node.name).await?;
+                create(factory, &node.name).await?;
                 false
             }
             Some(Verdict::Held) => node.detector == Phase::Ended,
             _ => false,
         };
         if is_unwanted && node.detector != Phase::Absent {
-            idle::delete::<Pod>(maker.context, &idle::name(DETECTOR, &node.name)).await?;
+            idle::delete::<Pod>(factory.context, &idle::name(DETECTOR, &node.name)).await?;
         }
     }
     Ok(())
 }
 
-async fn create(maker: &Maker<'_>, name: &str) -> Result<(), Error> {
-    let context: &Context = maker.context;
+async fn create(factory: &PodFactory<'_>, name: &str) -> Result<(), Error> {
+    let context: &Context = factory.context;
     // The Node is read again, because Nodes were listed before pods: a drain may have begun in between and evicted the
     // detector.
     let node: Option<Node> = Api::all(context.client.clone()).get_opt(name).await?;
     if node.is_none_or(|node| signs::is_closed(&node)) {
         return Ok(());
     }
-    let mut pod: Value = maker.pod_on(DETECTOR, name);
+    let mut pod: Value = factory.pod_on(DETECTOR, name);
     pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] = json!("true");
-    maker.create(pod).await
+    factory.create(pod).await
 }

@@ -19,7 +19,7 @@ pub(super) struct Domains(BTreeMap<String, LocateNodeRequest>);
 
 impl Domains {
     /// Sends the engines each node's zone and rack, where they differ from the Node's labels.
-    pub(super) async fn tell(
+    pub(super) async fn sync(
         &mut self,
         context: &Context,
         health_report: &HealthReport,

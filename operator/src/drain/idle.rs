@@ -29,13 +29,13 @@ pub(super) const PLACEHOLDER: &str = "placeholder";
 const NAME_BYTES_MAX: usize = 34;
 
 /// Builds and creates idle pods.
-pub(super) struct Maker<'a> {
+pub(super) struct PodFactory<'a> {
     pub(super) context: &'a Context,
     owners: Vec<OwnerReference>,
     pull_secrets: &'a [String],
 }
 
-impl<'a> Maker<'a> {
+impl<'a> PodFactory<'a> {
     pub(super) async fn new(context: &'a Context, pull_secrets: &'a [String]) -> Result<Self, Error> {
         let mut owners: Vec<OwnerReference> = owners::owners(&context.client, &context.args).await?;
         // One owner has to be the controller. The service account is best, since nobody deletes it to pause the

@@ -32,29 +32,29 @@ pub(super) struct MemberView {
 #[derive(Default)]
 pub(crate) struct Absences {
     since: BTreeMap<String, Instant>,
-    looked: Option<Instant>,
+    polled: Option<Instant>,
 }
 
 impl Absences {
     /// Updates the absences, and returns the ids of the nodes that are permanently lost.
     pub(super) fn gone_at(&mut self, members: &[MemberView], now: Instant) -> Vec<String> {
         let is_absent = |member: &&MemberView| !member.is_reachable && (!member.has_node || member.is_succeeded);
-        if self.looked.is_some_and(|looked| now.duration_since(looked) > PAUSE_MAX) {
+        if self.polled.is_some_and(|polled| now.duration_since(polled) > PAUSE_MAX) {
             self.since.clear();
         }
-        self.looked = Some(now);
+        self.polled = Some(now);
         self.since
             .retain(|id, _| members.iter().filter(is_absent).any(|member| member.id == *id));
         for member in members.iter().filter(is_absent) {
             self.since.entry(member.id.clone()).or_insert(now);
         }
         let gone = members.iter().filter(|member| !member.is_reachable).filter(|member| {
-            let patience: Duration = if member.is_succeeded {
+            let delay: Duration = if member.is_succeeded {
                 SUCCESSION_MIN
             } else {
                 ABSENCE_MIN
             };
-            let is_long = |since: &Instant| now.duration_since(*since) >= patience;
+            let is_long = |since: &Instant| now.duration_since(*since) >= delay;
             self.since.get(&member.id).is_some_and(is_long) || (member.is_retired && !member.has_node)
         });
         gone.map(|member| member.id.clone()).collect()

@@ -40,7 +40,7 @@ use cairn_api::control::{Health, RemoveNodeRequest};
 use tokio::sync::Mutex;
 
 use self::domains::Domains;
-use self::idle::Maker;
+use self::idle::PodFactory;
 use self::locations::Locations;
 pub(crate) use self::losses::Absences;
 use self::observe::ObservedNodes;
@@ -72,9 +72,9 @@ pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     let mut memory: Memory = Memory::default();
     let page = Arc::clone(&memory.page);
     let page = move || page.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let _telling = context.metrics.tell("drains", page);
+    let _export = context.metrics.export("drains", page);
     loop {
-        if let Err(error) = Box::pin(look(&context, &mut absences, &mut memory)).await {
+        if let Err(error) = Box::pin(reconcile(&context, &mut absences, &mut memory)).await {
             tracing::warn!(%error, "cannot reconcile node drains; retrying");
         }
         let waits: bool = context
@@ -87,7 +87,7 @@ pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     }
 }
 
-async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -> Result<(), Error> {
+async fn reconcile(context: &Context, absences: &mut Absences, memory: &mut Memory) -> Result<(), Error> {
     let _stopping = context.stopping.lock().await;
     let Some(seen) = observe::observe(context).await? else {
         return Ok(());
@@ -103,7 +103,7 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     }
     let health: &Health = &seen.health_report.health;
     readmission::readmit(context, &seen).await;
-    memory.domains.tell(context, &seen.health_report, &seen.objects).await;
+    memory.domains.sync(context, &seen.health_report, &seen.objects).await;
     memory
         .locations
         .refresh(context, &seen.health_report, &seen.nodes)
@@ -115,11 +115,11 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     memory.risks.note_guards(&seen.nodes, &verdicts, Instant::now());
     *memory.page.lock().unwrap_or_else(PoisonError::into_inner) = memory.risks.metrics();
     *context.protection.lock().await = Some(memory.risks.finding());
-    let maker: Maker<'_> = Maker::new(context, &seen.signs.spec.image_pull_secrets).await?;
-    pdb::apply(&maker, &seen.nodes, &verdicts).await?;
-    permits::give_back(context, &seen.health_report, &seen.nodes, &memory.turns).await;
-    placeholder::apply(&maker, &seen, &mut memory.asked).await?;
-    detector::apply(&maker, &seen.nodes, &verdicts).await?;
+    let factory: PodFactory<'_> = PodFactory::new(context, &seen.signs.spec.image_pull_secrets).await?;
+    pdb::apply(&factory, &seen.nodes, &verdicts).await?;
+    permits::release_approvals(context, &seen.health_report, &seen.nodes, &memory.turns).await;
+    placeholder::apply(&factory, &seen, &mut memory.asked).await?;
+    detector::apply(&factory, &seen.nodes, &verdicts).await?;
     report::report(context, &seen.nodes, &verdicts).await
 }
 

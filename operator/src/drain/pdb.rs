@@ -15,7 +15,7 @@ use kube::api::{Api, Patch, PatchParams};
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 
-use super::idle::{self, GUARD, Maker, Phase};
+use super::idle::{self, GUARD, Phase, PodFactory};
 use super::node::NodeView;
 use crate::budgets::NODE;
 use crate::context::{Context, Error};
@@ -39,11 +39,11 @@ pub(super) fn is_kept(node: &Node) -> bool {
 }
 
 pub(super) async fn apply(
-    maker: &Maker<'_>,
+    factory: &PodFactory<'_>,
     nodes: &[NodeView],
     verdicts: &BTreeMap<String, Verdict>,
 ) -> Result<(), Error> {
-    let context: &Context = maker.context;
+    let context: &Context = factory.context;
     for node in nodes {
         let Some(verdict) = verdicts.get(&node.name) else {
             continue;
@@ -57,14 +57,14 @@ pub(super) async fn apply(
             idle::delete::<Pod>(context, &name).await?;
         }
         if verdict.blocks() && matches!(node.guard, Phase::Absent | Phase::Ended) {
-            let mut pod: Value = maker.pod_on(GUARD, &node.name);
+            let mut pod: Value = factory.pod_on(GUARD, &node.name);
             pod["metadata"]["labels"][SELECTED] = json!(name);
-            maker.create(pod).await?;
+            factory.create(pod).await?;
         }
         let is_open: bool = !verdict.blocks();
         if is_guarded && node.budget != Some(is_open) {
             context
-                .apply::<PodDisruptionBudget>(MANAGER, &budget(maker, &node.name, is_open))
+                .apply::<PodDisruptionBudget>(MANAGER, &budget(factory, &node.name, is_open))
                 .await?;
         }
         if is_guarded && is_open && matches!(node.guard, Phase::Pending | Phase::Ended) {
@@ -77,9 +77,9 @@ pub(super) async fn apply(
     Ok(())
 }
 
-fn budget(maker: &Maker<'_>, node: &str, is_open: bool) -> Value {
+fn budget(factory: &PodFactory<'_>, node: &str, is_open: bool) -> Value {
     let name: String = idle::name(GUARD, node);
-    let mut metadata: Value = maker.metadata(GUARD, &name);
+    let mut metadata: Value = factory.metadata(GUARD, &name);
     metadata["labels"][SELECTED] = json!(name);
     metadata["annotations"] = json!({NODE: node});
     let mut budget: Value = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metadata, "spec": {

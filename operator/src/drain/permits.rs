@@ -69,12 +69,12 @@ fn without_asking(node: &NodeView, member: &NodeHealth, health: &Health, turn: O
         });
     }
     let is_alone: bool = health.nodes.iter().all(|other| other.gone || other.name == node.name);
-    let returns: bool = node.leaves != Some(Holder::Retire) && (!node.is_managed || node.cause == Cause::Wish);
+    let returns: bool = node.leaves != Some(Holder::Retire) && (!node.is_managed || node.cause == Cause::Spec);
     (is_alone && returns).then_some(Verdict::Alone)
 }
 
 /// Releases the drain approvals that are not needed any more. The PDBs must have been written first.
-pub(super) async fn give_back(
+pub(super) async fn release_approvals(
     context: &Context,
     health_report: &HealthReport,
     nodes: &[NodeView],
@@ -86,7 +86,7 @@ pub(super) async fn give_back(
             continue;
         };
         for holder in unwanted(node, member, turns.get(&node.name)) {
-            health_report.give_back(context, member, holder).await;
+            health_report.release_approval(context, member, holder).await;
         }
     }
 }
@@ -218,9 +218,9 @@ mod tests {
             ("a", None, Cause::Cordon, false, true),
             ("a", drain, Cause::Cordon, false, true),
             ("ab", drain, Cause::Cordon, false, false),
-            ("a", retire, Cause::Wish, false, false),
+            ("a", retire, Cause::Spec, false, false),
             ("a", None, Cause::Cordon, true, false),
-            ("a", drain, Cause::Wish, true, true),
+            ("a", drain, Cause::Spec, true, true),
         ] {
             let member = |name: char| NodeHealth {
                 name: name.into(),

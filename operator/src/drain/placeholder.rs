@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::idle::{self, COMPONENT, GUARD, Maker, PLACEHOLDER, Phase};
+use super::idle::{self, COMPONENT, GUARD, PLACEHOLDER, Phase, PodFactory};
 use super::observe::ObservedNodes;
 use super::signs;
 use crate::context::Error;
@@ -30,7 +30,11 @@ pub(super) struct Request {
     has_machine: bool,
 }
 
-pub(super) async fn apply(maker: &Maker<'_>, seen: &ObservedNodes, asked: &mut Option<Request>) -> Result<(), Error> {
+pub(super) async fn apply(
+    factory: &PodFactory<'_>,
+    seen: &ObservedNodes,
+    asked: &mut Option<Request>,
+) -> Result<(), Error> {
     let health: &Health = &seen.health_report.health;
     let unplaced: u32 = health.nodes.iter().map(|member| member.unplaced).sum();
     asked.take_if(|request| request.unplaced != unplaced);
@@ -59,15 +63,15 @@ pub(super) async fn apply(maker: &Maker<'_>, seen: &ObservedNodes, asked: &mut O
             || has_machine
             || Phase::of(Some(pod)) == Phase::Ended;
         if is_done && pod.metadata.deletion_timestamp.is_none() {
-            idle::delete::<Pod>(maker.context, NAME).await?;
+            idle::delete::<Pod>(factory.context, NAME).await?;
         }
     } else if let Some(wanted) = wanted.filter(|_| asked.is_none_or(|request| !request.has_machine)) {
-        let mut pod: Value = maker.pod(PLACEHOLDER, NAME);
+        let mut pod: Value = factory.pod(PLACEHOLDER, NAME);
         for (field, value) in wanted.as_object().into_iter().flatten() {
             pod["spec"][field] = value.clone();
         }
         tracing::info!("a replica has no destination: requesting a node");
-        maker.create(pod).await?;
+        factory.create(pod).await?;
         *asked = Some(Request {
             unplaced,
             has_machine: false,

@@ -26,7 +26,7 @@ pub(super) async fn report(
         if before.get(name) != Some(finding)
             && let Some(object) = shown.get_opt(name).await?
         {
-            context.tell(&object, &[finding]).await;
+            context.emit_events(&object, &[finding]).await;
         }
     }
     Ok(())

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_cannot_be_emptied_before_its_provider_gives_up_is_reported() {
+    fn a_node_that_cannot_be_emptied_before_its_provider_times_out_is_reported() {
         for (limit_s, bytes_per_s, expected) in [
             (Some(900), 1, true),
             (Some(900), 2, false),

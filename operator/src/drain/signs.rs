@@ -72,13 +72,13 @@ pub(super) enum Cause {
     /// The node's machine is being deleted, or is the next to be.
     Machine,
     /// The StorageNode's spec asks for maintenance or retirement.
-    Wish,
+    Spec,
 }
 
 /// The evidence about leaving nodes from StorageNodes, the StorageCluster, Karpenter and Cluster API.
 #[derive(Default)]
 pub(super) struct Signs {
-    wishes: BTreeMap<String, StorageNodeSpec>,
+    node_specs: BTreeMap<String, StorageNodeSpec>,
     pub(super) spec: StorageClusterSpec,
     /// Nodes that Karpenter deletes at a fixed time, whatever blocks their drain.
     pub(super) expiring: BTreeSet<String>,
@@ -118,7 +118,7 @@ impl Signs {
         let spec: StorageClusterSpec = cluster.map(|cluster| cluster.spec).unwrap_or_default();
         let candidates: Vec<&Node> = storing.iter().filter_map(|name| nodes.get(name)).collect();
         Ok(Self {
-            wishes: shown.into_iter().map(|node| (node.name_any(), node.spec)).collect(),
+            node_specs: shown.into_iter().map(|node| (node.name_any(), node.spec)).collect(),
             superseded: superseded(&candidates, &spec, Timestamp::now()),
             storing,
             spec,
@@ -130,21 +130,21 @@ impl Signs {
     /// Whether a node is leaving temporarily or permanently, and the signal for that. `None` if it stays.
     pub(super) fn leaves(&self, node: &Node) -> Option<(Holder, Cause)> {
         let name: String = node.name_any();
-        let wish: StorageNodeSpec = self.wishes.get(&name).cloned().unwrap_or_default();
-        if wish.retire {
-            return Some((Holder::Retire, Cause::Wish));
+        let node_spec: StorageNodeSpec = self.node_specs.get(&name).cloned().unwrap_or_default();
+        if node_spec.retire {
+            return Some((Holder::Retire, Cause::Spec));
         }
         if is_deleted(node) || self.ending.contains(&name) {
             return Some((Holder::Retire, Cause::Machine));
         }
         // An explicit request for maintenance overrides a provider's pool label, unless `replaceableNodes` is set.
-        let is_back_soon: bool = wish.maintenance && self.spec.replaceable_nodes.is_none();
+        let is_back_soon: bool = node_spec.maintenance && self.spec.replaceable_nodes.is_none();
         let is_replaced: bool = self.is_replaceable(node) || self.superseded.contains(&name);
-        if is_cordoned(node) && (bears(node, OUTDATED) || (is_replaced && !is_back_soon)) {
+        if is_cordoned(node) && (has_taint(node, OUTDATED) || (is_replaced && !is_back_soon)) {
             return Some((Holder::Retire, Cause::Cordon));
         }
-        if wish.maintenance {
-            return Some((Holder::Drain, Cause::Wish));
+        if node_spec.maintenance {
+            return Some((Holder::Drain, Cause::Spec));
         }
         is_cordoned(node).then_some((Holder::Drain, Cause::Cordon))
     }
@@ -205,10 +205,10 @@ pub(super) fn is_closed(node: &Node) -> bool {
 }
 
 fn is_deleted(node: &Node) -> bool {
-    node.metadata.deletion_timestamp.is_some() || LAST_TAINTS.iter().any(|key| bears(node, key))
+    node.metadata.deletion_timestamp.is_some() || LAST_TAINTS.iter().any(|key| has_taint(node, key))
 }
 
-fn bears(node: &Node, key: &str) -> bool {
+fn has_taint(node: &Node, key: &str) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     taints.into_iter().flatten().any(|taint| taint.key == key)
 }
@@ -314,8 +314,8 @@ mod tests {
             (json!([{gke: "a"}]), gke, true, Holder::Retire),
         ] {
             let mut signs: Signs = with_setting(&setting);
-            let wish: StorageNodeSpec = from_value(json!({"maintenance": maintenance})).unwrap();
-            signs.wishes.insert("n".to_owned(), wish);
+            let node_spec: StorageNodeSpec = from_value(json!({"maintenance": maintenance})).unwrap();
+            signs.node_specs.insert("n".to_owned(), node_spec);
             let node: Value =
                 json!({"metadata": {"name": "n", "labels": {label: "a"}}, "spec": {"unschedulable": true}});
             let (holder, _) = signs.leaves(&from_value(node).unwrap()).unwrap();

@@ -53,7 +53,7 @@ pub(super) fn decide(
     let members: Vec<Member<'_>> = members.collect();
     let leaving = |holder: Holder| members.iter().filter(move |(node, _)| node.leaves == Some(holder));
     let is_awaited = |(node, member): &&Member<'_>| node.detector == Phase::Absent && member.replicas > 0;
-    let may_step_back = |(node, member): &&Member<'_>| node.cause != Cause::Wish && member.silent_ms == 0;
+    let may_step_back = |(node, member): &&Member<'_>| node.cause != Cause::Spec && member.silent_ms == 0;
     let mut turns: BTreeMap<String, Turn> = BTreeMap::new();
     let mut drained = leaving(Holder::Drain).filter(is_awaited);
     if let Some((first, _)) = drained.find(|(node, _)| node.budget == Some(false)) {
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(told(&nodes, &health, &none), "");
         let (mut nodes, health) = scene(Holder::Drain, "abc", "abc", "c", &["abc"]);
         assert_eq!(told(&nodes, &health, &none), "a>c b>c");
-        (nodes[0].guard, nodes[1].cause) = (Phase::Absent, Cause::Wish);
+        (nodes[0].guard, nodes[1].cause) = (Phase::Absent, Cause::Spec);
         assert_eq!(told(&nodes, &health, &none), "", "either may be restarting");
         let (mut nodes, health) = scene(Holder::Drain, "abc", "abc", "c", &["abc"]);
         nodes[2].budget = Some(true);

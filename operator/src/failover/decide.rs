@@ -70,44 +70,44 @@ pub(super) enum Decision {
 }
 
 /// How much longer than the minimum a node must be unreachable before a failover; `None` if failover is disabled.
-pub(super) fn patience(spec: FailoverSpec) -> Option<Duration> {
+pub(super) fn extra_delay(spec: FailoverSpec) -> Option<Duration> {
     let delay: Duration = Duration::from_secs(spec.delay_seconds.unwrap_or(0).into());
     spec.enabled
         .unwrap_or(true)
         .then(|| delay.saturating_sub(LEASE_AGE_MIN))
 }
 
-pub(super) fn decide(nodes: &[NodeView], patience: Option<Duration>) -> Vec<(String, Decision)> {
+pub(super) fn decide(nodes: &[NodeView], extra_delay: Option<Duration>) -> Vec<(String, Decision)> {
     let members = nodes.iter().filter(|node| !node.is_lost);
     let silent = members.clone().filter(|node| node.silent_for.is_some()).count();
     // If half of the nodes or more are unreachable, a network partition is likelier than their failure.
-    let is_bearable = silent * 2 < members.count();
+    let is_minority = silent * 2 < members.count();
     nodes
         .iter()
-        .map(|node| (node.name.clone(), about(node, is_bearable, patience)))
+        .map(|node| (node.name.clone(), about(node, is_minority, extra_delay)))
         .collect()
 }
 
 /// The time until the first of the unreachable nodes counts as dead, if nothing changes.
-pub(super) fn next_death(nodes: &[NodeView], patience: Option<Duration>) -> Option<Duration> {
-    let patience: Duration = patience?;
+pub(super) fn next_death(nodes: &[NodeView], extra_delay: Option<Duration>) -> Option<Duration> {
+    let extra_delay: Duration = extra_delay?;
     let left = |node: &NodeView| {
         Some(
-            (SILENCE_MIN + patience)
+            (SILENCE_MIN + extra_delay)
                 .saturating_sub(node.silent_for?)
-                .max((LEASE_AGE_MIN + patience).saturating_sub(node.lease_age)),
+                .max((LEASE_AGE_MIN + extra_delay).saturating_sub(node.lease_age)),
         )
     };
     nodes.iter().filter_map(left).filter(|left| !left.is_zero()).min()
 }
 
-fn about(node: &NodeView, is_bearable: bool, patience: Option<Duration>) -> Decision {
-    let exceeds = |time: Duration, least: Duration| patience.is_some_and(|more| time >= least + more);
+fn about(node: &NodeView, is_minority: bool, extra_delay: Option<Duration>) -> Decision {
+    let exceeds = |time: Duration, least: Duration| extra_delay.is_some_and(|more| time >= least + more);
     let is_dead = node.silent_for.is_some_and(|time| exceeds(time, SILENCE_MIN))
         && (exceeds(node.lease_age, LEASE_AGE_MIN) || exceeds(node.isolated_for, SILENCE_MIN));
     let is_back = node.silent_for.is_none() && node.is_ready && node.has_kubelet() && node.heard_for >= RETURN_TIME_MIN;
     match (node.is_fenced, is_dead, is_back) {
-        (_, true, _) if is_bearable => Decision::Fence,
+        (_, true, _) if is_minority => Decision::Fence,
         (true, false, true) => Decision::Return,
         _ if node.silent_for.is_none() && !node.is_ready && exceeds(node.lease_age, KUBELET_SILENCE_MIN) => {
             Decision::Release
@@ -217,7 +217,7 @@ mod tests {
                 enabled: Some(enabled),
                 delay_seconds: Some(60),
             };
-            decide(&[node, alive("b"), alive("c")], patience(spec))[0].1
+            decide(&[node, alive("b"), alive("c")], extra_delay(spec))[0].1
         };
         let dead = |seconds: u64| NodeView {
             silent_for: Some(s(seconds)),
@@ -250,7 +250,7 @@ mod tests {
             ),
             Decision::Return
         );
-        assert_eq!(patience(FailoverSpec::default()), Some(s(0)));
+        assert_eq!(extra_delay(FailoverSpec::default()), Some(s(0)));
     }
 
     #[test]

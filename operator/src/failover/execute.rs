@@ -134,7 +134,7 @@ pub(super) async fn at_once<T>(volumes: &[String], work: impl AsyncFn(String) ->
 
 /// Removes a recovered node's taint. Pods that an incomplete failover has left on a fenced mount are deleted first,
 /// because they could never recover.
-pub(super) async fn give_back(context: &Context, seen: &ObservedNodes, name: &str) -> Result<(), Error> {
+pub(super) async fn unfence(context: &Context, seen: &ObservedNodes, name: &str) -> Result<(), Error> {
     for user in users(&context.client, name).await? {
         let lost: Vec<&str> = shares::lost_mounts(&seen.volumes, name, &user);
         // The fence is completed first. Otherwise the pod's successor would get the same mount, which works only until

@@ -52,17 +52,17 @@ type Repeats = BTreeMap<String, (Decision, Instant)>;
 pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     let leases: Mutex<Leases> = Mutex::default();
     let views: Sender<Vec<NodeView>> = Sender::new(Vec::new());
-    let looks = async {
+    let polls = async {
         let mut watch = Watch::default();
         let mut repeats: Repeats = Repeats::new();
         let mut failures: u32 = 0;
         let mut pause: Duration = PAUSE;
         loop {
             tokio::time::sleep(pause).await;
-            let looked: Result<Duration, Error> =
-                Box::pin(look(&context, &mut watch, &mut repeats, &leases, &leads, &views)).await;
-            pause = *looked.as_ref().unwrap_or(&PAUSE);
-            failures = if matches!(looked, Err(Error::Kube(_))) {
+            let polled: Result<Duration, Error> =
+                Box::pin(reconcile(&context, &mut watch, &mut repeats, &leases, &leads, &views)).await;
+            pause = *polled.as_ref().unwrap_or(&PAUSE);
+            failures = if matches!(polled, Err(Error::Kube(_))) {
                 failures.saturating_add(1)
             } else {
                 0
@@ -71,7 +71,7 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
             if failures > 1 {
                 leases.lock().await.interrupt();
             }
-            if let Err(error) = looked
+            if let Err(error) = polled
                 && *leads.borrow()
             {
                 tracing::warn!(%error, "cannot reconcile failovers; retrying");
@@ -79,14 +79,14 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
         }
     };
     tokio::join!(
-        looks,
+        polls,
         watch::follow(&context, &leases),
         abandoned::run(&context, views.subscribe(), &leads)
     );
 }
 
 /// Polls the nodes and executes the due decisions. Returns the pause before the next poll.
-async fn look(
+async fn reconcile(
     context: &Context,
     watch: &mut Watch,
     repeats: &mut Repeats,
@@ -94,7 +94,7 @@ async fn look(
     leads: &Receiver<bool>,
     views: &Sender<Vec<NodeView>>,
 ) -> Result<Duration, Error> {
-    let Some(mut seen) = watch.look(context, leases).await? else {
+    let Some(mut seen) = watch.poll(context, leases).await? else {
         return Ok(PAUSE);
     };
     views.send_replace(seen.nodes.clone());
@@ -102,16 +102,16 @@ async fn look(
         return Ok(PAUSE);
     }
     let spec: Option<FailoverSpec> = context.cache.cluster().and_then(|cluster| cluster.spec.failover);
-    let patience: Option<Duration> = decide::patience(spec.unwrap_or_default());
-    let mut decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes, patience), repeats, Instant::now());
+    let extra_delay: Option<Duration> = decide::extra_delay(spec.unwrap_or_default());
+    let mut decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes, extra_delay), repeats, Instant::now());
     if !decisions.is_empty() {
         let decided: Instant = Instant::now();
         let volumes: Vec<cairn_api::control::Volume> = seen.health_report.volumes(context).await?;
         if decided.elapsed() > DECISION_AGE_MAX {
-            let Some(again) = watch.look(context, leases).await?.filter(|_| *leads.borrow()) else {
+            let Some(again) = watch.poll(context, leases).await?.filter(|_| *leads.borrow()) else {
                 return Ok(PAUSE_MIN);
             };
-            let standing: Vec<(String, Decision)> = decide::decide(&again.nodes, patience);
+            let standing: Vec<(String, Decision)> = decide::decide(&again.nodes, extra_delay);
             decisions.retain(|decision| standing.contains(decision));
             seen = again;
         }
@@ -121,7 +121,7 @@ async fn look(
         let done = match decision {
             Decision::Leave => Ok(()),
             Decision::Fence => execute::fence(context, &seen, &node).await,
-            Decision::Return => Box::pin(execute::give_back(context, &seen, &node)).await,
+            Decision::Return => Box::pin(execute::unfence(context, &seen, &node)).await,
             Decision::Release => execute::release(context, &seen, &node).await,
         };
         let longest: Duration = if done.is_ok() {
@@ -139,7 +139,7 @@ async fn look(
             tracing::warn!(node, %error, "a node's failover is incomplete; retrying");
         }
     }
-    Ok(decide::next_death(&seen.nodes, patience).map_or(PAUSE, |left| left.clamp(PAUSE_MIN, PAUSE)))
+    Ok(decide::next_death(&seen.nodes, extra_delay).map_or(PAUSE, |left| left.clamp(PAUSE_MIN, PAUSE)))
 }
 
 /// The decisions that are new, or due again.

@@ -28,7 +28,7 @@ pub(super) async fn fence(
     let finding: Finding = Finding::underway("Failover", "WaitingForPowerOff", why);
     for user in users {
         if failures.iter().any(|(volume, _)| user.written_shares.contains(volume)) {
-            context.tell(&user.pod, &[&finding]).await;
+            context.emit_events(&user.pod, &[&finding]).await;
         }
     }
     failures

@@ -46,7 +46,7 @@ pub(super) struct ObservedNodes {
 
 impl Watch {
     /// Polls the state of all nodes. `None` while the cluster is unreachable.
-    pub(super) async fn look(
+    pub(super) async fn poll(
         &mut self,
         context: &Context,
         leases: &Mutex<Leases>,

@@ -235,7 +235,7 @@ impl Hooks {
         tokio::spawn(async move { drop((timeout(OVERTIME_MAX, command).await, marked)) });
         wait_until(deadline, async move {
             let _held = held;
-            hooks.run_second(&pod, &second).await
+            hooks.run_post_hook(&pod, &second).await
         })
         .await?;
         ensure!(limit < deadline, TOO_LATE);
@@ -243,8 +243,8 @@ impl Hooks {
     }
 
     /// Runs the post-snapshot hook, and records its failure on the pod. Returns an error if it may not have run.
-    async fn run_second(&self, pod: &Pod, spec: &Spec) -> Result<()> {
-        let ended: Result<Option<String>> = self.try_second(pod, spec).await;
+    async fn run_post_hook(&self, pod: &Pod, spec: &Spec) -> Result<()> {
+        let ended: Result<Option<String>> = self.try_post_hook(pod, spec).await;
         let why: Option<String> = ended
             .as_ref()
             .map_or_else(|error| Some(format!("{error:#}")), Clone::clone);
@@ -257,7 +257,7 @@ impl Hooks {
     }
 
     /// Runs the post-snapshot hook up to three times, and returns why the last attempt has failed, if it has.
-    async fn try_second(&self, pod: &Pod, spec: &Spec) -> Result<Option<String>> {
+    async fn try_post_hook(&self, pod: &Pod, spec: &Spec) -> Result<Option<String>> {
         let mut failure: Option<String> = None;
         for pause_s in [0, 1, 5] {
             sleep(Duration::from_secs(pause_s)).await;
@@ -337,7 +337,7 @@ impl Hooks {
             // The pod's current command is preferred, because its owner may have corrected one that could not be
             // started.
             let spec: Spec = Spec::of(pod).ok().filter(|now| !now.post.is_empty()).unwrap_or(spec);
-            if let Err(error) = self.run_second(pod, &spec).await {
+            if let Err(error) = self.run_post_hook(pod, &spec).await {
                 self.warn(pod, &format!("the post-snapshot hook will be retried: {error:#}"))
                     .await;
                 return Ok(());

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use super::*;
 
 /// Less than the timeout of one command.
-const PATIENCE: Duration = Duration::from_secs(200);
+const TIMEOUT: Duration = Duration::from_secs(200);
 
 struct World {
     pods: Vec<Value>,
@@ -109,7 +109,7 @@ fn started(world: &Shared, command: &str) -> usize {
 async fn until_resumed(world: &Shared, count: usize) {
     let begun: Instant = Instant::now();
     while started(world, "resume") < count {
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < TIMEOUT);
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -121,7 +121,7 @@ async fn all_first_commands_of_a_run_share_one_deadline() {
         let budget: Budget = hooks.budget();
         // The next PVCs of the run are left for its retry.
         for failure in [first, Some(true)] {
-            let result: Result<Quiesced> = timeout(PATIENCE, hooks.before("shop", &["data"], &budget))
+            let result: Result<Quiesced> = timeout(TIMEOUT, hooks.before("shop", &["data"], &budget))
                 .await
                 .unwrap();
             assert_eq!(result.err().map(|error| error.to_string().contains(TOO_LATE)), failure);
@@ -135,13 +135,13 @@ async fn all_first_commands_of_a_run_share_one_deadline() {
 #[tokio::test]
 async fn second_commands_run_after_the_deadline_and_are_not_waited_for() {
     let (hooks, world) = hooks("[]", "fail").await;
-    let quiesced: Quiesced = hooks.before("shop", &["data"], &Budget::new(PATIENCE)).await.unwrap();
-    timeout(PATIENCE, hooks.after(quiesced, &Budget::new(Duration::ZERO)))
+    let quiesced: Quiesced = hooks.before("shop", &["data"], &Budget::new(TIMEOUT)).await.unwrap();
+    timeout(TIMEOUT, hooks.after(quiesced, &Budget::new(Duration::ZERO)))
         .await
         .unwrap()
         .unwrap();
     until_resumed(&world, 12).await;
-    timeout(PATIENCE, Box::pin(hooks.recover_in("shop")))
+    timeout(TIMEOUT, Box::pin(hooks.recover_in("shop")))
         .await
         .unwrap()
         .unwrap();
@@ -151,7 +151,7 @@ async fn second_commands_run_after_the_deadline_and_are_not_waited_for() {
 #[tokio::test]
 async fn a_hook_that_cannot_run_has_failed() {
     let failure = async |hooks: &Hooks| {
-        let result = hooks.before("shop", &["data"], &Budget::new(PATIENCE)).await;
+        let result = hooks.before("shop", &["data"], &Budget::new(TIMEOUT)).await;
         result.err().map(|error| error.to_string()).unwrap_or_default()
     };
     for (on_error, is_refused) in [("fail", true), ("continue", false)] {
@@ -178,7 +178,7 @@ async fn a_failed_second_command_shows_until_a_later_one_succeeds() {
         for (key, value) in [("post-snapshot", post), ("hook-timeout", "1s")] {
             world.lock().unwrap().pods[0]["metadata"]["annotations"][format!("cairn.storage/{key}")] = json!(value);
         }
-        let budget: Budget = Budget::new(PATIENCE);
+        let budget: Budget = Budget::new(TIMEOUT);
         let quiesced: Quiesced = hooks.before("shop", &["data"], &budget).await.unwrap();
         hooks.after(quiesced, &budget).await.unwrap();
         let found = hooks.failure("shop", &["data"]).await.unwrap();

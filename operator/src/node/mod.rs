@@ -21,7 +21,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 
 use self::volumes::Volumes;
-use crate::conditions::news;
+use crate::conditions::transitions;
 use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::crds::{StorageNode, StoragePool};
 use crate::engines::{self, ENGINE_LABELS, EnginePod};
@@ -30,8 +30,8 @@ use crate::failover::is_fenced;
 const MANAGER: &str = "cairn-operator-node";
 /// The requeue interval while an engine is not ready. A ready one is polled at [`POLL_MAX`], because no event announces
 /// new devices.
-const SOON: Duration = Duration::from_secs(2);
-const LATER: Duration = Duration::from_secs(15);
+const POLL_MIN: Duration = Duration::from_secs(2);
+const POLL_MAX: Duration = Duration::from_secs(15);
 
 struct ObservedNode {
     pod: Option<EnginePod>,
@@ -151,8 +151,10 @@ async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> R
     shown.extend(context.leaving.lock().await.get(&node.name_any()).cloned());
     let new = status::status(&old, seen, &shown, node.metadata.generation.unwrap_or_default());
     write_status(&context.client, MANAGER, node, &new).await?;
-    context.tell(node, &news(&old.conditions, &findings)).await;
-    Ok(context.pause(node, &shown, SOON..=LATER))
+    context
+        .emit_events(node, &transitions(&old.conditions, &findings))
+        .await;
+    Ok(context.pause(node, &shown, POLL_MIN..=POLL_MAX))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller gives it away")]

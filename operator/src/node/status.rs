@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_claimed_by_itself_if_neither_engine_nor_kubernetes_doubts() {
+    fn a_device_is_claimed_automatically_if_neither_engine_nor_kubernetes_doubts() {
         let blank = |doubt: Option<&str>| Device {
             usable: true,
             doubt: doubt.map(str::to_owned),

@@ -27,7 +27,7 @@ const NAME_MIN: usize = 8;
 const NO_NAMES: [&str; 3] = ["driver", "fsType", "volumeAttributes"];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Stranger {
+struct ForeignVolume {
     /// The name of the volume's PersistentVolume, or of its VolumeAttachment.
     name: String,
     /// The ids and paths that the volume's device may have.
@@ -92,7 +92,11 @@ async fn drain<T, E: std::fmt::Display>(stream: impl Stream<Item = Result<T, E>>
 }
 
 /// The volumes of other drivers, as one node sees them.
-fn strangers(node: &str, volumes: &[Arc<PersistentVolume>], attachments: &[Arc<VolumeAttachment>]) -> Vec<Stranger> {
+fn strangers(
+    node: &str,
+    volumes: &[Arc<PersistentVolume>],
+    attachments: &[Arc<VolumeAttachment>],
+) -> Vec<ForeignVolume> {
     let here: Vec<&VolumeAttachment> = attachments
         .iter()
         .map(Arc::as_ref)
@@ -119,7 +123,7 @@ fn stranger(
     name: &str,
     spec: &PersistentVolumeSpec,
     attachment: Option<&VolumeAttachment>,
-) -> Option<Stranger> {
+) -> Option<ForeignVolume> {
     if spec.csi.as_ref().is_some_and(|source| source.driver == OURS) {
         return None;
     }
@@ -139,7 +143,7 @@ fn stranger(
     let told = attachment.and_then(|attachment| attachment.status.as_ref()?.attachment_metadata.as_ref());
     names.extend(told.into_iter().flat_map(|told| told.values().cloned()));
     let size = spec.capacity.as_ref().and_then(|capacity| capacity.get("storage"));
-    Some(Stranger {
+    Some(ForeignVolume {
         name: name.to_owned(),
         names,
         size_bytes: size
@@ -158,9 +162,9 @@ fn is_bound_to(spec: &PersistentVolumeSpec, node: &str) -> bool {
         .as_ref()
         .and_then(|affinity| affinity.required.as_ref());
     let terms = required.into_iter().flat_map(|required| &required.node_selector_terms);
-    let wishes = terms.flat_map(|term| term.match_expressions.iter().flatten());
-    wishes
-        .flat_map(|wish| wish.values.iter().flatten())
+    let expressions = terms.flat_map(|term| term.match_expressions.iter().flatten());
+    expressions
+        .flat_map(|expression| expression.values.iter().flatten())
         .any(|value| short(value) == short(node))
 }
 
@@ -176,8 +180,8 @@ fn collect(value: &Value, names: &mut Vec<String>) {
     }
 }
 
-fn doubts(strangers: &[Stranger], devices: &[Device]) -> Vec<Option<String>> {
-    let missing: Vec<&Stranger> = strangers
+fn doubts(strangers: &[ForeignVolume], devices: &[Device]) -> Vec<Option<String>> {
+    let missing: Vec<&ForeignVolume> = strangers
         .iter()
         .filter(|stranger| stranger.is_here && !devices.iter().any(|device| is_named(stranger, device)))
         .collect();
@@ -196,7 +200,7 @@ fn doubts(strangers: &[Stranger], devices: &[Device]) -> Vec<Option<String>> {
 
 /// Whether one of the volume's ids equals a name of the device, is part of one, or begins with its truncated serial
 /// number.
-fn is_named(stranger: &Stranger, device: &Device) -> bool {
+fn is_named(stranger: &ForeignVolume, device: &Device) -> bool {
     let path = format!("/dev/{}", device.name);
     let theirs: Vec<&str> = [&path, &device.path, &device.serial]
         .into_iter()
@@ -219,7 +223,7 @@ fn plain(text: &str) -> String {
 }
 
 /// Whether the device has the volume's size, which drivers may have rounded up.
-fn fits(stranger: &Stranger, device: &Device) -> bool {
+fn fits(stranger: &ForeignVolume, device: &Device) -> bool {
     let Some(size) = stranger.size_bytes else { return false };
     let most = size.saturating_add((size / 10).max(1 << 30));
     (size..=most).contains(&device.size_bytes)

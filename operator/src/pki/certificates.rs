@@ -31,7 +31,7 @@ use serde_json::json;
 use crate::args::OperatorArgs;
 use crate::error::Error;
 use crate::pki::pods::{Applicant, CERTIFICATE};
-use crate::pki::rotation::{self, BUNDLE, Rotation, Step, TAKEN_UP};
+use crate::pki::rotation::{self, BUNDLE, PROPAGATION_TIME, Rotation, Step};
 
 /// The Secret with the CA's certificate and key.
 const AUTHORITY: &str = "cairn-authority";
@@ -94,7 +94,7 @@ impl Certificates {
     pub(crate) async fn refresh(&self, client: &Client, args: &OperatorArgs) -> Result<(), Error> {
         let authority = authority(client, args).await?;
         let known = known_to_engines(client, args).await?;
-        self.own().take_up(authority, &known, &self.paths, Instant::now())
+        self.own().adopt(authority, &known, &self.paths, Instant::now())
     }
 
     /// A client of the engines at `addresses`, which authenticates with the operator's certificate.
@@ -188,7 +188,7 @@ impl Own {
             self.keeps(granted.as_bytes(), whom, step).then_some(granted)
         } else {
             rotation::first_certificate(request).filter(|installed| {
-                step == Step::Tell
+                step == Step::Trust
                     && self.authority.standing(installed.as_bytes(), whom) == Standing::Foreign
                     && cairn_tls::is_issued_by(&self.trusted, installed)
             })
@@ -208,7 +208,7 @@ impl Own {
 
     /// Moves the operator to a new CA as engines do: it trusts both, and presents a certificate from the new one only
     /// once the engines trust it.
-    fn take_up(&mut self, authority: Authority, known: &str, paths: &Paths, now: Instant) -> Result<(), Error> {
+    fn adopt(&mut self, authority: Authority, known: &str, paths: &Paths, now: Instant) -> Result<(), Error> {
         let certificate = authority.certificate().to_owned();
         if certificate != self.authority.certificate() {
             tracing::info!("there is a new CA: engines are first made to trust it, and then get certificates from it");
@@ -223,7 +223,9 @@ impl Own {
         // If the Secrets were deleted, the engines may still present certificates of any CA that was trusted so far.
         let known = if known.is_empty() { &self.trusted } else { known };
         let trusted = rotation::join([&certificate, known]);
-        let is_known = self.told.is_some_and(|told| now.duration_since(told) >= TAKEN_UP);
+        let is_known = self
+            .told
+            .is_some_and(|told| now.duration_since(told) >= PROPAGATION_TIME);
         let is_late = is_known && self.issuer != certificate;
         if is_late {
             self.issued = self.authority.issue(&operator(), OWN_DAYS)?;

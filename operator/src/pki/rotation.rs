@@ -2,9 +2,9 @@
 //!
 //! | step | action | when |
 //! |---|---|---|
-//! | [`Step::Tell`] | add the new CA to every trust bundle, and keep the old one | immediately |
-//! | [`Step::Issue`] | reissue every certificate from the new CA | [`TAKEN_UP`] after all bundles have the new CA |
-//! | [`Step::Forget`] | remove the old CA from every bundle | [`TAKEN_UP`] after all certificates are reissued |
+//! | [`Step::Trust`] | add the new CA to every trust bundle, and keep the old one | immediately |
+//! | [`Step::Issue`] | reissue every certificate from the new CA | [`PROPAGATION_TIME`] after all bundles have the new CA |
+//! | [`Step::Forget`] | remove the old CA from every bundle | [`PROPAGATION_TIME`] after all certificates are reissued |
 //!
 //! The current step is derived from the Secrets and the engines' pods alone, so any operator replica can resume a rotation. The wait
 //! counts from when that replica first saw the state, and starts over after a restart. The trust bundle is the list of PEM
@@ -19,7 +19,7 @@ use k8s_openapi::ByteString;
 /// The key of the trust bundle in a Secret: the certificates of all trusted CAs.
 pub(crate) const BUNDLE: &str = "authority.pem";
 /// How long a rotation step waits for a change to propagate. Kubelets show a changed Secret within two minutes.
-pub(crate) const TAKEN_UP: Duration = Duration::from_secs(300);
+pub(crate) const PROPAGATION_TIME: Duration = Duration::from_secs(300);
 pub(crate) const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
 
@@ -27,7 +27,7 @@ const END: &str = "-----END CERTIFICATE-----";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     /// Only add the new CA to trust bundles, and remove nothing.
-    Tell,
+    Trust,
     Issue,
     Forget,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Rotation {
 }
 
 impl Rotation {
-    /// The step to take now, given the files of all components. It is [`Step::Tell`] until their state has propagated.
+    /// The step to take now, given the files of all components. It is [`Step::Trust`] until their state has propagated.
     pub(crate) fn next(&mut self, own: &Authority, there: &[&BTreeMap<String, ByteString>], now: Instant) -> Step {
         let ready = ready(own, there);
         let since = match self.since {
@@ -47,10 +47,10 @@ impl Rotation {
             _ => now,
         };
         self.since = Some((ready, since));
-        if now.duration_since(since) >= TAKEN_UP {
+        if now.duration_since(since) >= PROPAGATION_TIME {
             ready
         } else {
-            Step::Tell
+            Step::Trust
         }
     }
 }
@@ -58,7 +58,7 @@ impl Rotation {
 /// The furthest rotation step that the files of all components allow.
 fn ready(own: &Authority, there: &[&BTreeMap<String, ByteString>]) -> Step {
     if !there.iter().all(|data| has(&bundle_of(data), own.certificate())) {
-        return Step::Tell;
+        return Step::Trust;
     }
     let mut certificates = there.iter().filter_map(|data| data.get("certificate.pem"));
     if certificates.any(|certificate| !own.has_issued(&certificate.0)) {
@@ -145,21 +145,21 @@ mod tests {
         let mut at = |seconds: u64, there: &BTreeMap<String, ByteString>, other: &BTreeMap<String, ByteString>| {
             rotation.next(&new, &[there, other], start + Duration::from_secs(seconds))
         };
-        assert_eq!(at(0, &before, &before), Step::Tell);
-        assert_eq!(at(1000, &told, &before), Step::Tell, "one secret does not tell of it");
-        assert_eq!(at(1001, &told, &told), Step::Tell, "not everybody has read it");
+        assert_eq!(at(0, &before, &before), Step::Trust);
+        assert_eq!(at(1000, &told, &before), Step::Trust, "one secret does not tell of it");
+        assert_eq!(at(1001, &told, &told), Step::Trust, "not everybody has read it");
         assert_eq!(at(1301, &told, &told), Step::Issue);
         assert_eq!(at(1302, &issued, &told), Step::Issue, "one certificate is left");
         assert_eq!(
             at(1303, &issued, &issued),
-            Step::Tell,
+            Step::Trust,
             "not everybody shows the new one"
         );
         assert_eq!(at(1603, &issued, &issued), Step::Forget);
-        assert_eq!(bundle(&new, &before, "", Step::Tell), both);
+        assert_eq!(bundle(&new, &before, "", Step::Trust), both);
         assert_eq!(bundle(&new, &issued, &both, Step::Forget), new.certificate());
         let deleted = BTreeMap::new();
-        assert_eq!(bundle(&new, &deleted, &both, Step::Tell), both);
+        assert_eq!(bundle(&new, &deleted, &both, Step::Trust), both);
     }
 
     #[test]

@@ -98,7 +98,7 @@ fn operator(known: &str) -> (Own, Authority) {
 fn each_pod_and_each_boot_has_a_new_key_and_starts_without_the_operator() {
     let ((mut operator, authority), mut node): ((Own, Authority), Node) = (operator(""), Node::new());
     assert!(!node.host.is_usable(), "the first engine waits");
-    node.ask(&mut operator, Step::Tell);
+    node.ask(&mut operator, Step::Trust);
     assert_eq!(
         authority.standing(node.certificate().as_bytes(), &engine()),
         Standing::Good
@@ -121,7 +121,7 @@ fn each_pod_and_each_boot_has_a_new_key_and_starts_without_the_operator() {
 #[test]
 fn a_certificate_is_renewed_even_if_the_kubelet_has_lost_the_request() {
     let ((mut operator, authority), mut node): ((Own, Authority), Node) = (operator(""), Node::new());
-    node.ask(&mut operator, Step::Tell);
+    node.ask(&mut operator, Step::Trust);
     let (first, key): (String, PublicKey) = (node.certificate(), node.key());
     let expired: String = authority.issue_for(&engine(), 0, &key).unwrap();
     node.granted.insert(CERTIFICATE.to_owned(), ByteString(expired.into()));
@@ -140,7 +140,7 @@ fn a_certificate_is_renewed_even_if_the_kubelet_has_lost_the_request() {
 #[test]
 fn a_pod_that_starts_during_a_rotation_keeps_the_old_certificate_until_the_new_ca_is_trusted() {
     let ((mut before, old), mut node): ((Own, Authority), Node) = (operator(""), Node::new());
-    node.ask(&mut before, Step::Tell);
+    node.ask(&mut before, Step::Trust);
     let (first, key): (String, PublicKey) = (node.certificate(), node.key());
     let (mut after, new): (Own, Authority) = operator(old.certificate());
     let trusts = |node: &Node, authority: &Authority| {
@@ -149,7 +149,7 @@ fn a_pod_that_starts_during_a_rotation_keeps_the_old_certificate_until_the_new_c
     };
     node.replace_pod();
     for _ in 0..2 {
-        node.ask(&mut after, Step::Tell);
+        node.ask(&mut after, Step::Trust);
         assert!(node.certificate() == first && trusts(&node, &old) && trusts(&node, &new));
     }
     node.ask(&mut after, Step::Issue);
@@ -160,7 +160,7 @@ fn a_pod_that_starts_during_a_rotation_keeps_the_old_certificate_until_the_new_c
     // Reinstalled with another CA: nobody trusts what the host has, so there is nothing to wait for.
     let (mut fresh, third): (Own, Authority) = operator("");
     node.replace_pod();
-    node.ask(&mut fresh, Step::Tell);
+    node.ask(&mut fresh, Step::Trust);
     assert!(third.has_issued(node.certificate().as_bytes()));
 }
 
@@ -168,7 +168,7 @@ fn a_pod_that_starts_during_a_rotation_keeps_the_old_certificate_until_the_new_c
 fn a_request_that_is_no_key_gets_no_certificate() {
     let (mut operator, _): (Own, Authority) = operator("");
     let request: &str = "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n";
-    let granted: Files = operator.grant(&Files::new(), request, &engine(), Step::Tell).unwrap();
+    let granted: Files = operator.grant(&Files::new(), request, &engine(), Step::Trust).unwrap();
     assert!(!granted.contains_key(CERTIFICATE));
 }
 
@@ -178,7 +178,7 @@ fn a_certificate_without_the_name_for_scrapers_is_replaced() {
     let old: String = authority.issue_at(&engine(), 90, &[]).unwrap().certificate;
     let there: Files = Files::from([(CERTIFICATE.to_owned(), ByteString(old.into_bytes()))]);
     let mut own: Own = Own::new(authority, "").unwrap();
-    let granted: Files = own.grant(&there, "", &engine(), Step::Tell).unwrap();
+    let granted: Files = own.grant(&there, "", &engine(), Step::Trust).unwrap();
     assert!(cairn_tls::scrape::has_name(&granted[CERTIFICATE].0));
-    assert_eq!(own.grant(&granted, "", &engine(), Step::Tell).unwrap(), granted);
+    assert_eq!(own.grant(&granted, "", &engine(), Step::Trust).unwrap(), granted);
 }

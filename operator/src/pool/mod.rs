@@ -29,8 +29,8 @@ use crate::crds::{DeviceBinding, StorageCluster, StorageNode, StorageNodeStatus,
 
 const MANAGER: &str = "cairn-operator-pool";
 /// The requeue interval while a change is in progress. It grows to [`POLL_MAX`] when all is well.
-const SOON: Duration = Duration::from_secs(2);
-const LATER: Duration = Duration::from_secs(30);
+const POLL_MIN: Duration = Duration::from_secs(2);
+const POLL_MAX: Duration = Duration::from_secs(30);
 /// The timeout for claiming a device. Formatting reads it and writes two superblocks, which takes a slow disk seconds.
 const CLAIM_TIME_MAX: Duration = Duration::from_secs(30);
 const QUESTION_TIME_MAX: Duration = Duration::from_secs(3);

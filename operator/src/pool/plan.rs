@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wish_to_claim_takes_what_is_empty_and_a_name_takes_what_it_names() {
+    fn claim_takes_what_is_empty_and_a_name_takes_what_it_names() {
         for plan in [plan_of(true, &[]), plan_of(false, &["/dev/x"])] {
             assert_eq!(plan.claims.len(), 1);
             assert_eq!(
@@ -289,11 +289,11 @@ mod tests {
     fn devices_of_selected_nodes_are_explained_first() {
         let many: [(&str, bool); LISTED_MAX] = [("/dev/x", true); LISTED_MAX];
         let nodes: [StorageNode; 2] = [node("a", &many, &[]), node("b", &[("/dev/y", false)], &[])];
-        let wish: DeviceSelector = DeviceSelector {
+        let spec: DeviceSelector = DeviceSelector {
             nodes: vec!["b".to_owned()],
             ..DeviceSelector::default()
         };
-        let why: String = plan("default", true, &Selector::new(&wish, &[]), &nodes, &[]).why_nothing();
+        let why: String = plan("default", true, &Selector::new(&spec, &[]), &nodes, &[]).why_nothing();
         assert!(
             why.starts_with("/dev/y of b (1 GiB): holds an ext4 filesystem"),
             "{why}"
@@ -326,30 +326,30 @@ mod tests {
         [node]
     }
 
-    fn look(names: &[&str], nodes: &[StorageNode], bound: &[DeviceBinding]) -> Plan {
-        let wish: DeviceSelector = DeviceSelector {
+    fn plan_for(names: &[&str], nodes: &[StorageNode], bound: &[DeviceBinding]) -> Plan {
+        let spec: DeviceSelector = DeviceSelector {
             devices: names.iter().map(|name| format!("/dev/{name}")).collect(),
             ..DeviceSelector::default()
         };
-        plan("p", false, &Selector::new(&wish, &[]), nodes, bound)
+        plan("p", false, &Selector::new(&spec, &[]), nodes, bound)
     }
 
     #[test]
     fn a_name_that_replaces_another_is_bound_to_its_own_device() {
         let with_new = |is_claimed: bool| machine("1", &[("sda", "old", true), ("sdb", "new", is_claimed)]);
-        let mut bound: Vec<DeviceBinding> = look(&["sda"], &with_new(false), &[]).bindings;
+        let mut bound: Vec<DeviceBinding> = plan_for(&["sda"], &with_new(false), &[]).bindings;
         // The node reports its new disk some polls after the claim.
         for _ in 0..2 {
-            let waiting: Plan = look(&["sdb"], &with_new(false), &bound);
+            let waiting: Plan = plan_for(&["sdb"], &with_new(false), &bound);
             assert_eq!((waiting.claims.len(), waiting.blocked.len()), (1, 0));
             bound = waiting.bindings;
         }
-        let bound: Vec<DeviceBinding> = look(&["sdb"], &with_new(true), &bound).bindings;
+        let bound: Vec<DeviceBinding> = plan_for(&["sdb"], &with_new(true), &bound).bindings;
         assert_eq!(
             Vec::from_iter(bound.iter().map(|own| own.device.as_str())),
             ["/dev/disk/by-id/new"]
         );
-        assert_eq!(look(&[], &with_new(true), &bound).bindings.len(), 0);
+        assert_eq!(plan_for(&[], &with_new(true), &bound).bindings.len(), 0);
     }
 
     #[test]
@@ -357,30 +357,34 @@ mod tests {
         let counts = |plan: Plan| (plan.claims.len(), plan.blocked.len());
         for [old, new] in [["old", "new"], ["", ""]] {
             assert_eq!(
-                counts(look(&["sdb"], &machine("1", &[("sdb", old, false)]), &[])),
+                counts(plan_for(&["sdb"], &machine("1", &[("sdb", old, false)]), &[])),
                 (1, 0)
             );
-            let bound: &[DeviceBinding] = &look(&["sdb"], &machine("1", &[("sdb", old, true)]), &[]).bindings;
+            let bound: &[DeviceBinding] = &plan_for(&["sdb"], &machine("1", &[("sdb", old, true)]), &[]).bindings;
             let swapped = || machine("1", &[("sdb", new, false), ("sdc", old, true)]);
             let replaced = |id: &str| machine(id, &[("sdb", new, false)]);
-            assert_eq!(counts(look(&["sdb"], &swapped(), bound)), (0, 1));
+            assert_eq!(counts(plan_for(&["sdb"], &swapped(), bound)), (0, 1));
             assert_eq!(
-                counts(look(&["sdb"], &swapped(), &[])),
+                counts(plan_for(&["sdb"], &swapped(), &[])),
                 (0, 1),
                 "the pool was recreated"
             );
-            assert_eq!(counts(look(&["sdb"], &replaced("1"), bound)), (0, 1));
-            assert_eq!(counts(look(&["sdb"], &replaced("2"), bound)), (1, 0), "another machine");
+            assert_eq!(counts(plan_for(&["sdb"], &replaced("1"), bound)), (0, 1));
+            assert_eq!(
+                counts(plan_for(&["sdb"], &replaced("2"), bound)),
+                (1, 0),
+                "another machine"
+            );
             let extended = machine("1", &[("sdb", old, true), ("sdc", new, false)]);
-            assert_eq!(counts(look(&["sdc"], &extended, bound)), (1, 0), "another name");
+            assert_eq!(counts(plan_for(&["sdc"], &extended, bound)), (1, 0), "another name");
         }
-        let bound: &[DeviceBinding] = &look(&["sdb"], &machine("1", &[("sdb", "old", true)]), &[]).bindings;
+        let bound: &[DeviceBinding] = &plan_for(&["sdb"], &machine("1", &[("sdb", "old", true)]), &[]).bindings;
         assert_eq!(
-            counts(look(&["sdb"], &machine("1", &[("sdb", "old", false)]), bound)),
+            counts(plan_for(&["sdb"], &machine("1", &[("sdb", "old", false)]), bound)),
             (1, 0),
             "wiped"
         );
         let other = machine("1", &[("sdb", "new", false)]);
-        assert_eq!(counts(look(&["sdb", "disk/by-id/new"], &other, bound)), (1, 0));
+        assert_eq!(counts(plan_for(&["sdb", "disk/by-id/new"], &other, bound)), (1, 0));
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use cairn_api::units::{ByteSize, counted};
 
 use super::plan::{Plan, listed};
-use super::{Applied, LATER, MANAGER, ObservedPool, SOON};
-use crate::conditions::{Finding, State, conditions, news, ready};
+use super::{Applied, MANAGER, ObservedPool, POLL_MAX, POLL_MIN};
+use crate::conditions::{Finding, State, conditions, ready, transitions};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StoragePool, StoragePoolStatus};
 
@@ -39,8 +39,10 @@ pub(super) async fn report(
         conditions: conditions(&old.conditions, &findings, generation),
     };
     write_status(&context.client, MANAGER, object, &status).await?;
-    context.tell(object, &news(&old.conditions, &findings)).await;
-    Ok(context.pause(object, &findings, SOON..=LATER))
+    context
+        .emit_events(object, &transitions(&old.conditions, &findings))
+        .await;
+    Ok(context.pause(object, &findings, POLL_MIN..=POLL_MAX))
 }
 
 fn findings(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Vec<Finding> {

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use crate::crds::{DeviceSelector, DeviceStatus};
 
 pub(super) struct Selector {
-    wish: DeviceSelector,
+    spec: DeviceSelector,
     min_bytes: i64,
     max_bytes: i64,
     /// The nodes that match the selector's `nodeLabels`.
@@ -18,45 +18,45 @@ pub(super) struct Selector {
 }
 
 impl Selector {
-    pub(super) fn new(wish: &DeviceSelector, nodes: &[Arc<Node>]) -> Self {
+    pub(super) fn new(spec: &DeviceSelector, nodes: &[Arc<Node>]) -> Self {
         let has_labels = |node: &&Arc<Node>| {
-            wish.node_labels
+            spec.node_labels
                 .iter()
                 .all(|(key, value)| node.labels().get(key) == Some(value))
         };
         Self {
             labelled: nodes.iter().filter(has_labels).map(|node| node.name_any()).collect(),
-            min_bytes: wish.min_size.as_deref().and_then(bytes).unwrap_or(0),
-            max_bytes: wish.max_size.as_deref().and_then(bytes).unwrap_or(i64::MAX),
-            wish: wish.clone(),
+            min_bytes: spec.min_size.as_deref().and_then(bytes).unwrap_or(0),
+            max_bytes: spec.max_size.as_deref().and_then(bytes).unwrap_or(i64::MAX),
+            spec: spec.clone(),
         }
     }
 
     pub(super) fn selects_node(&self, node: &str) -> bool {
-        (self.wish.nodes.is_empty() || self.wish.nodes.iter().any(|name| name == node))
-            && (self.wish.node_labels.is_empty() || self.labelled.contains(node))
+        (self.spec.nodes.is_empty() || self.spec.nodes.iter().any(|name| name == node))
+            && (self.spec.node_labels.is_empty() || self.labelled.contains(node))
     }
 
     /// Whether the selector lists the device by one of its names.
     pub(super) fn names(&self, device: &DeviceStatus) -> bool {
-        self.wish.devices.iter().any(|name| leads_to(name, device))
+        self.spec.devices.iter().any(|name| leads_to(name, device))
     }
 
     /// The device names that the selector lists.
     pub(super) fn listed(&self) -> &[String] {
-        &self.wish.devices
+        &self.spec.devices
     }
 
     /// Why the selector rejects the device; `None` if it matches.
     pub(super) fn objection(&self, node: &str, device: &DeviceStatus) -> Option<&'static str> {
-        let wish = &self.wish;
+        let spec = &self.spec;
         if !self.selects_node(node) {
             return Some("its node is not selected");
         }
-        if !wish.devices.is_empty() && !self.names(device) {
+        if !spec.devices.is_empty() && !self.names(device) {
             return Some("it is not named");
         }
-        if !wish.models.is_empty() && !wish.models.iter().any(|pattern| matches(pattern, &device.model)) {
+        if !spec.models.is_empty() && !spec.models.iter().any(|pattern| matches(pattern, &device.model)) {
             return Some("its model is not selected");
         }
         if device.size_bytes < self.min_bytes {
@@ -65,7 +65,7 @@ impl Selector {
         if device.size_bytes > self.max_bytes {
             return Some("it is larger than maxSize");
         }
-        if wish
+        if spec
             .rotational
             .is_some_and(|rotational| rotational != device.rotational)
         {
@@ -126,30 +126,30 @@ mod tests {
     #[test]
     fn every_part_that_is_given_must_match() {
         let object = |change: fn(&mut DeviceSelector)| {
-            let mut wish = DeviceSelector::default();
-            change(&mut wish);
+            let mut spec = DeviceSelector::default();
+            change(&mut spec);
             let node: Value = json!({"metadata": {"name": "n1", "labels": {"disks": "fast", "os": "linux"}}});
-            Selector::new(&wish, &[Arc::new(serde_json::from_value(node).unwrap())]).objection("n1", &device())
+            Selector::new(&spec, &[Arc::new(serde_json::from_value(node).unwrap())]).objection("n1", &device())
         };
         assert_eq!(object(|_| ()), None);
         for good in [
-            (|wish| wish.devices = vec!["/dev/sdb".to_owned()]) as fn(&mut DeviceSelector),
-            |wish| wish.devices = vec!["/dev/disk/by-path/p".to_owned()],
-            |wish| wish.models = vec!["Samsung*9*".to_owned()],
-            |wish| wish.min_size = Some("1Gi".to_owned()),
-            |wish| wish.rotational = Some(false),
-            |wish| wish.node_labels = [("disks".to_owned(), "fast".to_owned())].into(),
+            (|spec| spec.devices = vec!["/dev/sdb".to_owned()]) as fn(&mut DeviceSelector),
+            |spec| spec.devices = vec!["/dev/disk/by-path/p".to_owned()],
+            |spec| spec.models = vec!["Samsung*9*".to_owned()],
+            |spec| spec.min_size = Some("1Gi".to_owned()),
+            |spec| spec.rotational = Some(false),
+            |spec| spec.node_labels = [("disks".to_owned(), "fast".to_owned())].into(),
         ] {
             assert_eq!(object(good), None);
         }
         for bad in [
-            (|wish| wish.devices = vec!["/dev/sdc".to_owned()]) as fn(&mut DeviceSelector),
-            |wish| wish.nodes = vec!["n2".to_owned()],
-            |wish| wish.models = vec!["Samsung".to_owned()],
-            |wish| wish.min_size = Some("2G".to_owned()),
-            |wish| wish.max_size = Some("1G".to_owned()),
-            |wish| wish.rotational = Some(true),
-            |wish| wish.node_labels = [("disks".to_owned(), "slow".to_owned())].into(),
+            (|spec| spec.devices = vec!["/dev/sdc".to_owned()]) as fn(&mut DeviceSelector),
+            |spec| spec.nodes = vec!["n2".to_owned()],
+            |spec| spec.models = vec!["Samsung".to_owned()],
+            |spec| spec.min_size = Some("2G".to_owned()),
+            |spec| spec.max_size = Some("1G".to_owned()),
+            |spec| spec.rotational = Some(true),
+            |spec| spec.node_labels = [("disks".to_owned(), "slow".to_owned())].into(),
         ] {
             assert!(object(bad).is_some());
         }

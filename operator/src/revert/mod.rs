@@ -23,7 +23,7 @@ use kube::ResourceExt;
 use kube::api::Api;
 use kube::runtime::controller::Action;
 
-use crate::conditions::{Finding, conditions, news};
+use crate::conditions::{Finding, conditions, transitions};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{VolumeRevert, VolumeRevertStatus};
 use crate::undo::pending::{FAILED, REVERTED, REVERTING, has_phases, has_reason};
@@ -65,7 +65,9 @@ async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<A
     let generation: i64 = object.metadata.generation.unwrap_or_default();
     status.conditions = conditions(&old.conditions, &finding, generation);
     write_status(&context.client, MANAGER, &object, &status).await?;
-    context.tell(&object, &news(&old.conditions, &finding)).await;
+    context
+        .emit_events(&object, &transitions(&old.conditions, &finding))
+        .await;
     Ok(Action::requeue(Duration::from_secs(2)))
 }
 

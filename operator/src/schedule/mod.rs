@@ -27,16 +27,16 @@ pub(crate) use self::calendar::Calendar;
 use self::claims::Claim;
 use self::round::{Attempts, Due};
 pub(crate) use self::snapshot::ScheduledSnapshot;
-use crate::conditions::{Finding, conditions, news, ready};
+use crate::conditions::{Finding, conditions, ready, transitions};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{SnapshotSchedule, SnapshotScheduleStatus};
 use crate::{decoding, groups};
 
 const MANAGER: &str = "cairn-operator-schedule";
 /// The longest requeue interval. New PVCs and unfinished snapshots are polled, not watched.
-const LATER: Duration = Duration::from_secs(60);
+const POLL_MAX: Duration = Duration::from_secs(60);
 /// The requeue interval while new snapshots are not ready.
-const SOON: Duration = Duration::from_secs(5);
+const POLL_MIN: Duration = Duration::from_secs(5);
 /// How long a snapshot may take before it is reported as overdue.
 const GRACE: SignedDuration = SignedDuration::from_mins(5);
 /// Snapshots are dated by the API server, whose clock may be behind this one.
@@ -46,7 +46,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let schedules = Api::<SnapshotSchedule>::all(context.watching.clone());
     let controller = Controller::new(schedules, watcher::Config::default());
     let (port, store) = (context.metrics.clone(), controller.store());
-    let _telling = port.tell("schedules", move || metrics::text(&store.state()));
+    let _export = port.export("schedules", move || metrics::text(&store.state()));
     let attempts: Arc<Attempts> = Arc::default();
     decoding::drive(controller, context, move |schedule, context| {
         reconcile(schedule, context, Arc::clone(&attempts))
@@ -68,11 +68,13 @@ async fn reconcile(
     };
     let (findings, pause) = match Calendar::new(&schedule.spec.schedule, schedule.spec.time_zone.as_deref()) {
         Ok(calendar) => carry_out(&context, &attempts, &schedule, &calendar, now, &mut new).await?,
-        Err(problem) => (vec![Finding::bad("Ready", "ScheduleInvalid", problem)], LATER),
+        Err(problem) => (vec![Finding::bad("Ready", "ScheduleInvalid", problem)], POLL_MAX),
     };
     new.conditions = conditions(&old.conditions, &findings, new.observed_generation);
     write_status(&context.client, MANAGER, &*schedule, &new).await?;
-    context.tell(&*schedule, &news(&old.conditions, &findings)).await;
+    context
+        .emit_events(&*schedule, &transitions(&old.conditions, &findings))
+        .await;
     Ok(Action::requeue(pause))
 }
 
@@ -91,7 +93,7 @@ async fn carry_out(
         let remedy =
             "the VolumeSnapshot API is missing: install its CRDs and a snapshot controller, then `helm upgrade` Cairn";
         let finding = Finding::bad("Ready", "NoSnapshots", remedy);
-        return Ok((vec![finding], LATER));
+        return Ok((vec![finding], POLL_MAX));
     };
     let claims = claims::find(context, &namespace, &spec.claims).await?;
     let made = schedule.creation_timestamp().map_or(now, |time| time.0);
@@ -126,13 +128,19 @@ async fn carry_out(
     status.last_success = asked.and_then(|asked| last_success(&claims, &taken, asked));
     let first_due: Option<Timestamp> = served_until(schedule, status).and_then(|since| calendar.next(since));
     let (recent, is_all_ready) = recent(&claims, &taken, asked, first_due, now);
-    let pause = if is_all_ready && failure.is_none() { LATER } else { SOON };
+    let pause = if is_all_ready && failure.is_none() {
+        POLL_MAX
+    } else {
+        POLL_MIN
+    };
     let recent: Finding = failure.map_or(recent, |error| Finding::bad("Recent", "Failed", format!("{error:#}")));
     let good: Finding = hook
         .or(too_large)
         .unwrap_or_else(|| outlook(status.next.as_ref(), spec.suspend));
     let until = status.next.as_ref().map(|next| next.0.duration_since(now));
-    let until = until.and_then(|until| Duration::try_from(until).ok()).unwrap_or(LATER);
+    let until = until
+        .and_then(|until| Duration::try_from(until).ok())
+        .unwrap_or(POLL_MAX);
     Ok((
         vec![ready(std::slice::from_ref(&recent), good), recent],
         pause.min(until),

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(20);
 pub(super) async fn run(context: &Context) {
     loop {
         tokio::time::sleep(PAUSE).await;
-        if let Err(error) = look(context).await {
+        if let Err(error) = reconcile(context).await {
             tracing::debug!(%error, "cannot expire the snapshots of reverts; retrying");
         }
     }
@@ -50,7 +50,7 @@ async fn uids<K: Request>(context: &Context) -> kube::Result<BTreeSet<String>> {
     Ok(requests.iter().filter_map(ResourceExt::uid).collect())
 }
 
-async fn look(context: &Context) -> Result<(), Error> {
+async fn reconcile(context: &Context) -> Result<(), Error> {
     let report: HealthReport = health::current(context).await?;
     let mut volumes: Vec<Volume> = report.watched_volumes(context).await?;
     volumes.retain(|volume| !volume.reverts.is_empty());

@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_secs(20);
 pub(super) async fn run(client: &Client) {
     loop {
         tokio::time::sleep(PAUSE).await;
-        if let Err(error) = look(client).await {
+        if let Err(error) = reconcile(client).await {
             tracing::warn!(%error, "cannot return lent permissions; retrying");
         }
     }
@@ -32,7 +32,7 @@ async fn is_needed<K: Request>(client: &Client, loan: &Value) -> kube::Result<bo
         .any(|own| !own.phase().is_final() && own.uid().is_some_and(is_named)))
 }
 
-async fn look(client: &Client) -> Result<(), Error> {
+async fn reconcile(client: &Client) -> Result<(), Error> {
     let bindings: Objects = Objects::new(client, "rbac.authorization.k8s.io", "ClusterRoleBinding", None);
     let loan: Value = bindings.get(LOAN).await?;
     if !loan.is_null()

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::crash;
-use crate::conditions::{Finding, State, conditions, news};
+use crate::conditions::{Finding, State, conditions, transitions};
 use crate::context::{Context, Error};
 use crate::crds::{Cause, Phase, Progress};
 use crate::{decoding, health};
@@ -175,7 +175,7 @@ pub(super) async fn all<K: Request>(client: &Client) -> kube::Result<Vec<K>> {
 }
 
 /// The phase that follows a refusal; `None` if there is no way back, and the phase is retried until it succeeds.
-const fn way_back(phase: Phase) -> Option<Phase> {
+const fn phase_after_refusal(phase: Phase) -> Option<Phase> {
     match phase {
         Phase::Planning | Phase::Planned => Some(Phase::Failed),
         Phase::Stopping | Phase::Reverting | Phase::RestoringTemplate | Phase::Undeleting | Phase::Binding => {
@@ -190,7 +190,7 @@ const fn way_back(phase: Phase) -> Option<Phase> {
 fn veto<K: Request>(object: &K, phase: Phase, age_s: u64) -> Option<&'static str> {
     match phase {
         Phase::RestoringTemplate => None,
-        _ if way_back(phase).is_none() => None,
+        _ if phase_after_refusal(phase).is_none() => None,
         _ if object.meta().deletion_timestamp.is_some() => Some("the request was deleted"),
         _ if object.labels().contains_key(RESTORED) => Some("the request was restored from a backup"),
         Phase::Planning | Phase::Planned if age_s > CONFIRMATION_S => Some("it could not begin within an hour"),
@@ -203,7 +203,7 @@ fn judge(result: Result<Step, Error>, phase: Phase, age_s: u64) -> Result<Step, 
     let why: String = match result {
         Ok(Step::Next(next)) => return Ok(Step::Next(next)),
         Ok(Step::Wait(why)) => why,
-        Err(error) if way_back(phase).is_none() => error.to_string(),
+        Err(error) if phase_after_refusal(phase).is_none() => error.to_string(),
         Err(Error::Engine(failure))
             if failure.reason == Some(cairn_api::reason::Reason::QuotaExceeded)
                 || !matches!(failure.kind, Kind::Unavailable | Kind::Failed) =>
@@ -266,7 +266,7 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
                 message: failure.what,
                 remedy: failure.remedy,
             });
-            (way_back(phase).unwrap_or(phase), String::new())
+            (phase_after_refusal(phase).unwrap_or(phase), String::new())
         }
     };
     if next != phase {
@@ -275,7 +275,7 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
     }
     let findings: [Finding; 1] = [finding::<K>(&progress, &why)];
     let (recorded, listed) = K::parts(&mut status);
-    let told: Vec<&Finding> = news(listed, &findings);
+    let told: Vec<&Finding> = transitions(listed, &findings);
     (*recorded, *listed) = (
         Some(progress),
         conditions(listed, &findings, object.meta().generation.unwrap_or_default()),
@@ -292,7 +292,7 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
             &Patch::Apply(patch),
         )
         .await?;
-        context.tell(object, &told).await;
+        context.emit_events(object, &told).await;
     }
     Ok(Action::requeue(Duration::from_secs((age_s / 30).clamp(1, 10))))
 }

@@ -111,7 +111,7 @@ fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace:
 }
 
 /// Updates the note about a volume's PVC, or moves an old orphan to the bin. Failures are retried in the next pass.
-pub(super) async fn look(context: &Context, health_report: &HealthReport, claims: &Claims, volume: &Volume) {
+pub(super) async fn reconcile(context: &Context, health_report: &HealthReport, claims: &Claims, volume: &Volume) {
     let wanted: Option<String> = claims
         .bound(volume)
         .and_then(|(object, claim)| manifest(object, claim, claims.namespace_of(claim)?));

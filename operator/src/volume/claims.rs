@@ -134,7 +134,7 @@ mod tests {
     const UID: &str = "0d7dd2a0-3f0e-4a3e-9a44-6d3e6d1b2c11";
 
     /// Looks at a volume whose PersistentVolume is in this phase, and returns since when it is an orphan.
-    fn look(volume: &mut Volume, phase: Option<&str>, has_claim: bool, now_s: i64) -> Option<i64> {
+    fn reconcile(volume: &mut Volume, phase: Option<&str>, has_claim: bool, now_s: i64) -> Option<i64> {
         let spec = json!({"csi": {"driver": DRIVER, "volumeHandle": volume.name}, "claimRef": {"uid": UID}});
         let object = phase.map(|phase| json!({"spec": spec, "status": {"phase": phase}}));
         let claim = has_claim.then(|| json!({"metadata": {"namespace": "shop", "name": "db", "uid": UID}}));
@@ -155,13 +155,13 @@ mod tests {
             name: format!("pvc-{UID}"),
             ..Volume::default()
         };
-        assert_eq!(look(&mut volume.clone(), None, false, 1), Some(1), "never bound");
-        assert_eq!(look(&mut volume, None, true, 1), None, "it is being provisioned");
-        assert_eq!(look(&mut volume, Some("Bound"), true, 2), None);
-        assert_eq!(look(&mut volume, Some("Released"), false, 3), Some(3));
-        assert_eq!(look(&mut volume, None, false, 4), Some(3));
+        assert_eq!(reconcile(&mut volume.clone(), None, false, 1), Some(1), "never bound");
+        assert_eq!(reconcile(&mut volume, None, true, 1), None, "it is being provisioned");
+        assert_eq!(reconcile(&mut volume, Some("Bound"), true, 2), None);
+        assert_eq!(reconcile(&mut volume, Some("Released"), false, 3), Some(3));
+        assert_eq!(reconcile(&mut volume, None, false, 4), Some(3));
         assert_eq!(volume.labels[CLAIM.key()], "shop/db");
-        assert_eq!(look(&mut volume, Some("Available"), false, 5), None);
+        assert_eq!(reconcile(&mut volume, Some("Available"), false, 5), None);
     }
 
     #[test]
@@ -170,8 +170,8 @@ mod tests {
             name: "pvc-mine".to_owned(),
             ..Volume::default()
         };
-        assert_eq!(look(&mut volume, None, false, 1), None);
-        assert_eq!(look(&mut volume, Some("Bound"), true, 2), None);
-        assert_eq!(look(&mut volume, None, false, 3), Some(3));
+        assert_eq!(reconcile(&mut volume, None, false, 1), None);
+        assert_eq!(reconcile(&mut volume, Some("Bound"), true, 2), None);
+        assert_eq!(reconcile(&mut volume, None, false, 3), Some(3));
     }
 }

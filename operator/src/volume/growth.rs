@@ -34,7 +34,7 @@ pub(super) fn is_nearly_full(volume: &Volume) -> bool {
 }
 
 /// Expands the volume's PVC if that is needed and allowed, and returns the condition `HasRoom`.
-pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) -> Finding {
+pub(super) async fn reconcile(context: &Context, volume: &Volume, claims: &Claims) -> Finding {
     let fine = Finding::good(ABOUT, "NotFull", "");
     let Some((object, claim)) = claims.bound(volume) else {
         return fine;

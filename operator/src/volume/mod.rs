@@ -40,7 +40,7 @@ use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use self::claims::Claims;
-use crate::conditions::{Finding, news};
+use crate::conditions::{Finding, transitions};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{Volume, VolumeSpec, VolumeStatus};
 use crate::error::ignoring;
@@ -60,7 +60,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let (volumes, keep_volumes) = follow::<PersistentVolume>(&context);
     let (claims, keep_claims) = follow::<PersistentVolumeClaim>(&context);
     let (namespaces, keep_namespaces) = follow::<Namespace>(&context);
-    let looks = async {
+    let polls = async {
         // Before the first lists every volume would seem to be an orphan.
         let listed = tokio::try_join!(
             mirrors.wait_until_ready(),
@@ -73,7 +73,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         let current = || Claims::new(volumes.state(), claims.state(), namespaces.state());
         let mirror = async {
             loop {
-                if let Err(error) = look(&context, &mirrors, current).await {
+                if let Err(error) = reconcile(&context, &mirrors, current).await {
                     tracing::warn!(%error, "cannot reconcile volumes; retrying");
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -81,7 +81,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         };
         let note = async {
             loop {
-                if let Err(error) = notes::look(&context, current).await {
+                if let Err(error) = notes::reconcile(&context, current).await {
                     tracing::warn!(%error, "cannot note the volumes' PVCs; retrying");
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -89,7 +89,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         };
         tokio::join!(mirror, note);
     };
-    tokio::join!(looks, keep_mirrors, keep_volumes, keep_claims, keep_namespaces);
+    tokio::join!(polls, keep_mirrors, keep_volumes, keep_claims, keep_namespaces);
 }
 
 /// A cache of all objects of a kind, and the future that has to be polled to keep it current.
@@ -117,7 +117,7 @@ where
     (store, Box::pin(keep))
 }
 
-async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
+async fn reconcile(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
     let Ok(health_report) = health::current(context).await else {
         return Ok(());
     };
@@ -130,7 +130,7 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
     for volume in &volumes {
         let name: String = object_name(&volume.name);
         let mirror: Option<Arc<Volume>> = mirrors.get(&ObjectRef::new(&name));
-        if let Err(error) = Box::pin(look_at(context, &health_report, &claims, volume, mirror)).await {
+        if let Err(error) = Box::pin(reconcile_one(context, &health_report, &claims, volume, mirror)).await {
             tracing::warn!(volume = volume.name, %error, "cannot reconcile a volume; retrying");
         }
         names.insert(name);
@@ -148,14 +148,14 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
     Ok(())
 }
 
-async fn look_at(
+async fn reconcile_one(
     context: &Context,
     health_report: &HealthReport,
     claims: &Claims,
     volume: &api::Volume,
     mirror: Option<Arc<Volume>>,
 ) -> Result<(), Error> {
-    let room: Finding = growth::look(context, volume, claims).await;
+    let expansion: Finding = growth::reconcile(context, volume, claims).await;
     let mirrors: Api<Volume> = Api::all(context.client.clone());
     let mirror: Arc<Volume> = match mirror {
         Some(mirror) => mirror,
@@ -188,17 +188,17 @@ async fn look_at(
             claims.bound(volume).map(|(_, claim)| claim),
         )
         .await?,
-        room,
+        expansion,
         status::healthy(volume),
     ];
     let generation: i64 = mirror.metadata.generation.unwrap_or_default();
     let new: VolumeStatus = status::status(&old, volume, claims.name(volume), &findings, generation);
     write_status(&context.client, MANAGER, &*mirror, &new).await?;
-    let news: Vec<&Finding> = news(&old.conditions, &findings);
+    let transitions: Vec<&Finding> = transitions(&old.conditions, &findings);
     // Events go to the PVC if there is one, because its owner may only see their own namespace.
     match claims.bound(volume) {
-        Some((_, claim)) => context.tell(claim, &news).await,
-        None => context.tell(&*mirror, &news).await,
+        Some((_, claim)) => context.emit_events(claim, &transitions).await,
+        None => context.emit_events(&*mirror, &transitions).await,
     }
     match claims.bound(volume) {
         Some((_, claim)) => tenancy::note(context, health_report, volume, claim).await,

@@ -38,7 +38,7 @@ fn in_turns(volumes: Vec<Volume>) -> impl Iterator<Item = Volume> {
     turns.into_iter().flatten()
 }
 
-pub(super) async fn look(context: &Context, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
+pub(super) async fn reconcile(context: &Context, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
     let Ok(health_report) = health::current(context).await else {
         return Ok(());
     };
@@ -63,7 +63,7 @@ async fn note(context: &Context, health_report: &HealthReport, claims: &Claims, 
         Some((_, claim)) => rollout::note(context, health_report, volume, claim).await,
         None => Ok(()),
     };
-    bin::look(context, health_report, claims, volume).await;
+    bin::reconcile(context, health_report, claims, volume).await;
     claims.mark(context, health_report, volume).await.and(revision)
 }
 

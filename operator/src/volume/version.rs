@@ -74,7 +74,7 @@ pub(super) async fn admit(
                 "the spec {old} was removed: it is older than one that was applied, as after a restore of etcd"
             );
             context
-                .tell(mirror, &[&Finding::underway("WishesTaken", "SpecOutdated", message)])
+                .emit_events(mirror, &[&Finding::underway("WishesTaken", "SpecOutdated", message)])
                 .await;
             Ok(false)
         }

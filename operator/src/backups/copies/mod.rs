@@ -41,10 +41,10 @@ pub(super) async fn run(pod: &Pod, metrics: &Metrics) {
         match decoding::list::<VolumeCopy>(&Api::all(pod.client.clone())).await {
             Ok(copies) => {
                 metrics.set_copies(&copies);
-                let looks = copies
+                let passes = copies
                     .iter()
-                    .map(|copy| look(pod, copy, lanes.remove(&copy.uid()).flatten()));
-                let current = copies.iter().map(VolumeCopy::uid).zip(join_all(looks).await).collect();
+                    .map(|copy| reconcile_and_report(pod, copy, lanes.remove(&copy.uid()).flatten()));
+                let current = copies.iter().map(VolumeCopy::uid).zip(join_all(passes).await).collect();
                 // A new `VolumeCopy` of the same name takes the copy over, with its own `fenceAfter`.
                 let is_orphan = |lane: &Lane| lane.is_alive() && copies.iter().all(|copy| name_of(copy) != lane.name());
                 retiring.retain(is_orphan);
@@ -60,7 +60,7 @@ pub(super) async fn run(pod: &Pod, metrics: &Metrics) {
     }
 }
 
-async fn look(pod: &Pod, copy: &VolumeCopy, mut running: Running) -> Running {
+async fn reconcile_and_report(pod: &Pod, copy: &VolumeCopy, mut running: Running) -> Running {
     let mut status: VolumeCopyStatus = copy.status.clone().unwrap_or_default();
     status.path = format!("{}/{}", copy.spec.target, name_of(copy));
     let finding: Finding = reconcile(pod, copy, &mut running, &mut status)

@@ -284,7 +284,7 @@ impl Plan {
     }
 
     /// The backups that are due for verification by a test restore.
-    pub(super) fn unproved<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
+    pub(super) fn unverified<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
         let days: u64 = match self.schedule.spec.verify.restore {
             Frequency::Always => 0,
             Frequency::Daily => 1,

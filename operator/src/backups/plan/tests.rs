@@ -107,10 +107,10 @@ fn nothing_of_a_volume_or_its_group_expires_while_its_replicas_differ() {
 #[test]
 fn a_restore_is_due_a_week_after_the_last_one() {
     assert_eq!(
-        days(&plan("here", 7).unproved(&[backups("a", 6), backups("b", 7)].concat())),
+        days(&plan("here", 7).unverified(&[backups("a", 6), backups("b", 7)].concat())),
         [7]
     );
-    assert_eq!(days(&plan("here", 1).unproved(&backups("a", 1)[1..])), [1]);
+    assert_eq!(days(&plan("here", 1).unverified(&backups("a", 1)[1..])), [1]);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn no_schedule_that_the_schema_accepts_panics_hangs_or_expires_the_newest_backup
                 usual.now,
             );
             assert!(!days(&plan.expired(&all)).contains(&9));
-            assert!(days(&plan.unproved(&all)).iter().all(|day| *day == 9));
+            assert!(days(&plan.unverified(&all)).iter().all(|day| *day == 9));
         }
     });
 }
