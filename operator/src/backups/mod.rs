@@ -5,11 +5,11 @@
 //! harm.
 
 mod copies;
+mod fairness;
 mod metrics;
 mod mirrors;
 mod plan;
 mod pod;
-mod rota;
 mod round;
 mod schedules;
 mod secrets;
@@ -29,9 +29,9 @@ use kube::{Client, Config, ResourceExt as _};
 use crate::args::BackupArgs;
 use crate::crds::{BackupSchedule, BackupTarget};
 use crate::{decoding, run};
+use fairness::Rota;
 use metrics::Metrics;
 use pod::Pod;
-use rota::Rota;
 use sleep::Sleepers;
 use targets::Targets;
 use worker::Worker;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::idle::{self, DETECTOR, Phase, PodFactory};
 use super::node::NodeView;
-use super::signs::{self, Cause};
+use super::signals::{self, Cause};
 use crate::context::{Context, Error};
 use crate::drain_verdict::Verdict;
 
@@ -48,7 +48,7 @@ async fn create(factory: &PodFactory<'_>, name: &str) -> Result<(), Error> {
     // The Node is read again, because Nodes were listed before pods: a drain may have begun in between and evicted the
     // detector.
     let node: Option<Node> = Api::all(context.client.clone()).get_opt(name).await?;
-    if node.is_none_or(|node| signs::is_closed(&node)) {
+    if node.is_none_or(|node| signals::is_closed(&node)) {
         return Ok(());
     }
     let mut pod: Value = factory.pod_on(DETECTOR, name);

@@ -5,9 +5,9 @@
 //!
 //! | module | decides | effect |
 //! |---|---|---|
-//! | [`signs`] | which node is leaving, and whether permanently | a request for drain approval, so the engines move what must move |
+//! | [`signals`] | which node is leaving, and whether permanently | a request for drain approval, so the engines move what must move |
 //! | [`domains`] | which nodes can fail together | the engines spread replicas over zones and racks |
-//! | [`permits`] | which node may go offline | [`pdb`]: a guard pod on each node with disks, evictable once approved |
+//! | [`approvals`] | which node may go offline | [`pdb`]: a guard pod on each node with disks, evictable once approved |
 //! | [`turns`], with [`detector`] | which of several leaving nodes goes first | the others step back |
 //! | [`placeholder`] | whether a replica has no place | a pending pod, for which an autoscaler adds a node |
 //! | [`risks`] | what cannot be protected | the condition `Protected`, and metrics for alerts |
@@ -16,6 +16,7 @@
 //! A PodDisruptionBudget blocks only clients that use the eviction API: `kubectl drain`, the autoscaler, managed upgrades. It is no
 //! guarantee, because some of them time out after an hour. A node that is removed regardless is handled like any other loss.
 
+mod approvals;
 mod detector;
 mod domains;
 mod idle;
@@ -24,12 +25,11 @@ mod losses;
 mod node;
 mod observe;
 mod pdb;
-mod permits;
 mod placeholder;
 mod readmission;
 mod report;
 mod risks;
-mod signs;
+mod signals;
 mod turns;
 
 use std::collections::BTreeMap;
@@ -111,13 +111,13 @@ async fn reconcile(context: &Context, absences: &mut Absences, memory: &mut Memo
     memory.risks.note_volumes(&seen.nodes, health, &memory.locations);
     memory.risks.note_expiry(&seen.signs.expiring, health);
     memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
-    let verdicts = permits::ask(context, &seen.health_report, &seen.nodes, &memory.turns).await;
+    let verdicts = approvals::ask(context, &seen.health_report, &seen.nodes, &memory.turns).await;
     memory.risks.note_guards(&seen.nodes, &verdicts, Instant::now());
     *memory.page.lock().unwrap_or_else(PoisonError::into_inner) = memory.risks.metrics();
     *context.protection.lock().await = Some(memory.risks.finding());
     let factory: PodFactory<'_> = PodFactory::new(context, &seen.signs.spec.image_pull_secrets).await?;
     pdb::apply(&factory, &seen.nodes, &verdicts).await?;
-    permits::release_approvals(context, &seen.health_report, &seen.nodes, &memory.turns).await;
+    approvals::release_approvals(context, &seen.health_report, &seen.nodes, &memory.turns).await;
     placeholder::apply(&factory, &seen, &mut memory.asked).await?;
     detector::apply(&factory, &seen.nodes, &verdicts).await?;
     report::report(context, &seen.nodes, &verdicts).await

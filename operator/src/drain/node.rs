@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::idle::Phase;
-use super::signs::Cause;
+use super::signals::Cause;
 use crate::health::Holder;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

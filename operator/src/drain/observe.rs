@@ -14,7 +14,7 @@ use super::idle::{self, COMPONENT, DETECTOR, GUARD, PLACEHOLDER, Phase};
 use super::losses::MemberView;
 use super::node::NodeView;
 use super::pdb;
-use super::signs::{self, Signs};
+use super::signals::{self, Signs};
 use crate::budgets;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod};
@@ -105,8 +105,8 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
             leaves,
             cause: cause.unwrap_or_default(),
             is_managed: signs.is_managed(node),
-            drain_time_max: signs::drain_time_max(node)
-                .filter(|_| leaves == Some(Holder::Retire) && signs::is_closed(node)),
+            drain_time_max: signals::drain_time_max(node)
+                .filter(|_| leaves == Some(Holder::Retire) && signals::is_closed(node)),
             has_disks: signs.storing.contains(name),
             is_served: running.contains(name.as_str()),
             budget: budgets.get(name).copied(),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::idle::{self, COMPONENT, GUARD, PLACEHOLDER, Phase, PodFactory};
 use super::observe::ObservedNodes;
-use super::signs;
+use super::signals;
 use crate::context::Error;
 use crate::crds::StorageClusterSpec;
 use crate::pods;
@@ -84,11 +84,11 @@ pub(super) async fn apply(
 fn constraints(model: &Node, zone: &str, spec: &StorageClusterSpec) -> Value {
     let mut selector: Value = json!(spec.node_selector);
     selector["kubernetes.io/os"] = json!("linux");
-    if let Some((key, value)) = signs::pool_label(model) {
+    if let Some((key, value)) = signals::pool_label(model) {
         selector[key] = json!(value);
     }
     let lasts = |taint: &&Taint| {
-        taint.effect != "PreferNoSchedule" && !signs::marks_the_end(&taint.key) && !pods::is_transient(&taint.key)
+        taint.effect != "PreferNoSchedule" && !signals::marks_the_end(&taint.key) && !pods::is_transient(&taint.key)
     };
     let taints = model.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let tolerations: Vec<Value> = taints

@@ -23,7 +23,7 @@ use cairn_api::control::{Health, NodeHealth};
 use super::idle::Phase;
 use super::locations::{Group, Locations};
 use super::node::NodeView;
-use super::signs::Cause;
+use super::signals::Cause;
 use crate::health::{self, Holder};
 
 /// A meta group with more members than this drops one instead of moving it.

@@ -1,6 +1,6 @@
 //! The `VolumeRevert` controller.
 //!
-//! A revert with `otherClaims` or `keepDays` is a [`request`] with phases, in [`several`]: it reserves its volumes, its deletion
+//! A revert with `otherClaims` or `keepDays` is a [`request`] with phases, in [`multi_pvc`]: it reserves its volumes, its deletion
 //! aborts it, and its snapshots expire. Any other is carried out here, as one revert by the engines. It has no finalizer, leaves no record
 //! on its volume, and keeps its snapshots. [`target`] has what both need.
 //!
@@ -8,7 +8,7 @@
 //! operator that is killed before it writes the status does not revert twice. A request expires, so that a forgotten
 //! one does not run at a later restart of a pod.
 
-mod several;
+mod multi_pvc;
 mod target;
 
 use std::sync::Arc;

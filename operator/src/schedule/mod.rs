@@ -1,17 +1,17 @@
 //! The `SnapshotSchedule` controller: takes snapshots of PVCs on a cron schedule, and deletes those that no retention rule keeps.
 //!
-//! [`calendar`] and [`retention`] decide, [`claims`] calls Kubernetes, and [`together`] takes the PVCs of a pod at one instant.
+//! [`calendar`] and [`retention`] decide, [`claims`] calls Kubernetes, and [`group_snapshot`] takes the PVCs of a pod at one instant.
 //! Runs that were missed while no operator ran are made up by a
 //! single run. A snapshot's name is derived from PVC, schedule and time, so a retry after a crash creates no duplicate.
 
 mod calendar;
 mod claims;
+mod group_snapshot;
 mod metrics;
 mod quota;
 mod retention;
 mod round;
 mod snapshot;
-mod together;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,9 +12,9 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use super::claims::{self, Claim};
+use super::group_snapshot::Together;
 use super::quota;
 use super::snapshot::ScheduledSnapshot;
-use super::together::Together;
 use crate::context::Context;
 use crate::crds::SnapshotSchedule;
 use crate::groups;

@@ -4,20 +4,20 @@
 //! |---|---|
 //! | [`request`] | takes a request through its phases |
 //! | [`reverts`] | reverts all of some volumes, or none |
-//! | [`instants`] | refuses targets that are not of one instant |
+//! | [`consistency`] | refuses targets that are not of one instant |
 //! | [`writers`] | refuses a revert of only some of the PVCs that a pod writes |
 //! | [`pending`] | tells whether a `VolumeRevert` has yet to act |
 //! | [`rollback`] | `WorkloadRollback` |
 //! | [`undelete`] | `VolumeUndelete` |
 //! | [`expiry`] | deletes the snapshots that reverts leave |
-//! | [`loan`] | returns lent permissions |
+//! | [`permissions`] | returns lent permissions |
 //! | [`crash`] | ends the process after each change, for tests |
 
+pub(crate) mod consistency;
 mod crash;
 mod expiry;
-pub(crate) mod instants;
-mod loan;
 pub(crate) mod pending;
+mod permissions;
 pub(crate) mod request;
 pub(crate) mod reverts;
 mod rollback;
@@ -43,6 +43,6 @@ pub(crate) async fn run(context: Arc<Context>) {
             request::reconcile::<VolumeUndelete>
         ),
         expiry::run(&context),
-        loan::run(&context.client),
+        permissions::run(&context.client),
     );
 }

@@ -8,7 +8,7 @@
 //! | [`claims`] | finds a volume's PVC, and marks orphans |
 //! | [`notes`], [`bin`], [`rollout`] | note what undoing a deletion or a rollout needs |
 //! | [`tenancy`] | gives a volume its PVC's namespace, class and labels, and marks the PVC while it sleeps |
-//! | [`growth`] | expands PVCs whose filesystem is nearly full |
+//! | [`expansion`] | expands PVCs whose filesystem is nearly full |
 //! | [`spec`], [`iscsi`], [`version`] | apply a `Volume`'s spec |
 //! | [`attributes_class`] | notices a class that Kubernetes ignores |
 //! | [`status`] | computes a `Volume`'s status |
@@ -16,7 +16,7 @@
 mod attributes_class;
 pub(crate) mod bin;
 mod claims;
-mod growth;
+mod expansion;
 mod iscsi;
 mod notes;
 pub(crate) mod rollout;
@@ -125,7 +125,7 @@ async fn reconcile(context: &Context, mirrors: &Store<Volume>, claims: impl FnOn
     // PVCs are read after the volumes, because a PVC exists before its volume does.
     let claims: Claims = claims();
     // Nearly full volumes come first, because their expansion cannot wait for thousands of status updates.
-    volumes.sort_by_key(|volume| !growth::is_nearly_full(volume));
+    volumes.sort_by_key(|volume| !expansion::is_nearly_full(volume));
     let mut names: BTreeSet<String> = BTreeSet::new();
     for volume in &volumes {
         let name: String = object_name(&volume.name);
@@ -155,7 +155,7 @@ async fn reconcile_one(
     volume: &api::Volume,
     mirror: Option<Arc<Volume>>,
 ) -> Result<(), Error> {
-    let expansion: Finding = growth::reconcile(context, volume, claims).await;
+    let expansion: Finding = expansion::reconcile(context, volume, claims).await;
     let mirrors: Api<Volume> = Api::all(context.client.clone());
     let mirror: Arc<Volume> = match mirror {
         Some(mirror) => mirror,

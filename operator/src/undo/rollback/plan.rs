@@ -13,7 +13,7 @@ use super::workload::Workload;
 use crate::context::Error;
 use crate::crds::{ClaimRevert, RevisionChoice, RollbackPlan, WorkloadRollbackSpec};
 use crate::objects::name;
-use crate::undo::instants;
+use crate::undo::consistency;
 use crate::undo::request::{Pass, refusal};
 use crate::undo::reverts::{Group, Member, snapshot_names};
 use crate::undo::writers::{share_a_pod, volumes_of};
@@ -350,7 +350,7 @@ pub(super) async fn make(
     if !spec.to.is_empty() && !spec.allow_different_instants {
         let belong_together = |one: &str, other: &str| share_a_pod(&workload.object, one, other);
         let consent: &str = "add --allow-different-instants";
-        instants::require_one(&group, &plan.reverts, belong_together, consent).await?;
+        consistency::require_one(&group, &plan.reverts, belong_together, consent).await?;
     }
     plan.reverts.extend(staying.into_iter().map(|own| ClaimRevert {
         claim: own.claim,

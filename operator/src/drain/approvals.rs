@@ -15,7 +15,7 @@ use cairn_client::Failure;
 
 use super::idle::Phase;
 use super::node::NodeView;
-use super::signs::Cause;
+use super::signals::Cause;
 use super::turns::Turn;
 use crate::context::Context;
 use crate::drain_verdict::Verdict;

@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use super::target;
 use crate::context::Error;
 use crate::crds::{ClaimRevert, Phase, Progress, VolumeRevert, VolumeRevertStatus};
-use crate::undo::instants;
+use crate::undo::consistency;
 use crate::undo::pending::{FAILED, REVERTED, REVERTING};
 use crate::undo::request::{Pass, Request, Step, misplaced};
 use crate::undo::reverts::{Group, KEEP_DAYS, Member, snapshot_names};
@@ -70,7 +70,7 @@ async fn plan(object: &VolumeRevert, pass: &Pass<'_>, status: &mut VolumeRevertS
     let group: Group<'_> = Group { pass, members };
     let reverts: Vec<ClaimRevert> = group.plan(false).await?;
     if !object.spec.allow_different_instants {
-        instants::require_one(&group, &reverts, |_, _| true, "set allowDifferentInstants: true").await?;
+        consistency::require_one(&group, &reverts, |_, _| true, "set allowDifferentInstants: true").await?;
     }
     status.reverts = reverts;
     group.keep(object.spec.keep_days.unwrap_or(KEEP_DAYS)).await?;
