@@ -78,8 +78,8 @@ async fn acceptor(context: &Context) -> Result<(TlsAcceptor, String)> {
             .with_context(|| format!("secret '{NAME}' has no '{name}': delete it"))
     };
     let path: String = secret_path(&file("tls.key")?.0);
-    let client: Value = json!({"caBundle": file("ca.crt")?, "service": {"path": path}});
-    let patch: Value = json!({"webhooks": [{"name": "affinity.cairn.storage", "clientConfig": client}]});
+    let client = json!({"caBundle": file("ca.crt")?, "service": {"path": path}});
+    let patch = json!({"webhooks": [{"name": "affinity.cairn.storage", "clientConfig": client}]});
     Api::<MutatingWebhookConfiguration>::all(context.client.clone())
         .patch(NAME, &PatchParams::default(), &Patch::Strategic(patch))
         .await?;
@@ -186,7 +186,7 @@ async fn review(client: Client, path: String, request: Request<Body>) -> Result<
         }
     }
     let nodes: Vec<Option<Vec<String>>> = join_all(lookups).await;
-    let mut response: Value = json!({"uid": asked["uid"], "allowed": true});
+    let mut response = json!({"uid": asked["uid"], "allowed": true});
     if let Some(affinity) = preferring(
         asked["object"]["spec"]["affinity"].clone(),
         nodes.into_iter().flatten().flatten(),
@@ -198,7 +198,7 @@ async fn review(client: Client, path: String, request: Request<Body>) -> Result<
                 .into_bytes()
         ));
     }
-    let body: Value = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
+    let body = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
     Ok(Response::builder()
         .header("content-type", "application/json")
         .body(body.to_string().into())?)
@@ -213,14 +213,14 @@ mod tests {
     #[tokio::test]
     async fn only_a_caller_with_the_secret_path_learns_the_nodes_of_a_claim() {
         let mut mirror: Value = fakes::resource("Volume", "", "orders", &json!({}));
-        let replica: ReplicaStatus = ReplicaStatus {
+        let replica = ReplicaStatus {
             node: "n1".to_owned(),
             state: "voting".to_owned(),
             ..Default::default()
         };
         mirror["status"] = json!({"replicas": [replica]});
         let client: Client = fakes::client([&fakes::bound_claim("shop", "data", "orders")[..], &[mirror]].concat());
-        let pod: Value = json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}});
+        let pod = json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}});
         let asked: String = json!({"request": {"namespace": "shop", "object": pod}}).to_string();
         for (path, is_told) in [
             (secret_path(b"key"), true),

@@ -26,7 +26,7 @@ impl Backoff {
         streaks.retain(|_, streak| now.duration_since(streak.asked) < FORGOTTEN_AFTER);
         let known: Option<&Streak> = streaks.get(subject).filter(|streak| streak.state == state);
         let since: Instant = known.map_or(now, |streak| streak.since);
-        let streak: Streak = Streak {
+        let streak = Streak {
             state: state.to_owned(),
             since,
             asked: now,

@@ -52,7 +52,7 @@ pub(crate) struct BackupOwner {
 
 impl BackupOwner {
     pub(crate) fn new(cluster: &str, namespace: &str, created_unix_s: u64) -> Self {
-        let text: String = format!("{cluster}/{namespace}");
+        let text = format!("{cluster}/{namespace}");
         Self {
             // The prefix `n` tells this hash from the weak one, which has only hexadecimal digits.
             hash: format!("n{}", &blake3::hash(text.as_bytes()).to_hex()[..15]),
@@ -99,12 +99,12 @@ mod tests {
     fn a_name_has_the_released_form_and_one_owner() {
         let [shop, ci]: [BackupOwner; 2] = ["shop", "ci"].map(|namespace| BackupOwner::new("here", namespace, 0));
         let name: String = shop.backup_name("every-night", 86_400);
-        let released: String = format!("every-night-{}-19700102-000000", hash("here/shop"));
+        let released = format!("every-night-{}-19700102-000000", hash("here/shop"));
         assert_eq!(
             (shop.schedule_of(&released), released.len()),
             (Some("every-night"), name.len())
         );
-        let colliding: BackupOwner = BackupOwner {
+        let colliding = BackupOwner {
             former_hash: hash("here/shop"),
             ..BackupOwner::new("here", "ci", 0)
         };
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_namespace_owns_no_backup_from_before_its_creation() {
-        let shop: BackupOwner = BackupOwner::new("here", "shop", 100);
+        let shop = BackupOwner::new("here", "shop", 100);
         let is_owned = |unix_s: u64| shop.schedule_of(&shop.backup_name("nightly", unix_s)).is_some();
         assert_eq!([99, 100].map(is_owned), [false, true]);
     }

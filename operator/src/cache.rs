@@ -40,7 +40,7 @@ pub(crate) struct Cache {
 impl Cache {
     /// Starts the watches, and returns once all of them have listed their objects.
     pub(crate) async fn start(watching: &Client, namespace: &str) -> Self {
-        let subscribers: Subscribers = Subscribers::default();
+        let subscribers = Subscribers::default();
         let told: Subscribers = Arc::clone(&subscribers);
         let notify = move || {
             let mut all = told.lock().unwrap_or_else(PoisonError::into_inner);

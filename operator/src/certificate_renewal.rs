@@ -81,7 +81,7 @@ async fn grant(context: &Context, applicant: &Applicant, step: Step, token_diges
         .map(|(file, text)| (pods::annotation(file), json!(String::from_utf8_lossy(&text.0))))
         .chain(new_digest.map(|digest| (pods::annotation(DIGEST_FILE), json!(digest))))
         .collect();
-    let patch: Value = json!({"metadata": {"uid": applicant.uid, "annotations": annotations}});
+    let patch = json!({"metadata": {"uid": applicant.uid, "annotations": annotations}});
     let api: Api<Pod> = context.namespaced();
     match api
         .patch_metadata(&applicant.name, &PatchParams::default(), &Patch::Merge(&patch))

@@ -18,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Resource as _, ResourceExt as _};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::context::{Context, Error, RETRY_PAUSE};
 use crate::error::ignoring;
@@ -76,7 +76,7 @@ async fn publish(context: &Context, host: &str) -> Result<(), Error> {
         authority.ok_or_else(|| Error::Secret(format!("secret '{}' has no '{CA}': delete it", there.name_any())))?;
     let kind = GroupVersionKind::gvk("cbt.storage.k8s.io", "v1beta1", "SnapshotMetadataService");
     let resource: ApiResource = ApiResource::from_gvk_with_plural(&kind, "snapshotmetadataservices");
-    let service: Value = json!({
+    let service = json!({
         "apiVersion": resource.api_version, "kind": resource.kind,
         "metadata": {"name": DRIVER, "ownerReferences": owners},
         "spec": {"address": format!("{host}:{PORT}"), "audience": host, "caCert": authority},

@@ -97,7 +97,7 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
     let class: &str = spec.storage_class_name.as_deref().unwrap_or_default();
     let mut annotations = claim.annotations().clone();
     annotations.retain(|key, _| is_carried_over(key));
-    let objects: Value = json!([
+    let objects = json!([
         {
             "apiVersion": "v1",
             "kind": "PersistentVolumeClaim",

@@ -129,8 +129,8 @@ impl Context {
         range: RangeInclusive<Duration>,
     ) -> Duration {
         let reasons: Vec<&str> = findings.iter().map(|finding| finding.reason).collect();
-        let subject: String = format!("{}/{:?}/{}", K::kind(&()), object.namespace(), object.name_any());
-        let state: String = format!("{:?} {reasons:?}", object.meta().generation);
+        let subject = format!("{}/{:?}/{}", K::kind(&()), object.namespace(), object.name_any());
+        let state = format!("{:?} {reasons:?}", object.meta().generation);
         let longest: Duration = *range.end();
         let pause: Duration = self.backoff.pause(&subject, &state, range, Instant::now());
         let is_well: bool = findings.iter().all(|finding| finding.state == State::Good);

@@ -76,7 +76,7 @@ pub(crate) fn volumes(directories: &[String]) -> (Vec<Value>, Vec<Value>) {
         .filter_map(|path| mount_point(path.as_ref()))
         .collect();
     let pair = |(number, path): (usize, &str)| {
-        let name: String = format!("{VOLUME}{number}");
+        let name = format!("{VOLUME}{number}");
         (
             json!({"name": name, "hostPath": {"path": path, "type": "DirectoryOrCreate"}}),
             json!({"name": name, "mountPath": path, "mountPropagation": "HostToContainer"}),
@@ -111,7 +111,7 @@ mod tests {
             "/srv/cairn.disk",
         ]
         .map(|path| json!({"id": "", "path": path, "state": "", "capacity": "", "used": ""}));
-        let node: Value = json!({"metadata": {}, "spec": {}, "status": {"disks": disks}});
+        let node = json!({"metadata": {}, "spec": {}, "status": {"disks": disks}});
         let (volumes, _) = volumes(&in_use(&pools, &[Arc::new(serde_json::from_value(node).unwrap())]));
         let points: Vec<&Value> = volumes.iter().map(|volume| &volume["hostPath"]["path"]).collect();
         assert_eq!(points, ["/mnt", "/srv", "/var/lib/cairn-pools", "/var/mnt"]);

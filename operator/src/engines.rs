@@ -313,7 +313,7 @@ pub(crate) async fn devices(context: &Context, address: &str) -> Result<control:
 
 /// Each engine's report about itself, with its address. Unreachable engines are left out.
 pub(crate) async fn ask_all(context: &Context, addresses: &[String]) -> Vec<(String, NodeInfo)> {
-    let turns: Semaphore = Semaphore::new(ASKED_MAX.into());
+    let turns = Semaphore::new(ASKED_MAX.into());
     let questions = addresses.iter().map(|address| async {
         let _turn = turns.acquire().await;
         ask(context, address).await

@@ -36,7 +36,7 @@ fn answer(objects: &[Value], path: &str) -> (StatusCode, String) {
         None | Some(&"") => Some(json!({"metadata": {}, "items": Vec::from_iter(found)})),
         Some(name) => found.find(|object| object["metadata"]["name"] == *name).cloned(),
     };
-    let missing: Value = json!({"status": "Failure", "reason": "NotFound", "code": 404});
+    let missing = json!({"status": "Failure", "reason": "NotFound", "code": 404});
     body.map_or_else(
         || (StatusCode::NOT_FOUND, missing.to_string()),
         |body| (StatusCode::OK, body.to_string()),
@@ -64,7 +64,7 @@ pub(crate) fn claim(namespace: &str, name: &str, volume: &str) -> Value {
 
 /// A PVC and its PersistentVolume, which has the name of its volume.
 pub(crate) fn bound_claim(namespace: &str, name: &str, volume: &str) -> [Value; 2] {
-    let object: Value = json!({
+    let object = json!({
         "apiVersion": "v1", "kind": "PersistentVolume",
         "metadata": {"name": volume, "creationTimestamp": "2026-01-01T00:00:00Z"},
         "spec": {
@@ -77,7 +77,7 @@ pub(crate) fn bound_claim(namespace: &str, name: &str, volume: &str) -> [Value; 
 
 /// A VolumeSnapshot of a PVC, and its VolumeSnapshotContent.
 pub(crate) fn bound_snapshot(namespace: &str, name: &str, claim: &str, handle: &str) -> [Value; 2] {
-    let content: String = format!("content-{name}");
+    let content = format!("content-{name}");
     [
         json!({
             "apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot", "metadata": metadata(namespace, name),

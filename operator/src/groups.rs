@@ -24,7 +24,7 @@ pub(crate) type Set = BTreeSet<usize>;
 
 /// All pods of a namespace, including those that have finished.
 pub(crate) async fn pods(client: &Client, namespace: &str) -> kube::Result<Vec<Pod>> {
-    let all: ListParams = ListParams::default();
+    let all = ListParams::default();
     Ok(Api::namespaced(client.clone(), namespace).list(&all).await?.items)
 }
 
@@ -41,7 +41,7 @@ fn judge(pods: &[Pod], claims: &[&str]) -> Option<Finding> {
     let group: &Set = connected.iter().find(|group| group.len() > MEMBERS_MAX)?;
     let users = |claim: &&str| pods.iter().filter(|pod| names(pod, claim)).count();
     let busiest: &str = group.iter().map(|place| claims[*place]).max_by_key(users)?;
-    let message: String = format!(
+    let message = format!(
         "pods connect PVC {busiest} with {} others, and at most {MEMBERS_MAX} can be taken at one instant, so each PVC that several of these pods share is taken alone",
         group.len() - 1
     );

@@ -98,7 +98,7 @@ async fn reconcile(context: &Context, settled: Option<BTreeSet<String>>) -> Resu
     if settled.is_some_and(|before| before.is_subset(&existing.handles)) {
         return Ok(Some(existing.handles));
     }
-    let contents: Objects = Objects::new(&context.client, SNAPSHOT_GROUP, "VolumeSnapshotContent", None);
+    let contents = Objects::new(&context.client, SNAPSHOT_GROUP, "VolumeSnapshotContent", None);
     let is_doubtful =
         |content: &Value| handle(content).is_some() && (is_marked(content) || !existing.is_listed(content));
     let doubtful: Vec<Value> = contents.list_where(is_doubtful).await?;
@@ -119,7 +119,7 @@ fn marking(content: &Value, is_lost: bool) -> Option<Value> {
         true => (Some(text(&spec["volumeSnapshotClassName"])), NO_CLASS),
         false => (None, text(&content["metadata"]["annotations"][LOST])),
     };
-    let mut patch: Value = json!({"metadata": {"annotations": {LOST: mark}}});
+    let mut patch = json!({"metadata": {"annotations": {LOST: mark}}});
     if spec["source"]["snapshotHandle"].is_null() {
         patch["spec"] = json!({"volumeSnapshotClassName": (!class.is_empty()).then_some(class)});
     }
@@ -134,7 +134,7 @@ async fn follow(client: &Client, contents: &Objects, content: &Value, is_lost: b
         return Ok(());
     }
     let failed: Patch<Value> = Patch::Merge(json!({"status": {"readyToUse": false, "error": {"message": MESSAGE}}}));
-    let params: PatchParams = PatchParams::default();
+    let params = PatchParams::default();
     if content["status"]["readyToUse"] == true {
         binding::contents(client)
             .patch_status(name(content), &params, &failed)
@@ -146,7 +146,7 @@ async fn follow(client: &Client, contents: &Objects, content: &Value, is_lost: b
         |own: &DynamicObject| own.uid().as_deref() == bound["uid"].as_str() && own.data["status"]["readyToUse"] == true;
     if let Some(snapshot) = binding::get(&snapshots, text(&bound["name"])).await?.filter(is_wrong) {
         snapshots.patch_status(&snapshot.name_any(), &params, &failed).await?;
-        let event: Event = Event {
+        let event = Event {
             type_: EventType::Warning,
             reason: "SnapshotLost".to_owned(),
             note: Some(MESSAGE.to_owned()),

@@ -119,7 +119,7 @@ impl Objects {
     /// A merge patch, which fails if the object has changed since it was read.
     pub(crate) async fn patch(&self, object: &Value, mut patch: Value) -> Result<Value, Error> {
         patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
-        let params: PatchParams = PatchParams {
+        let params = PatchParams {
             dry_run: self.is_dry_run,
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()
@@ -141,11 +141,11 @@ impl Objects {
     }
 
     async fn delete_at(&self, object: &Value, resource_version: Option<String>) -> Result<(), Error> {
-        let this_one: Preconditions = Preconditions {
+        let this_one = Preconditions {
             uid: Some(uid(object).to_owned()),
             resource_version,
         };
-        let params: DeleteParams = DeleteParams {
+        let params = DeleteParams {
             dry_run: self.is_dry_run,
             ..DeleteParams::default()
         };

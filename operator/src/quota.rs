@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &Context) {
 /// Merges a namespace's quotas by taking the lowest value of each limit.
 fn combined(specs: &[&StorageQuotaSpec]) -> api::Quota {
     let bytes = |size: Option<&Size>| pool::bytes(&size?.0).map(i64::unsigned_abs);
-    let mut all: api::Quota = api::Quota {
+    let mut all = api::Quota {
         default_iops: specs.iter().filter_map(|spec| spec.default_iops).min().unwrap_or(0),
         default_bytes_per_s: specs
             .iter()
@@ -138,7 +138,7 @@ async fn set(engines: &Engines, tenant: &api::Tenant, quota: Option<api::Quota>)
     if tenant.quota == quota {
         return Ok(());
     }
-    let request: api::SetQuotaRequest = api::SetQuotaRequest {
+    let request = api::SetQuotaRequest {
         tenant: tenant.name.clone(),
         quota,
     };
@@ -176,7 +176,7 @@ async fn pools(engines: &Engines, all: &[Arc<StorageQuota>]) -> Option<Vec<api::
 
 async fn reconcile(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
     let engines: Engines = health::engines(context).await?;
-    let request: api::ListTenantsRequest = api::ListTenantsRequest {
+    let request = api::ListTenantsRequest {
         name: String::new(),
         without_space: all.iter().all(|own| own.spec.snapshot_space.is_none()),
     };
@@ -189,7 +189,7 @@ async fn reconcile(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
         Ok(reply) => reply.into_inner(),
         Err(failure) => {
             for object in all.iter().filter(|own| own.status.is_none()) {
-                let tenant: api::Tenant = api::Tenant {
+                let tenant = api::Tenant {
                     name: object.namespace().unwrap_or_default(),
                     ..api::Tenant::default()
                 };
@@ -259,7 +259,7 @@ async fn report(context: &Context, object: &StorageQuota, tenant: &api::Tenant, 
         .keys()
         .map(String::as_str)
         .chain([quota::VOLUMES, quota::CAPACITY]);
-    let new: StorageQuotaStatus = StorageQuotaStatus {
+    let new = StorageQuotaStatus {
         used: shown
             .map(|resource| (resource.to_owned(), quota::amount(resource, used(resource))))
             .collect(),

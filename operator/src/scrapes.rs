@@ -13,7 +13,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams, Patch, PatchParams};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::net::TcpStream;
 
 use crate::context::{Context, Error};
@@ -80,7 +80,7 @@ async fn mark(context: &Context, api: &Api<Pod>, pod: &Pod, has_name: bool) -> R
     if wanted.is_none() || wanted == marked {
         return Ok(());
     }
-    let patch: Value = json!({"metadata": {"uid": pod.uid(), "annotations": {SCHEME: wanted}}});
+    let patch = json!({"metadata": {"uid": pod.uid(), "annotations": {SCHEME: wanted}}});
     let patched = api
         .patch_metadata(&pod.name_any(), &PatchParams::default(), &Patch::Merge(&patch))
         .await;

@@ -99,12 +99,12 @@ fn the_dashboard_wants_a_sign_in_unless_that_is_turned_off() {
         ("null", "--unattended"),
         ("false", "--no-sign-in"),
     ] {
-        let values: String = format!("dashboard.enabled=true,dashboard.signIn={value}");
+        let values = format!("dashboard.enabled=true,dashboard.signIn={value}");
         let Some(output) = template(&["--set", &values]) else {
             return skip("it needs Helm");
         };
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let command: String = format!("dashboard, --read-only, {flag}, --port=7480]");
+        let command = format!("dashboard, --read-only, {flag}, --port=7480]");
         assert!(String::from_utf8_lossy(&output.stdout).contains(&command), "{value}");
     }
 }
@@ -121,7 +121,7 @@ fn abort_finds_the_kubelet_s_directory() {
     let objects: Vec<Value> = objects(output);
     let plugin: &Value = objects.iter().find(|object| object["kind"] == "DaemonSet").unwrap();
     let variables: &Value = &plugin["spec"]["template"]["spec"]["containers"][0]["env"];
-    let wanted: Value = json!({"name": "CAIRN_KUBELET_DIR", "value": "/var/lib/k0s/kubelet"});
+    let wanted = json!({"name": "CAIRN_KUBELET_DIR", "value": "/var/lib/k0s/kubelet"});
     assert!(variables.as_array().unwrap().contains(&wanted), "{variables}");
 }
 
@@ -170,7 +170,7 @@ fn pods_go_to_linux_nodes_only() {
 
 #[test]
 fn every_pod_takes_the_common_values_and_its_own() {
-    let common: Value = json!({
+    let common = json!({
         "nodeSelector": {"tier": "storage"},
         "tolerations": [{"key": "dedicated", "operator": "Exists"}],
         "labels": {"team": "yes", "app.kubernetes.io/name": "other"},
@@ -179,8 +179,8 @@ fn every_pod_takes_the_common_values_and_its_own() {
         "env": [{"name": "HTTPS_PROXY", "value": "http://proxy:3128"}, {"name": "RUST_LOG", "value": "warn"}],
         "priorityClassName": "usual",
     });
-    let spec: Value = json!({"members": 5, "image": null, "nodeSelector": {"a": null}, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}});
-    let values: String = format!("pod={common},cluster.spec={spec}");
+    let spec = json!({"members": 5, "image": null, "nodeSelector": {"a": null}, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}});
+    let values = format!("pod={common},cluster.spec={spec}");
     let own: &str = "dashboard.enabled=true,snapshots.controller.enabled=true,\
         backups.pod.nodeSelector.tier=backup,backups.pod.priorityClassName=low";
     let Some(output) = template(&["--set-json", &values, "--set", own, "--set", "crds.install=false"]) else {
@@ -296,7 +296,7 @@ fn snapshot_classes_are_made_by_helm_or_else_by_the_snapshot_controller() {
                 json!({"app.kubernetes.io/managed-by": "Helm"})
             );
         }
-        let gate: String = format!("CSIVolumeGroupSnapshot={has_groups}");
+        let gate = format!("CSIVolumeGroupSnapshot={has_groups}");
         assert!(pod("cairn-csi-controller").to_string().contains(&gate), "{apis}");
     }
 }
@@ -367,14 +367,14 @@ fn a_pools_minimum_size_may_not_be_above_its_maximum() {
         ("900M", "1G", true),
     ] {
         let place: &str = "pools[1].spec.selector";
-        let values: String = format!(
+        let values = format!(
             "pools[0].name=a,pools[0].spec.directory.size=1Gi,pools[1].name=b,{place}.minSize={min},{place}.maxSize={max}"
         );
         let Some(output) = template(&["--set-string", &values]) else {
             return skip("it needs Helm");
         };
         let words: String = String::from_utf8(output.stderr).unwrap();
-        let refusal: String = format!("{place}: minSize ({min}) must not be above maxSize ({max})");
+        let refusal = format!("{place}: minSize ({min}) must not be above maxSize ({max})");
         assert_eq!(
             (output.status.success(), words.contains(&refusal)),
             (is_valid, !is_valid),
@@ -415,7 +415,7 @@ fn alerts_fire_when_they_should_and_not_before() {
             .unwrap();
         let rules: &str = rest.split_once("\nspec:\n").unwrap().1.split("\n---").next().unwrap();
         for word in rules.split(|letter: char| !letter.is_alphanumeric() && letter != '_') {
-            let metric: String = format!(
+            let metric = format!(
                 "`{}`",
                 word.trim_end_matches("_bucket").replace("_seconds_count", "_seconds")
             );

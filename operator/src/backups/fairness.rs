@@ -32,7 +32,7 @@ impl Rota {
         for (mut last_pass, schedule) in order {
             let spent: &mut Duration = spent.entry(schedule.namespace()).or_default();
             if *spent <= share {
-                let begun: Instant = Instant::now();
+                let begun = Instant::now();
                 reconcile(schedule, last_pass.replace(begun)).await;
                 *spent += begun.elapsed();
             }
@@ -59,9 +59,9 @@ mod tests {
             ))
             .unwrap()
         });
-        let mut rota: Rota = Rota::default();
+        let mut rota = Rota::default();
         for wanted in ["ax", "bx", "ax"] {
-            let mut seen: String = String::new();
+            let mut seen = String::new();
             rota.pass(&all, Duration::ZERO, async |schedule, _| {
                 seen += &schedule.name_any();
                 tokio::time::sleep(Duration::from_millis(1)).await;

@@ -34,7 +34,7 @@ pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {
         lost_bytes,
     } in plan.own(all)
     {
-        let name: String = format!(
+        let name = format!(
             "{schedule}-{}-{:.8}",
             name_at(id.created_unix_s),
             id.session.to_string()

@@ -65,7 +65,7 @@ pub(crate) fn run(args: BackupArgs) -> Result<()> {
 
 async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     let client: Client = run::client(&Config::infer().await?, ANSWER_TIME_MAX)?;
-    let mut worker: Worker = Worker::new(args.jobs.get());
+    let mut worker = Worker::new(args.jobs.get());
     let (mut targets, mut rota, mut sleepers): (Targets, Rota, Sleepers) = Default::default();
     let pod: Pod = Pod::new(client, args).await?;
     let _restorer = pod.attend_restores();

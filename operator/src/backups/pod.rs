@@ -38,7 +38,7 @@ pub(super) struct Pod {
 
 impl Pod {
     pub(super) async fn new(client: Client, args: BackupArgs) -> Result<Self> {
-        let context: String = format!(
+        let context = format!(
             "current = \"here\"\n[contexts.here]\nengines = {}\nidentity = {}\n",
             json!([args.engines]),
             json!(args.identity)

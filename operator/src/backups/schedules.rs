@@ -41,7 +41,7 @@ pub(super) async fn reconcile(
         (Err(problem), _) => vec![Finding::bad("Ready", "ScheduleInvalid", problem)],
         (Ok(calendar), None) => {
             report_missed(pod, schedule, &calendar, worker);
-            let message: String = format!(
+            let message = format!(
                 "the BackupTarget {0} is missing or unusable: `kubectl describe backuptarget {0}`",
                 spec.target
             );
@@ -87,7 +87,7 @@ async fn plan(
     let namespace: String = schedule.namespace().unwrap_or_default();
     let selected: Vec<Claim> = claims::find(&pod.client, &namespace, &schedule.spec.claims).await?;
     let owner: BackupOwner = BackupOwner::read(&pod.client, cluster.id(), &namespace).await?;
-    let mut plan: Plan = Plan::new(
+    let mut plan = Plan::new(
         schedule,
         calendar,
         selected,

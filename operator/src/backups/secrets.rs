@@ -57,8 +57,7 @@ impl UserSecret {
     /// Fails if the Secret has changed since it was read.
     async fn put_recovery_key(&self, key: &[u8]) -> kube::Result<Secret> {
         let key: ByteString = ByteString(key.to_vec());
-        let patch: Value =
-            json!({"metadata": {"resourceVersion": self.1.resource_version()}, "data": {RECOVERY_KEY: key}});
+        let patch = json!({"metadata": {"resourceVersion": self.1.resource_version()}, "data": {RECOVERY_KEY: key}});
         self.0
             .patch(&self.1.name_any(), &PatchParams::default(), &Patch::Merge(patch))
             .await
@@ -199,7 +198,7 @@ impl SharedSecret {
             return self.set(json!({file: null, recovery_entry(file): null})).await;
         };
         let bytes = ByteString(serde_json::to_vec(&target.retired())?);
-        let mut entries: Value = json!({file: null, recovery_entry(file): null, target.retired_name(): bytes});
+        let mut entries = json!({file: null, recovery_entry(file): null, target.retired_name(): bytes});
         if has_snapshots {
             entries[format!("{SNAPSHOTS_LEFT}{}", target.retired_name())] = json!("");
         }
@@ -318,8 +317,8 @@ mod tests {
     #[test]
     fn an_edit_is_confirmed_only_by_an_annotation_with_its_url() {
         let is_confirmed = |generation: i64, annotation: &str| {
-            let metadata: Value = json!({"generation": generation, "annotations": {NEW_REPOSITORY: annotation}});
-            let desired: Value = json!({"metadata": metadata, "spec": {"url": "s3://new"}});
+            let metadata = json!({"generation": generation, "annotations": {NEW_REPOSITORY: annotation}});
+            let desired = json!({"metadata": metadata, "spec": {"url": "s3://new"}});
             unconfirmed_place(&serde_json::from_value(desired).unwrap()).is_none()
         };
         assert!(is_confirmed(1, "") && is_confirmed(2, "s3://new"));

@@ -52,7 +52,7 @@ impl Subject {
 impl Subjects {
     /// The details for a new listing of backups. Only manifests that are not known yet are read.
     pub(super) fn renewed(&self, repository: &Repository, all: &[Listed]) -> Result<Self, Error> {
-        let mut new: Self = Self::default();
+        let mut new = Self::default();
         for Listed { id, .. } in all.iter().rev() {
             let Some(key) = key(id).filter(|key| !new.0.contains_key(key)) else {
                 continue;

@@ -64,7 +64,7 @@ impl Targets {
         let (kept, mut before) = (SharedSecret::read(pod, all).await?, std::mem::take(&mut self.0));
         for desired in all {
             let mut status: BackupTargetStatus = desired.status.clone().unwrap_or_default();
-            let begun: Instant = Instant::now();
+            let begun = Instant::now();
             let finding: Finding = match open(pod, &kept, desired, before.remove(&desired.name_any())).await {
                 Ok(open) => {
                     status.backups = open.backups.len().try_into()?;
@@ -171,7 +171,7 @@ fn accounted(desired: &BackupTarget, status: &BackupTargetStatus) -> Finding {
     if (status.missing_backups, status.unaccounted_bytes) == (0, 0) {
         return Finding::good("Accounted", "Accounted", "no backup is known to be missing");
     }
-    let message: String = format!(
+    let message = format!(
         "{} are kept for backups that the store does not show, and that nothing says were deleted: `kubectl cairn backup collect {}` says more",
         ByteSize(status.unaccounted_bytes.cast_unsigned()),
         desired.name_any()
@@ -183,7 +183,7 @@ fn accounted(desired: &BackupTarget, status: &BackupTargetStatus) -> Finding {
 /// not record this check. A failure is left to the next maintenance.
 fn check_sleepers_once(pod: &Pod, desired: &BackupTarget, target: &Target, worker: &mut Worker) {
     let uid: String = desired.uid().unwrap_or_default();
-    let owner: String = format!("sleepers of {uid}");
+    let owner = format!("sleepers of {uid}");
     if worker.has_done(&owner, "") || worker.has_ended(&uid) {
         return;
     }
@@ -275,7 +275,7 @@ fn maintain(
         tracing::info!(target = %target.location, ?collected, ?damage, "maintained");
         match collected {
             Ok(collected) => {
-                let report: Report = Report {
+                let report = Report {
                     collected,
                     woken_backups,
                 };

@@ -176,7 +176,7 @@ mod tests {
 
     #[tokio::test]
     async fn many_schedules_give_a_namespace_no_more_turns() {
-        let mut worker: Worker = Worker::new(1);
+        let mut worker = Worker::new(1);
         for (occasion, wanted) in (0..).zip(["ci", "shop", "ci", "shop"]) {
             (0..20).for_each(|schedule| drop(offer(&mut worker, "ci", schedule, occasion)));
             offer(&mut worker, "shop", 0, occasion);

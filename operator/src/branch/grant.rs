@@ -13,7 +13,7 @@ use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Client, ResourceExt as _};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::context::{Context, Error};
 use crate::crds::{VolumeBranch, VolumeGrant};
@@ -43,8 +43,7 @@ async fn bind(
     if new != old {
         let changes: BTreeMap<&String, Option<&String>> =
             old.keys().chain(new.keys()).map(|name| (name, new.get(name))).collect();
-        let patch: Value =
-            json!({"metadata": {"resourceVersion": grant.resource_version()}, "status": {"uids": changes}});
+        let patch = json!({"metadata": {"resourceVersion": grant.resource_version()}, "status": {"uids": changes}});
         Api::<VolumeGrant>::namespaced(client.clone(), &grant.namespace().unwrap_or_default())
             .patch_status(&grant.name_any(), &PatchParams::default(), &Patch::Merge(patch))
             .await?;
@@ -132,6 +131,8 @@ impl Granted {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
     #[test]
@@ -141,7 +142,7 @@ mod tests {
             json!({"to": ["qa", "dev"], "claims": ["a"]}),
             json!({"to": ["dev"], "claims": ["b", ""]}),
         ];
-        let status: Value = json!({"uids": {"qa": "1", "dev": "1", "de": "1"}});
+        let status = json!({"uids": {"qa": "1", "dev": "1", "de": "1"}});
         let grants: [VolumeGrant; 3] =
             specs.map(|spec| serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status})).unwrap());
         let covered = |to: &str| ["a", "b", "c", ""].map(|claim| Granted::of(grants.to_vec(), to, "1").covers(claim));
@@ -153,8 +154,8 @@ mod tests {
 
     #[test]
     fn a_grant_with_uids_needs_both_the_name_and_the_uid() {
-        let spec: Value = json!({"to": ["qa"], "uids": ["1"]});
-        let grant: VolumeGrant = VolumeGrant::new("", serde_json::from_value(spec).unwrap());
+        let spec = json!({"to": ["qa"], "uids": ["1"]});
+        let grant = VolumeGrant::new("", serde_json::from_value(spec).unwrap());
         let is_granted = |(to, uid): (&str, &str)| Granted::of(vec![grant.clone()], to, uid).covers("a");
         assert_eq!(
             [("qa", "1"), ("qa", "2"), ("dev", "1")].map(is_granted),

@@ -52,19 +52,19 @@ impl Imports {
         volume: &BranchedVolume,
         volume_mode: &Value,
     ) -> Result<Value> {
-        let version: String = format!("{SNAPSHOT_GROUP}/v1");
-        let snapshot: Value = json!({
+        let version = format!("{SNAPSHOT_GROUP}/v1");
+        let snapshot = json!({
             "apiVersion": version, "kind": "VolumeSnapshot",
             "metadata": {"name": name, "ownerReferences": [branch.owner_ref(&())]},
             "spec": {"source": {"volumeSnapshotContentName": name}},
         });
         // The mode may come from a `Backup`, which a tenant can write. A node must not mount what a tenant wrote to a raw volume.
         let condition: &str = branch.spec.backup.as_ref().map_or("", |_| SAME_VOLUME_MODE);
-        let mut handle: String = format!("{}{condition}", volume.handle);
+        let mut handle = format!("{}{condition}", volume.handle);
         if ScheduledName::parse(&volume.handle).is_some_and(|name| name.is_weak()) && branch.spec.backup.is_some() {
             handle.extend([OF_NAMESPACE, &branch.spec.from]);
         }
-        let content: Value = json!({
+        let content = json!({
             "apiVersion": version, "kind": "VolumeSnapshotContent",
             "metadata": {"name": name, "labels": {LABEL: branch.uid()}, "annotations": {SOURCE: volume.source}},
             "spec": {

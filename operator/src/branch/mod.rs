@@ -79,7 +79,7 @@ async fn reconcile(cached: Arc<VolumeBranch>, context: Arc<Context>) -> Result<A
         return Ok(Action::await_change());
     };
     let mut status: VolumeBranchStatus = branch.status.clone().unwrap_or_default();
-    let imports: Imports = Imports::new(&context.client, &namespace);
+    let imports = Imports::new(&context.client, &namespace);
 
     let is_late: bool = status
         .conditions
@@ -177,7 +177,7 @@ async fn cut(context: &Context, branch: &VolumeBranch, plan: &Plan) -> Result<()
     if volumes.is_empty() {
         return Ok(());
     }
-    let request: CreateSnapshotsTogetherRequest = CreateSnapshotsTogetherRequest {
+    let request = CreateSnapshotsTogetherRequest {
         volumes,
         name: snapshot_name(branch),
         ..Default::default()

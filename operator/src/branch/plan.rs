@@ -117,7 +117,7 @@ fn cloned(branch: &VolumeBranch, mut sources: Vec<Claim>) -> Result<Vec<Branched
         ));
     }
     let clone = |claim: &Claim| {
-        let handle: String = format!("{}@{}", claim.volume, snapshot_name(branch));
+        let handle = format!("{}@{}", claim.volume, snapshot_name(branch));
         entry(branch, &claim.name, handle, claim.objects[0].clone())
     };
     Ok(sources.iter().map(clone).collect())

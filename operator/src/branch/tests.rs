@@ -52,8 +52,8 @@ async fn a_backup_object_gives_only_backups_of_its_own_namespace() {
         format!("vault/{volume}@{name}")
     };
     let restore = async |handle: &str| {
-        let backup: Value = json!({"handle": handle, "sizeBytes": 4096, "damaged": false});
-        let spec: Value = json!({"from": "ci", "backup": "b", "claimName": "new", "storageClassName": "cairn"});
+        let backup = json!({"handle": handle, "sizeBytes": 4096, "damaged": false});
+        let spec = json!({"from": "ci", "backup": "b", "claimName": "new", "storageClassName": "cairn"});
         plan(&spec, vec![resource("Backup", "ci", "b", &backup)]).await
     };
     let own: String = handle(CLUSTER, "ci", "deleted");
@@ -78,7 +78,7 @@ async fn a_status_cannot_add_to_the_plan() {
     let recorded: Vec<BranchedVolume> = granted().await.volumes().to_vec();
     assert_eq!(granted().await.confirm(&recorded).unwrap().volumes(), recorded);
 
-    let forged: BranchedVolume = BranchedVolume {
+    let forged = BranchedVolume {
         handle: recorded[0].handle.replace("logs@", "orders@"),
         ..recorded[0].clone()
     };
@@ -88,7 +88,7 @@ async fn a_status_cannot_add_to_the_plan() {
     let repeated: Vec<BranchedVolume> = vec![recorded[0].clone(); 2];
     assert!(is_refused(granted().await.confirm(&repeated)));
 
-    let converted: BranchedVolume = BranchedVolume {
+    let converted = BranchedVolume {
         manifest: recorded[0].manifest.replace("Block", "Filesystem"),
         ..recorded[0].clone()
     };
@@ -98,7 +98,7 @@ async fn a_status_cannot_add_to_the_plan() {
 
 #[tokio::test]
 async fn a_pvc_that_is_created_meanwhile_does_not_join_the_branch() {
-    let spec: Value = json!({"from": "shop"});
+    let spec = json!({"from": "shop"});
     let first: Plan = plan(&spec, vec![grant(&["log"])]).await.unwrap();
     let later: Plan = plan(&spec, vec![grant(&["data", "log"])]).await.unwrap();
     assert_eq!(later.volumes().len(), 2);
@@ -107,7 +107,7 @@ async fn a_pvc_that_is_created_meanwhile_does_not_join_the_branch() {
 
 #[tokio::test]
 async fn an_import_cannot_be_imported_again() {
-    let spec: Value = json!({"from": "ci", "volumeSnapshot": "s", "claimName": "new", "storageClassName": "cairn"});
+    let spec = json!({"from": "ci", "volumeSnapshot": "s", "claimName": "new", "storageClassName": "cairn"});
     let mut objects: [Value; 2] = bound_snapshot("ci", "s", "", "orders@monday");
     assert!(plan(&spec, objects.to_vec()).await.is_ok());
     objects[1]["metadata"]["labels"] = json!({LABEL: "another branch"});

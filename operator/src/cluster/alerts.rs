@@ -31,7 +31,7 @@ struct Objects {
 }
 
 pub(super) async fn find(context: &Context) -> Result<Problems, Error> {
-    let mut objects: Objects = Objects::default();
+    let mut objects = Objects::default();
     objects
         .drivers
         .extend(get::<DaemonSet>(context, "cairn-csi-node").await?);
@@ -77,7 +77,7 @@ async fn list<K: Resource<DynamicType = ()>>(context: &Context) -> Result<Vec<Dy
 }
 
 fn judge(objects: &Objects, [backup_hours, verified_hours]: [u32; 2], now_s: i64) -> Problems {
-    let mut found: Problems = Problems::new();
+    let mut found = Problems::new();
     let mut add = |id: &'static str, what: &str, all: &[DynamicObject], holds: &dyn Fn(&DynamicObject) -> bool| {
         let title =
             |own: &DynamicObject| own.namespace().map(|space| space + "/").unwrap_or_default() + &own.name_any();
@@ -162,13 +162,13 @@ mod tests {
     use super::*;
 
     fn with(status: &Value) -> Vec<DynamicObject> {
-        let metadata: Value = json!({"name": "db", "namespace": "shop", "creationTimestamp": "1970-01-01T00:00:00Z"});
+        let metadata = json!({"name": "db", "namespace": "shop", "creationTimestamp": "1970-01-01T00:00:00Z"});
         vec![serde_json::from_value(json!({"metadata": metadata, "status": status})).unwrap()]
     }
 
     #[test]
     fn each_kind_of_object_has_its_problems() {
-        let healthy: Objects = Objects {
+        let healthy = Objects {
             drivers: with(&json!({"numberReady": 3})),
             workers: with(&json!({"readyReplicas": 1})),
             targets: with(&json!({"conditions": [{"type": "Ready", "status": "True"}]})),
@@ -180,7 +180,7 @@ mod tests {
             [0, 1, 3].map(|hour| ids(&healthy, hour * HOUR_S)),
             ["", "BackupUnverified", "BackupOverdue BackupUnverified"]
         );
-        let broken: Objects = Objects {
+        let broken = Objects {
             drivers: with(&json!({"numberReady": 2, "numberUnavailable": 1})),
             workers: with(&Value::Null),
             targets: with(&Value::Null),

@@ -95,7 +95,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
 /// The hash that decides whether an engine is outdated. It omits the operator's image, so that upgrading the operator
 /// replaces no engine whose image is pinned.
 fn template_hash(settings: &Settings, surroundings: Surroundings<'_>) -> Result<String, Error> {
-    let settings: Settings = Settings {
+    let settings = Settings {
         operator_image: String::new(),
         ..settings.clone()
     };
@@ -203,7 +203,7 @@ fn template(settings: &Settings, surroundings: Surroundings<'_>) -> Result<Value
     ];
     let (pool_volumes, pool_mounts): (Vec<Value>, Vec<Value>) = directories::volumes(surroundings.directories);
     let volumes = [volumes, identity::volumes(), secrets_shown, pool_volumes].concat();
-    let mut template: Value = json!({
+    let mut template = json!({
         "metadata": {"labels": labels(), "annotations": {
             CONFIG_ANNOTATION: configuration(settings, surroundings),
             "kubectl.kubernetes.io/default-container": "engine",
@@ -323,7 +323,7 @@ mod tests {
 
     #[test]
     fn the_daemon_set_keeps_its_default_request_and_passes_the_request_on() {
-        let seen: ObservedCluster = ObservedCluster {
+        let seen = ObservedCluster {
             default_requests: [("memory", "512Mi".to_owned()), ("cpu", "250m".to_owned())].into(),
             ..ObservedCluster::default()
         };

@@ -69,7 +69,7 @@ fn is_for(trial: &Pod, engines: &Value, pod: &EnginePod) -> bool {
 }
 
 async fn try_on(pods: &Api<Pod>, engines: &Value, pod: &EnginePod) -> Result<Option<String>, Error> {
-    let dry_run: PostParams = PostParams {
+    let dry_run = PostParams {
         dry_run: true,
         ..PostParams::default()
     };
@@ -134,7 +134,7 @@ fn refuses_spec(message: &str) -> bool {
 
 /// Creates the first variant of the canary pod that is admitted, and returns what the upgrade waits for.
 async fn start(pods: &Api<Pod>, variants: [Value; 3], node: &str) -> Result<String, Error> {
-    let mut why: String = String::new();
+    let mut why = String::new();
     for variant in variants {
         match pods
             .create(&PostParams::default(), &serde_json::from_value(variant)?)
@@ -253,7 +253,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
         .flatten()
         .filter_map(|(resource, quantity)| Some((resource.as_str(), beyond(resource, quantity.as_str()?, pod)?)))
         .collect();
-    let mut trial: Value = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {
+    let mut trial = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {
         "nodeName": pod.node,
         "restartPolicy": "Never",
         "tolerations": spec["tolerations"],
@@ -391,12 +391,12 @@ mod tests {
 
     #[test]
     fn the_dry_run_has_all_resources_and_no_trial_has_less_than_the_difference() {
-        let resources: Value = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2", "memory": "1k"}});
-        let spec: Value = json!({"containers": [{"name": "engine", "image": "pinned", "resources": resources}]});
-        let engines: Value = json!({"spec": {"template": {"spec": spec}}});
+        let resources = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2", "memory": "1k"}});
+        let spec = json!({"containers": [{"name": "engine", "image": "pinned", "resources": resources}]});
+        let engines = json!({"spec": {"template": {"spec": spec}}});
         let real: Pod = serde_json::from_value(successor(&engines, "a")).unwrap();
         assert_eq!(json!(real)["spec"]["containers"], spec["containers"]);
-        let old: EnginePod = EnginePod {
+        let old = EnginePod {
             requests: BTreeMap::from([("cpu".to_owned(), 1000)]),
             ..EnginePod::default()
         };
@@ -413,8 +413,8 @@ mod tests {
 
     #[test]
     fn a_trial_has_the_account_and_the_labels_by_which_its_engine_is_admitted() {
-        let labels: Value = json!({"team": "storage", "app.kubernetes.io/component": "engine"});
-        let template: Value = json!({"metadata": {"labels": labels}, "spec": {"serviceAccountName": "cairn-engine"}});
+        let labels = json!({"team": "storage", "app.kubernetes.io/component": "engine"});
+        let template = json!({"metadata": {"labels": labels}, "spec": {"serviceAccountName": "cairn-engine"}});
         let pod: Value = trial(&json!({"spec": {"template": template}}), &EnginePod::default());
         assert_eq!(pod["spec"]["serviceAccountName"], "cairn-engine");
         assert_eq!(

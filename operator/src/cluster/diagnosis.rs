@@ -71,7 +71,7 @@ impl OwnProblems {
 /// Diagnoses the cluster until the future is dropped. While the cluster is unreachable, `Healthy` is absent and `Ready`
 /// explains why.
 pub(crate) async fn run(context: &Context) {
-    let mut own: OwnProblems = OwnProblems::default();
+    let mut own = OwnProblems::default();
     loop {
         let problems: Option<Problems> = Box::pin(alerts::find(context))
             .await
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn the_reason_is_the_most_urgent_problem_and_the_message_has_all() {
-        let mut seen: Observation = Observation::default();
+        let mut seen = Observation::default();
         seen.health.salvaging.push("v".to_owned());
         let found: Finding = finding(&diagnose(&seen));
         assert_eq!((found.state, found.reason), (State::Bad, "NoMajority"));

@@ -32,7 +32,7 @@ pub(super) fn init_containers(image: &str, engine: &ResourceRequirements) -> [Va
 /// The sidecar that renews the certificate. Its name sorts after the engine's, because the operator reads the first
 /// container's status.
 pub(super) fn sidecar(image: &str, engine: &ResourceRequirements) -> Value {
-    let mut resources: Value = json!({});
+    let mut resources = json!({});
     for (kind, set) in [("requests", &engine.requests), ("limits", &engine.limits)] {
         for (resource, quantity) in SIDECAR_RESOURCES {
             if set.as_ref().is_some_and(|set| set.contains_key(resource)) {

@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_node_is_labelled_only_once_it_has_a_kubelet() {
-        let absent: Place = Place {
+        let absent = Place {
             lacks_kubelet: true,
             ..place("a", true, "", true)
         };

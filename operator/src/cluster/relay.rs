@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_turn_waits_for_its_own_relay_to_start_and_for_others_to_end_but_not_for_ever() {
         let waits = |node: &str, phase: &str, age_s: i64| {
-            let relay: Value = json!({"metadata": {"creationTimestamp": Timestamp::UNIX_EPOCH}, "spec": {"nodeName": node, "containers": []}, "status": {"phase": phase}});
+            let relay = json!({"metadata": {"creationTimestamp": Timestamp::UNIX_EPOCH}, "spec": {"nodeName": node, "containers": []}, "status": {"phase": phase}});
             awaited(
                 &serde_json::from_value(relay).unwrap(),
                 "a",

@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn an_engine_that_is_no_member_holds_up_nobody() {
         let step = |other: EnginePod, is_known: bool| {
-            let seen: ObservedCluster = ObservedCluster {
+            let seen = ObservedCluster {
                 pods: vec![pod("a", "old", true), other],
                 cluster: is_known.then(|| cluster(3, &[])),
                 health_report: is_known.then(|| HealthReport {
@@ -240,13 +240,13 @@ mod tests {
     #[test]
     fn no_engine_is_replaced_beside_a_member_that_is_too_old() {
         let step = |template: &str, rules: u32, cluster_id: &str| {
-            let engine: NodeInfo = NodeInfo {
+            let engine = NodeInfo {
                 name: "a".to_owned(),
                 cluster_id: cluster_id.to_owned(),
                 rules,
                 ..NodeInfo::default()
             };
-            let seen: ObservedCluster = ObservedCluster {
+            let seen = ObservedCluster {
                 pods: vec![pod("a", "old", true), pod("b", "old", false)],
                 answers: vec![(String::new(), engine)],
                 ..ObservedCluster::default()
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn a_member_that_was_declared_lost_is_waited_for_only_while_it_answers() {
         for (down, waits) in [(&[][..], true), (&["b"][..], false)] {
-            let mut seen: ObservedCluster = ObservedCluster {
+            let mut seen = ObservedCluster {
                 pods: vec![pod("b", "new", false)],
                 cluster: Some(cluster(1, down)),
                 ..ObservedCluster::default()

@@ -226,9 +226,9 @@ mod tests {
             running: node == "a",
             ..EnginePod::default()
         };
-        let mut node: Node = Node::default();
+        let mut node = Node::default();
         node.metadata.name = Some(other.to_owned());
-        let seen: ObservedCluster = ObservedCluster {
+        let seen = ObservedCluster {
             pods: BTreeSet::from_iter(members.iter().copied().chain([other]))
                 .into_iter()
                 .map(pod)
@@ -241,7 +241,7 @@ mod tests {
             }),
             ..ObservedCluster::default()
         };
-        let applied: Applied = Applied {
+        let applied = Applied {
             nodes_wanted: 2,
             placed: Finding::good("Placed", "AsSelected", ""),
             formation: Formation::Whole,

@@ -125,7 +125,7 @@ pub(super) fn with_defaults(mut resources: ResourceRequirements, defaults: &Defa
 /// whereas they would reject a configuration key.
 pub(super) fn pass_request(template: &mut Value) {
     if let Some(environment) = template["spec"]["containers"][0]["env"].as_array_mut() {
-        let request: Value = json!({"resourceFieldRef": {"resource": "requests.memory", "divisor": "1"}});
+        let request = json!({"resourceFieldRef": {"resource": "requests.memory", "divisor": "1"}});
         environment.retain(|variable| variable["name"] != BUDGET_VARIABLE);
         environment.push(json!({"name": BUDGET_VARIABLE, "valueFrom": request}));
     }
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn neither_an_upgrade_nor_other_nodes_change_the_requests() {
-        let mut existing: ObjectMeta = ObjectMeta::default();
+        let mut existing = ObjectMeta::default();
         assert_eq!(kept_defaults(&existing), Defaults::new());
         existing.annotations = Some([("cairn.storage/default-memory-request".to_owned(), "512Mi".to_owned())].into());
         assert_eq!(kept_defaults(&existing), [("memory", "512Mi".to_owned())].into());
@@ -163,7 +163,7 @@ mod tests {
     fn a_limit_range_rules_out_the_default_of_its_resource() {
         for field in ["min", "max", "default", "defaultRequest", "maxLimitRequestRatio"] {
             for (resource, other) in [("memory", "cpu"), ("cpu", "memory")] {
-                let range: Value =
+                let range =
                     json!({"metadata": {}, "spec": {"limits": [{"type": "Container", field: {resource: "2"}}]}});
                 let chosen: Defaults = new_defaults(false, Some(&[serde_json::from_value(range).unwrap()]), &[]);
                 assert_eq!(Vec::from_iter(chosen.into_keys()), [other], "{field}");

@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn every_setting_becomes_a_key_that_engines_document() {
-        let spec: Value = json!({
+        let spec = json!({
             "lostAfterSeconds": 0, "balanceAfterSeconds": 1, "followAfterSeconds": 2, "binRetentionSeconds": 3, "fullWaitSeconds": 4,
             "overcommitPercent": 5, "scrubRateMiB": 0, "flattenRateMiB": 7, "bufferMiB": 8, "warningPercent": 9, "alarmPercent": 10,
             "logFormat": "json", "discard": false,
@@ -92,15 +92,15 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("[disk_defaults]\nscrub_rate = \"0MiB\""), "{text}");
-        let unset: EngineSpec = EngineSpec::default();
+        let unset = EngineSpec::default();
         assert_eq!(top_level(&unset) + &after_log(&unset), "full_wait_s = 60\n");
     }
 
     #[test]
     fn what_the_operator_needs_of_a_pod_cannot_be_replaced() {
-        let spec: Value =
+        let spec =
             json!({"labels": {"own": "b", "team": "c"}, "env": [{"name": "OWN", "value": "b"}, {"name": "PROXY"}]});
-        let mut template: Value =
+        let mut template =
             json!({"metadata": {"labels": {"own": "a"}}, "spec": {"containers": [{"env": [{"name": "OWN"}]}]}});
         apply_to_pod(&serde_json::from_value(spec).unwrap(), &mut template);
         assert_eq!(template["metadata"], json!({"labels": {"own": "a", "team": "c"}}));

@@ -87,8 +87,7 @@ fn add_rule(schema: &mut Value, rule: &str) {
 #[test]
 fn the_schema_of_the_values_has_the_specs_of_the_definitions() {
     let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/cairn/values.schema.json");
-    let fresh: Value =
-        json!({"clusterSpec": spec_of(&StorageCluster::crd()), "poolSpec": spec_of(&StoragePool::crd())});
+    let fresh = json!({"clusterSpec": spec_of(&StorageCluster::crd()), "poolSpec": spec_of(&StoragePool::crd())});
     let mut text: String = std::fs::read_to_string(&path).unwrap();
     if std::env::var_os("CAIRN_UPDATE").is_some() {
         let definitions: String = format!("{fresh:#}").replace('\n', "\n  ");

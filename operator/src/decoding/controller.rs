@@ -86,7 +86,7 @@ pub(crate) fn log<K: Resource<DynamicType = ()>>(
     match outcome {
         Ok(_) | Err(controller::Error::ReconcilerFailed(..) | controller::Error::ObjectNotFound(_)) => {}
         Err(error) => {
-            let error: String = format!("{:#}", anyhow::Error::new(error));
+            let error = format!("{:#}", anyhow::Error::new(error));
             tracing::warn!(kind = %K::kind(&()), error, "cannot watch objects; retrying");
         }
     }

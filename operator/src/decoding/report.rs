@@ -40,7 +40,7 @@ impl Reporter {
         let error: String = error.to_string();
         // The error's line and column are dropped, because they refer to our re-serialized copy.
         let why: &str = error.rsplit_once(" at line ").map_or(&error, |(why, _)| why);
-        let message: String = format!("Cairn cannot read the spec, so correct it or delete the object: {why:.300}");
+        let message = format!("Cairn cannot read the spec, so correct it or delete the object: {why:.300}");
         let finding: Finding = Finding::bad("Ready", "Unreadable", message);
         let (metadata, shown): (&Value, &Value) = (&object["metadata"], &object["status"]["conditions"][0]);
         let generation: i64 = metadata["generation"].as_i64().unwrap_or_default();
@@ -48,7 +48,7 @@ impl Reporter {
             return;
         }
         tracing::warn!(path, note = finding.message, "an object is unreadable");
-        let patch: Value = json!({
+        let patch = json!({
             "metadata": {"resourceVersion": metadata["resourceVersion"]},
             "status": {"conditions": conditions(&[], &[finding], generation)},
         });

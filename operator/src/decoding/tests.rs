@@ -87,7 +87,7 @@ fn revert(namespace: &str, name: &str, time: &str) -> Value {
 #[tokio::test]
 async fn no_pod_claim_or_snapshot_is_lost_to_its_times_or_its_depth() {
     let deep: Value = (0..140).fold(json!({}), |inner, _| Value::from_iter([("f:a", inner)]));
-    let odd: Value = json!({
+    let odd = json!({
         "metadata": {"name": "odd", "annotations": {"until": LATE}, "managedFields": [{"time": LATE, "fieldsV1": deep}]},
         "status": {"conditions": [{"lastProbeTime": "10000-01-01T00:00:00Z", "lastTransitionTime": "-0001-12-31T01:00:00Z"}]},
     });
@@ -129,7 +129,7 @@ async fn whatever_a_schema_accepts_is_decoded_or_reported() {
     for kind in crds::kinds() {
         let (spec, objects) = (&kind.definition.spec, extremes::objects(&kind.definition));
         let (client, mut statuses) = serve(objects.clone());
-        let path: String = format!("/apis/{}/{}/{}", spec.group, spec.versions[0].name, spec.names.plural);
+        let path = format!("/apis/{}/{}/{}", spec.group, spec.versions[0].name, spec.names.plural);
         let reply: Value = client
             .request(Request::get(path).body(Vec::new()).unwrap())
             .await

@@ -37,7 +37,7 @@ pub(super) fn repaired(text: &str) -> Option<String> {
         return None;
     }
     // The fraction of a second is cut to its separator and nine digits.
-    let shorter: String = format!("{year}-{clock}{:.10}{zone}", rest.strip_suffix(zone)?);
+    let shorter = format!("{year}-{clock}{:.10}{zone}", rest.strip_suffix(zone)?);
     match year.parse::<i64>().ok()? {
         _ if shorter.parse::<Timestamp>().is_ok() => Some(shorter),
         ..0 => Some(FIRST.to_owned()),

@@ -86,7 +86,7 @@ impl Transport {
 fn by_line(body: KubeBody, fix: impl Fn(Vec<u8>) -> String + Send + 'static) -> Body {
     let mut line: Vec<u8> = Vec::new();
     Body::from_stream(Body::new(body).into_data_stream().map_ok(move |chunk: Bytes| {
-        let mut whole: String = String::new();
+        let mut whole = String::new();
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             line.extend_from_slice(part);
             if part.ends_with(b"\n") {

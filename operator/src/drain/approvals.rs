@@ -60,7 +60,7 @@ pub(super) async fn ask(
 
 fn without_asking(node: &NodeView, member: &NodeHealth, health: &Health, turn: Option<&Turn>) -> Option<Verdict> {
     if let Some(Turn::After(first)) = turn {
-        let why: String = format!("{first} is being drained, and goes first");
+        let why = format!("{first} is being drained, and goes first");
         return Some(match node.leaves {
             // The node is about to receive replicas, so it needs a guard even while it is empty.
             Some(Holder::Retire) => Verdict::Emptying(why),
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_permit_is_yielded_only_after_the_budget_was_seen_closed() {
-        let member: NodeHealth = NodeHealth {
+        let member = NodeHealth {
             permitted: true,
             ..NodeHealth::default()
         };
@@ -177,7 +177,7 @@ mod tests {
             (false, Phase::Absent, false),
             (false, Phase::Running, true),
         ] {
-            let node: NodeView = NodeView {
+            let node = NodeView {
                 leaves: Some(Holder::Drain),
                 budget: Some(is_open),
                 guard,
@@ -193,7 +193,7 @@ mod tests {
     fn a_retiring_node_takes_replicas_again_only_behind_a_guard() {
         let (member, turn): (NodeHealth, Turn) = (NodeHealth::default(), Turn::After("b".to_owned()));
         for (budget, guard, expected) in [(None, Phase::Absent, false), (Some(false), Phase::Running, true)] {
-            let node: NodeView = NodeView {
+            let node = NodeView {
                 leaves: Some(Holder::Retire),
                 budget,
                 guard,
@@ -226,11 +226,11 @@ mod tests {
                 name: name.into(),
                 ..NodeHealth::default()
             };
-            let health: Health = Health {
+            let health = Health {
                 nodes: names.chars().map(member).collect(),
                 ..Health::default()
             };
-            let node: NodeView = NodeView {
+            let node = NodeView {
                 name: "a".to_owned(),
                 leaves,
                 cause,
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn a_node_is_guarded_before_its_first_replica() {
         for has_disks in [false, true] {
-            let node: NodeView = NodeView {
+            let node = NodeView {
                 has_disks,
                 ..NodeView::default()
             };

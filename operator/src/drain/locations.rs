@@ -69,7 +69,7 @@ impl Locations {
         let name_of = |id: &str| present.get(id).map(|spec| spec.name.clone()).unwrap_or_default();
         let members = cluster.nodes.iter().filter_map(|node| node.spec.as_ref());
         let members = members.filter(|spec| spec.meta_member);
-        let meta: Group = Group {
+        let meta = Group {
             nodes: members.map(|spec| name_of(&spec.node_id)).collect(),
             ..Group::default()
         };

@@ -69,7 +69,7 @@ struct Memory {
 /// Reconciles drains until the future is dropped. `absences` outlives it, and so survives a brief loss of leadership.
 pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     let mut absences = absences.lock().await;
-    let mut memory: Memory = Memory::default();
+    let mut memory = Memory::default();
     let page = Arc::clone(&memory.page);
     let page = move || page.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let _export = context.metrics.export("drains", page);

@@ -82,7 +82,7 @@ fn budget(factory: &PodFactory<'_>, node: &str, is_open: bool) -> Value {
     let mut metadata: Value = factory.metadata(GUARD, &name);
     metadata["labels"][SELECTED] = json!(name);
     metadata["annotations"] = json!({NODE: node});
-    let mut budget: Value = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metadata, "spec": {
+    let mut budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metadata, "spec": {
         "minAvailable": if is_open { 0 } else { 1 },
         "selector": {"matchLabels": {SELECTED: name}},
     }});

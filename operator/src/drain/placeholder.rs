@@ -52,7 +52,7 @@ pub(super) async fn apply(
         let spec = pod.spec.as_ref();
         let on: Option<&String> = spec.and_then(|spec| spec.node_name.as_ref());
         let mut guarded = seen.nodes.iter().filter(|node| node.guard != Phase::Absent);
-        let selector: Value = json!(spec.and_then(|spec| spec.node_selector.as_ref()));
+        let selector = json!(spec.and_then(|spec| spec.node_selector.as_ref()));
         let has_machine: bool = guarded.any(|node| Some(&node.name) == on);
         // If the placeholder landed on a node that existed before it, no machine was created for it.
         let is_new = |node: &Node| node.metadata.creation_timestamp >= pod.metadata.creation_timestamp;
@@ -82,7 +82,7 @@ pub(super) async fn apply(
 
 /// The scheduling fields of a pod that fits only a new node like `model`.
 fn constraints(model: &Node, zone: &str, spec: &StorageClusterSpec) -> Value {
-    let mut selector: Value = json!(spec.node_selector);
+    let mut selector = json!(spec.node_selector);
     selector["kubernetes.io/os"] = json!("linux");
     if let Some((key, value)) = signals::pool_label(model) {
         selector[key] = json!(value);
@@ -129,7 +129,7 @@ mod tests {
             "node.kubernetes.io/unschedulable",
         ]
         .map(|key| json!({"key": key, "effect": "NoSchedule"}));
-        let labels: Value =
+        let labels =
             json!({"karpenter.sh/nodepool": "storage", INSTANCE_TYPE: "i4i.large", "kubernetes.io/hostname": "a"});
         let model: Node = from_value(json!({"metadata": {"labels": labels}, "spec": {"taints": taints}})).unwrap();
         let spec: StorageClusterSpec = from_value(json!({"nodeSelector": {"disks": "yes"}})).unwrap();

@@ -88,7 +88,7 @@ impl Risks {
 
     /// The condition `Protected`. It has the reason of the worst risk, and its message describes all of them.
     pub(super) fn finding(&self) -> Finding {
-        let at_risk: String = format!(": {}", self.cause);
+        let at_risk = format!(": {}", self.cause);
         let all: [(&str, &[String], &str, &str); 4] = [
             (
                 "VolumesAtRisk",
@@ -128,7 +128,7 @@ impl Risks {
 
     /// The risks as Prometheus metrics.
     pub(super) fn metrics(&self) -> String {
-        let mut registry: Registry = Registry::default();
+        let mut registry = Registry::default();
         let volumes: Gauge = Gauge::default();
         volumes.set(i64::try_from(self.volumes.len()).unwrap_or(i64::MAX));
         let help: &str = "Volumes with a quorum of replicas on leaving nodes, from which they are not being moved";
@@ -202,16 +202,16 @@ mod tests {
                 leaves: leaving.contains(name).then_some(holder),
                 ..NodeView::default()
             };
-            let waiting: control::Finding = control::Finding {
+            let waiting = control::Finding {
                 volume: volume.to_owned(),
                 text: "add one".to_owned(),
             };
-            let health: Health = Health {
+            let health = Health {
                 waiting: Vec::from_iter(waits.then_some(waiting)),
                 ..Health::default()
             };
             let nodes: Vec<NodeView> = "abcd".chars().map(node).collect();
-            let mut risks: Risks = Risks::default();
+            let mut risks = Risks::default();
             risks.note_volumes(&nodes, &health, &Locations::sample("abcd", &[volume]));
             let (found, count): (Finding, u8) = (risks.finding(), u8::from(!words.is_empty()));
             assert_eq!(found.reason == "VolumesAtRisk", count == 1, "{leaving} {found:?}");
@@ -222,8 +222,8 @@ mod tests {
 
     #[test]
     fn a_guard_that_does_not_start_is_reported_unless_its_node_may_go() {
-        let start: Instant = Instant::now();
-        let mut risks: Risks = Risks::default();
+        let start = Instant::now();
+        let mut risks = Risks::default();
         for (at_s, guard, verdict, expected) in [
             (0, Phase::Absent, Verdict::Held, false),
             (29, Phase::Pending, Verdict::Held, false),
@@ -232,7 +232,7 @@ mod tests {
             (32, Phase::Absent, Verdict::Permitted, false),
             (99, Phase::Absent, Verdict::Permitted, false),
         ] {
-            let node: NodeView = NodeView {
+            let node = NodeView {
                 name: "a".to_owned(),
                 guard,
                 ..NodeView::default()
@@ -255,7 +255,7 @@ mod tests {
             (Some(900), 0, false),
             (None, 1, false),
         ] {
-            let node: NodeView = NodeView {
+            let node = NodeView {
                 name: "a".to_owned(),
                 leaves: Some(Holder::Retire),
                 drain_time_max: limit_s.map(Duration::from_secs),
@@ -264,7 +264,7 @@ mod tests {
             let mut locations: Locations = Locations::sample("abcd", &["abc", "abd", "bcd"]);
             locations.groups.iter_mut().for_each(|group| group.left_bytes = 800);
             locations.groups[0].bytes_per_s = bytes_per_s;
-            let mut risks: Risks = Risks::default();
+            let mut risks = Risks::default();
             risks.note_volumes(&[node], &Health::default(), &locations);
             assert_eq!(risks.finding().reason == "EvacuationTooSlow", expected, "{bytes_per_s}");
             assert_eq!(risks.metrics().contains(r#"too_slow{node="a"} 1"#), expected);

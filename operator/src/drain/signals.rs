@@ -316,8 +316,7 @@ mod tests {
             let mut signs: Signs = with_setting(&setting);
             let node_spec: StorageNodeSpec = from_value(json!({"maintenance": maintenance})).unwrap();
             signs.node_specs.insert("n".to_owned(), node_spec);
-            let node: Value =
-                json!({"metadata": {"name": "n", "labels": {label: "a"}}, "spec": {"unschedulable": true}});
+            let node = json!({"metadata": {"name": "n", "labels": {label: "a"}}, "spec": {"unschedulable": true}});
             let (holder, _) = signs.leaves(&from_value(node).unwrap()).unwrap();
             assert_eq!(holder, expected, "{setting} {label} {maintenance}");
         }
@@ -331,7 +330,7 @@ mod tests {
             (json!({"expireAfter": "Never", "terminationGracePeriod": "24h"}), false),
             (json!({"expireAfter": "720h"}), false),
         ] {
-            let claim: Value = json!({"metadata": {}, "spec": spec, "status": {"nodeName": "a"}});
+            let claim = json!({"metadata": {}, "spec": spec, "status": {"nodeName": "a"}});
             assert_eq!(expires(&from_value(claim).unwrap()).is_some(), expected, "{spec}");
         }
     }

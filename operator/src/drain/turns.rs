@@ -120,7 +120,7 @@ mod tests {
             retiring: holder == Holder::Retire && cordoned.contains(name),
             ..NodeHealth::default()
         };
-        let health: Health = Health {
+        let health = Health {
             nodes: all.chars().map(member).collect(),
             ..Health::default()
         };
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn cordoned_nodes_leave_the_approval_to_one_that_is_drained() {
-        let none: Locations = Locations::default();
+        let none = Locations::default();
         let (nodes, health) = scene(Holder::Drain, "abc", "abc", "", &["abc"]);
         assert_eq!(told(&nodes, &health, &none), "");
         let (mut nodes, health) = scene(Holder::Drain, "abc", "abc", "c", &["abc"]);

@@ -157,7 +157,7 @@ async fn observe(context: &Context) -> Result<ObservedNodes, Error> {
 /// Processes each new view of the nodes, and fences mounts while this operator replica is the leader.
 pub(super) async fn run(context: &Context, mut views: Receiver<Vec<NodeView>>, leads: &Receiver<bool>) {
     let mut known: BTreeMap<String, Writers> = BTreeMap::new();
-    let mut mounts: Mounts = Mounts::default();
+    let mut mounts = Mounts::default();
     while views.changed().await.is_ok() {
         let present: BTreeSet<String> = present_nodes(context, &views.borrow());
         let volumes = Box::pin(async { observe(context).await.map(|seen| seen.volumes) });
@@ -282,7 +282,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_record_is_read_at_the_start_and_whenever_another_node_is_away() {
-        let mut mounts: Mounts = Mounts::default();
+        let mut mounts = Mounts::default();
         for (present, answers, is_read, away) in [
             (&["a", "b"][..], true, true, &["deleted"][..]),
             (&["a", "b", "new"], true, false, &["deleted"]),
@@ -293,7 +293,7 @@ mod tests {
             let mut was_read: bool = false;
             let volumes = async {
                 was_read = true;
-                let volume: Volume = Volume {
+                let volume = Volume {
                     name: "files".to_owned(),
                     mounted_by: ["a", "b", "deleted"].map(str::to_owned).into(),
                     ..Volume::default()

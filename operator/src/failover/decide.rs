@@ -191,7 +191,7 @@ mod tests {
             next_death(&[silent(7, 9), silent(60, 60), alive("b")], Some(s(0))),
             Some(s(3))
         );
-        let lost: NodeView = NodeView {
+        let lost = NodeView {
             is_lost: true,
             ..silent(900, 900)
         };
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_delay_postpones_the_failover_and_the_switch_leaves_only_returns() {
         let under = |enabled: bool, node: NodeView| {
-            let spec: FailoverSpec = FailoverSpec {
+            let spec = FailoverSpec {
                 enabled: Some(enabled),
                 delay_seconds: Some(60),
             };

@@ -78,7 +78,7 @@ async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[St
             let reply = engines.call(&doing, async move |client| client.detach_volume(request.clone()).await);
             Ok(reply.await?.into_inner().epoch)
         };
-        let request: GetVolumeRequest = GetVolumeRequest { name: volume.clone() };
+        let request = GetVolumeRequest { name: volume.clone() };
         let current = engines.call(&doing, async move |client| {
             client.get_volume(request.clone()).await.map(Response::into_inner)
         });
@@ -194,7 +194,7 @@ async fn forget_attachments(context: &Context, name: &str) -> Result<(), Error> 
 async fn delete(context: &Context, node: &str, pod: &Pod, grace_period_seconds: Option<u32>) -> Result<(), Error> {
     let namespace = pod.namespace().unwrap_or_default();
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &namespace);
-    let params: DeleteParams = DeleteParams {
+    let params = DeleteParams {
         grace_period_seconds,
         preconditions: Some(Preconditions {
             // The pod's name may belong to its successor already.
@@ -222,7 +222,7 @@ mod tests {
     async fn volumes_without_a_majority_are_waited_for_together() {
         let volumes: Vec<String> = (0..VOLUMES_AT_ONCE).map(|number| number.to_string()).collect();
         // None ends before all have begun.
-        let all: tokio::sync::Barrier = tokio::sync::Barrier::new(VOLUMES_AT_ONCE);
+        let all = tokio::sync::Barrier::new(VOLUMES_AT_ONCE);
         let wait = async |volume: String| {
             tokio::time::timeout(Duration::from_secs(60), all.wait()).await.unwrap();
             (volume != "7").then_some(volume)
@@ -243,7 +243,7 @@ mod tests {
                 asked.borrow_mut().push(request.client);
                 ready(Ok(epoch))
             };
-            let current: Volume = Volume {
+            let current = Volume {
                 leader: "other".to_owned(),
                 attached_to: holder.to_owned(),
                 shared_with: sharers.iter().copied().map(str::to_owned).collect(),

@@ -54,7 +54,7 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     let views: Sender<Vec<NodeView>> = Sender::new(Vec::new());
     let polls = async {
         let mut watch = Watch::default();
-        let mut repeats: Repeats = Repeats::new();
+        let mut repeats = Repeats::new();
         let mut failures: u32 = 0;
         let mut pause: Duration = PAUSE;
         loop {
@@ -105,7 +105,7 @@ async fn reconcile(
     let extra_delay: Option<Duration> = decide::extra_delay(spec.unwrap_or_default());
     let mut decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes, extra_delay), repeats, Instant::now());
     if !decisions.is_empty() {
-        let decided: Instant = Instant::now();
+        let decided = Instant::now();
         let volumes: Vec<cairn_api::control::Volume> = seen.health_report.volumes(context).await?;
         if decided.elapsed() > DECISION_AGE_MAX {
             let Some(again) = watch.poll(context, leases).await?.filter(|_| *leads.borrow()) else {
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn only_the_repetition_of_a_standing_decision_waits() {
-        let now: Instant = Instant::now();
+        let now = Instant::now();
         let waiting = || Repeats::from([("a".to_owned(), (Decision::Fence, now + PAUSE))]);
         let count = |repeats: &mut Repeats, decision: Decision, at: Instant| {
             due(vec![("a".to_owned(), decision)], repeats, at).len()

@@ -21,7 +21,7 @@ pub(super) async fn fence(
 ) -> Vec<(String, Error)> {
     let written: BTreeSet<String> = users.iter().flat_map(|user| user.written_shares.clone()).collect();
     let failures: Vec<(String, Error)> = fence_all(context, seen, node, &written).await;
-    let why: String = format!(
+    let why = format!(
         "node {node} is unreachable, and its mount of a shared filesystem cannot be fenced before that volume has a quorum and all engines \
          are upgraded. To go on without that, power the node off, then force-delete this pod"
     );
@@ -55,7 +55,7 @@ pub(super) async fn fence_one(
     node: &str,
     volume: &str,
 ) -> Result<(), Failure> {
-    let doing: String = format!("the mount of volume '{volume}' on {node} could not be fenced");
+    let doing = format!("the mount of volume '{volume}' on {node} could not be fenced");
     // Without a leader the fence could not complete, but would still break the mount of a node that may return before
     // the quorum does.
     if seen
@@ -72,7 +72,7 @@ pub(super) async fn fence_one(
     let engines: Engines = context
         .certificates
         .engines(seen.health_report.engines.clone(), FENCE_TIME_MAX);
-    let request: FenceMountRequest = FenceMountRequest {
+    let request = FenceMountRequest {
         name: volume.to_owned(),
         node: node.to_owned(),
     };
@@ -111,12 +111,12 @@ mod tests {
             ("Running", "b", FenceStage::Complete, false),
             ("Pending", "a", FenceStage::Complete, false),
         ] {
-            let user: User = User {
+            let user = User {
                 pod: serde_json::from_value(json!({"status": {"phase": phase}})).unwrap(),
                 shares: vec!["files".to_owned()],
                 ..User::default()
             };
-            let volume: Volume = Volume {
+            let volume = Volume {
                 name: "files".to_owned(),
                 mount_fences: vec![MountFence {
                     node: node.to_owned(),

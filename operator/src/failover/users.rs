@@ -63,7 +63,7 @@ pub(crate) async fn users(client: &Client, node: &str) -> Result<Vec<User>, Erro
 
 async fn user(client: &Client, pod: Pod) -> Result<Option<User>, Error> {
     let namespace: String = pod.namespace().unwrap_or_default();
-    let mut user: User = User { pod, ..User::default() };
+    let mut user = User { pod, ..User::default() };
     // A finished pod does not count as a writer, because each fence of a shared filesystem interrupts its other nodes.
     let has_ended: bool = matches!(user.phase(), Some("Succeeded" | "Failed"));
     for volume in user.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {

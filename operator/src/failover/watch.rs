@@ -213,7 +213,7 @@ mod tests {
             gone,
             ..NodeHealth::default()
         };
-        let health: Health = Health {
+        let health = Health {
             nodes: [
                 ("dead", true),
                 ("reinstalled", false),
@@ -242,7 +242,7 @@ mod tests {
             fate: fate.to_owned(),
             ..FormerNode::default()
         };
-        let health: Health = Health {
+        let health = Health {
             nodes: vec![NodeHealth {
                 name: "reinstalled".to_owned(),
                 ..NodeHealth::default()

@@ -158,8 +158,7 @@ impl Hooks {
         }
         Ok(self.pods(namespace, claims).await?.iter().find_map(|pod| {
             let (name, why): (String, &String) = (pod.name_any(), pod.annotations().get(FAILED)?);
-            let message: String =
-                format!("pod {name} may still be quiesced, since its post-snapshot hook has failed: {why}");
+            let message = format!("pod {name} may still be quiesced, since its post-snapshot hook has failed: {why}");
             Some(Finding::bad("Ready", "HookFailed", message))
         }))
     }
@@ -177,7 +176,7 @@ impl Hooks {
         let mut quiesced: Quiesced = Quiesced(Vec::new());
         for pod in pods {
             if let Err(error) = Box::pin(self.begin(pod, &mut quiesced, deadline)).await {
-                let note: String = format!("the pre-snapshot hook of pod {} has failed: {error:#}", pod.name_any());
+                let note = format!("the pre-snapshot hook of pod {} has failed: {error:#}", pod.name_any());
                 self.warn(pod, &note).await;
                 if !spec::is_optional(pod) {
                     // The first failure is the one to report.
@@ -276,7 +275,7 @@ impl Hooks {
 
     /// Sets or removes the pod's [`PENDING`] marks. Returns false if the pod has changed since it was read.
     async fn mark(&self, pod: &Pod, note: Option<&String>) -> Result<bool> {
-        let patch: Value = json!({"metadata": {"resourceVersion": pod.resource_version(), "labels": {PENDING: note.and(Some(self.owner))}, "annotations": {PENDING: note}}});
+        let patch = json!({"metadata": {"resourceVersion": pod.resource_version(), "labels": {PENDING: note.and(Some(self.owner))}, "annotations": {PENDING: note}}});
         ask(async {
             match self
                 .api(pod)
@@ -351,7 +350,7 @@ impl Hooks {
 
     async fn warn(&self, pod: &Pod, note: &str) {
         tracing::warn!(namespace = pod.namespace(), pod = pod.name_any(), note);
-        let event: Event = Event {
+        let event = Event {
             type_: EventType::Warning,
             reason: "SnapshotHookFailed".to_owned(),
             note: Some(shortened(note, NOTE_BYTES_MAX)),
@@ -401,7 +400,7 @@ impl Hooks {
     /// Resumes a pod for an interrupted run. The annotation is changed first, so that a process that is still at work
     /// sees that the pod was resumed.
     async fn take_over(&self, pod: &Pod, note: &str) -> Result<()> {
-        let taken: String = format!("{} ", note.trim_end());
+        let taken = format!("{} ", note.trim_end());
         if self.mark(pod, Some(&taken)).await?
             && let Some(current) = self.if_marked(pod, &taken).await?
         {

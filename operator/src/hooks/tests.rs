@@ -29,7 +29,7 @@ fn hang(request: Request) -> Response {
         b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11",
     ]
     .concat();
-    let accept: Value = json!(ByteString(digest(&SHA1_FOR_LEGACY_USE_ONLY, &key).as_ref().to_vec()));
+    let accept = json!(ByteString(digest(&SHA1_FOR_LEGACY_USE_ONLY, &key).as_ref().to_vec()));
     tokio::spawn(async move {
         let _open = hyper::upgrade::on(request).await;
         std::future::pending::<()>().await;
@@ -82,10 +82,10 @@ async fn hooks(pre: &str, on_error: &str) -> (Hooks, Shared) {
         started: Vec::new(),
     }));
     let listener: TcpListener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url: String = format!("http://{}", listener.local_addr().unwrap());
+    let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(axum::serve(listener, Router::new().fallback(answer).with_state(Arc::clone(&world))).into_future());
     let client: Client = decoding::client(Config::new(url.parse().unwrap())).unwrap();
-    let hooks: Hooks = Hooks {
+    let hooks = Hooks {
         recorder: Recorder::new(client.clone(), "test".into()),
         client,
         owner: "test",
@@ -107,7 +107,7 @@ fn started(world: &Shared, command: &str) -> usize {
 }
 
 async fn until_resumed(world: &Shared, count: usize) {
-    let begun: Instant = Instant::now();
+    let begun = Instant::now();
     while started(world, "resume") < count {
         assert!(begun.elapsed() < TIMEOUT);
         sleep(Duration::from_millis(10)).await;
@@ -178,7 +178,7 @@ async fn a_failed_second_command_shows_until_a_later_one_succeeds() {
         for (key, value) in [("post-snapshot", post), ("hook-timeout", "1s")] {
             world.lock().unwrap().pods[0]["metadata"]["annotations"][format!("cairn.storage/{key}")] = json!(value);
         }
-        let budget: Budget = Budget::new(TIMEOUT);
+        let budget = Budget::new(TIMEOUT);
         let quiesced: Quiesced = hooks.before("shop", &["data"], &budget).await.unwrap();
         hooks.after(quiesced, &budget).await.unwrap();
         let found = hooks.failure("shop", &["data"]).await.unwrap();

@@ -87,7 +87,7 @@ fn serving(seen: &ObservedNode) -> Finding {
         .iter()
         .find(|disk| disk.condition() == DiskCondition::Unresponsive)
     {
-        let message: String = format!(
+        let message = format!(
             "disk {} is unresponsive: its replicas are rebuilt on other disks unless it recovers",
             disk.path
         );

@@ -51,7 +51,7 @@ pub(super) struct Host {
 
 /// Returns when the task is done, which [`Task::Keep`] never is.
 pub(crate) async fn run(task: Task, node: String) -> Result<()> {
-    let host: Host = Host {
+    let host = Host {
         node,
         installed: INSTALLED_DIR.into(),
         granted: GRANTED_DIR.into(),

@@ -73,7 +73,7 @@ impl Applicant {
             let text: &String = pod.annotations().get(&annotation(name))?;
             Some((name.to_owned(), ByteString(text.as_bytes().to_vec())))
         };
-        let applicant: Self = Self {
+        let applicant = Self {
             name: pod.name_any(),
             uid: pod.uid()?,
             node: spec.node_name.clone()?,
@@ -126,7 +126,7 @@ mod tests {
     fn a_rotation_waits_for_a_failing_sidecar_but_not_for_a_new_pod() {
         let files = |annotations: Value, sidecar: Value| {
             let status = |name: &str, state: Value| json!([{"name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]);
-            let pod: Value = json!({
+            let pod = json!({
                 "metadata": {"name": "p", "uid": "u", "annotations": annotations},
                 "spec": {"nodeName": "a", "serviceAccountName": ACCOUNT, "initContainers": [{"name": REQUEST}], "containers": []},
                 "status": {
@@ -137,7 +137,7 @@ mod tests {
             let applicant: Applicant = Applicant::of(&serde_json::from_value(pod).unwrap()).unwrap();
             applicant.installed().map(Files::len)
         };
-        let granted: Value = json!({annotation(BUNDLE): "a bundle"});
+        let granted = json!({annotation(BUNDLE): "a bundle"});
         assert_eq!(
             files(json!({}), json!({"waiting": {"reason": "PodInitializing"}})),
             None
@@ -152,10 +152,10 @@ mod tests {
     #[test]
     fn only_a_finished_request_from_the_engines_account_counts() {
         let applicant = |account: Option<&str>, exit_code: i32| {
-            let state: Value = json!({"terminated": {"exitCode": exit_code, "message": "a key"}});
-            let status: Value =
+            let state = json!({"terminated": {"exitCode": exit_code, "message": "a key"}});
+            let status =
                 json!({"name": REQUEST, "image": "", "imageID": "", "ready": true, "restartCount": 0, "state": state});
-            let pod: Value = json!({
+            let pod = json!({
                 "metadata": {"name": "p", "uid": "u"},
                 "spec": {"nodeName": "a", "serviceAccountName": account, "initContainers": [{"name": REQUEST}], "containers": []},
                 "status": {"initContainerStatuses": [status]},

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt as _};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::certificates::{Files, secret};
 use crate::error::{Error, ignoring};
@@ -45,7 +45,7 @@ pub(crate) async fn publish(client: &Client, namespace: &str, trusted: &str) -> 
     };
     let wanted = ByteString(trusted.as_bytes().to_vec());
     if there.data.as_ref().and_then(|data| data.get(AUTHORITIES)) != Some(&wanted) {
-        let patch: Value = json!({"data": {AUTHORITIES: wanted}});
+        let patch = json!({"data": {AUTHORITIES: wanted}});
         there = secrets
             .patch(SECRET, &PatchParams::default(), &Patch::Merge(&patch))
             .await?;
@@ -60,7 +60,7 @@ async fn announce(client: &Client, namespace: &str, there: &Secret) -> Result<()
     let kind: ApiResource =
         ApiResource::from_gvk(&GroupVersionKind::gvk("monitoring.coreos.com", "v1", "ServiceMonitor"));
     let monitors: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &kind);
-    let patch: Value = json!({"metadata": {"annotations": {"cairn.storage/metrics-secret": there.resource_version()}}});
+    let patch = json!({"metadata": {"annotations": {"cairn.storage/metrics-secret": there.resource_version()}}});
     let patched = monitors
         .patch("cairn-engines", &PatchParams::default(), &Patch::Merge(&patch))
         .await;

@@ -25,13 +25,13 @@ impl Node {
         let dir: TempDir = tempfile::tempdir().unwrap();
         let [installed, granted, pending]: [PathBuf; 3] = ["i", "g", "p"].map(|name| dir.path().join(name));
         fs::create_dir(&installed).unwrap();
-        let host: Host = Host {
+        let host = Host {
             node: "a".to_owned(),
             installed,
             granted,
             pending,
         };
-        let mut node: Self = Self {
+        let mut node = Self {
             dir,
             host,
             request: String::new(),

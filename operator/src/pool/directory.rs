@@ -111,7 +111,7 @@ fn needs_growth(pool: &str, disk: &DiskStatus, size: Amount) -> Result<bool, Str
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::crds::DeviceSelector;
@@ -122,15 +122,15 @@ mod tests {
             json!({"id": id, "pool": pool, "path": "/mnt/a/cairn.disk", "state": "", "capacity": "", "used": "",
                 "sizeBytes": 10_u64 << 30, "filesystemBytes": 100_u64 << 30})
         });
-        let node: Value = json!({"metadata": {"name": "n"}, "spec": {}, "status": {"address": "n:7400", "disks": Vec::from_iter(disk)}});
-        let pod: EnginePod = EnginePod {
+        let node = json!({"metadata": {"name": "n"}, "spec": {}, "status": {"address": "n:7400", "disks": Vec::from_iter(disk)}});
+        let pod = EnginePod {
             node: "n".to_owned(),
             running: true,
             host_paths: vec![mounted.to_owned()],
             ..EnginePod::default()
         };
         let directory: PoolDirectory = serde_json::from_value(json!({"path": "/mnt/a/", "size": size})).unwrap();
-        let selector: Selector = Selector::new(&DeviceSelector::default(), &[]);
+        let selector = Selector::new(&DeviceSelector::default(), &[]);
         let plan: Plan = plan(
             "p",
             &directory,

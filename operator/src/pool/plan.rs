@@ -52,7 +52,7 @@ pub(super) struct Plan {
 impl Plan {
     /// A plan that lists only the pool's existing disks.
     pub(super) fn of_disks(pool: &str, nodes: &[StorageNode]) -> Self {
-        let mut plan: Self = Self::default();
+        let mut plan = Self::default();
         for node in nodes {
             let name: &str = node.metadata.name.as_deref().unwrap_or_default();
             let disks = node.status.iter().flat_map(|status| &status.disks);
@@ -289,7 +289,7 @@ mod tests {
     fn devices_of_selected_nodes_are_explained_first() {
         let many: [(&str, bool); LISTED_MAX] = [("/dev/x", true); LISTED_MAX];
         let nodes: [StorageNode; 2] = [node("a", &many, &[]), node("b", &[("/dev/y", false)], &[])];
-        let spec: DeviceSelector = DeviceSelector {
+        let spec = DeviceSelector {
             nodes: vec!["b".to_owned()],
             ..DeviceSelector::default()
         };
@@ -327,7 +327,7 @@ mod tests {
     }
 
     fn plan_for(names: &[&str], nodes: &[StorageNode], bound: &[DeviceBinding]) -> Plan {
-        let spec: DeviceSelector = DeviceSelector {
+        let spec = DeviceSelector {
             devices: names.iter().map(|name| format!("/dev/{name}")).collect(),
             ..DeviceSelector::default()
         };

@@ -124,28 +124,28 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
 /// A problem or a pending change to report for a pool that has no device to claim now.
 fn caveat(about: &'static str, plan: &Plan) -> Option<Finding> {
     if !plan.failed.is_empty() {
-        let message: String = format!(
+        let message = format!(
             "these disks have failed, hang or are missing: {}. `cairn disk list` says why",
             listed(&plan.failed)
         );
         return Some(Finding::bad(about, "DiskFailed", message));
     }
     if !plan.failing.is_empty() {
-        let message: String = format!(
+        let message = format!(
             "these disks are about to fail, and get no new replicas: {}. `cairn disk list` says why",
             listed(&plan.failing)
         );
         return Some(Finding::bad(about, "DiskFailing", message));
     }
     if !plan.on_system_disks.is_empty() {
-        let message: String = format!(
+        let message = format!(
             "an update of the operating system may overwrite these partitions of system disks: {}. Remove them with `cairn disk remove`, or name them in spec.selector.devices",
             listed(&plan.on_system_disks)
         );
         return Some(Finding::bad(about, "SystemPartition", message));
     }
     if !plan.waiting.is_empty() {
-        let message: String = format!(
+        let message = format!(
             "engines see a new directory once they were replaced, one at a time. Still to come: {}",
             listed(&plan.waiting)
         );
@@ -227,12 +227,12 @@ mod tests {
             largest_volume_bytes: 1 << 30,
             ..Pool::default()
         };
-        let seen: ObservedPool = ObservedPool {
+        let seen = ObservedPool {
             nodes: Vec::new(),
             members: 3,
         };
         let reason = |pools: &[Pool]| {
-            let applied: Applied = Applied {
+            let applied = Applied {
                 pool: Some(pools[0].clone()),
                 nodes_needed: crate::pool::nodes_beside_witnesses(&pools[0].name, pools),
                 ..Applied::default()

@@ -105,7 +105,7 @@ fn matches(pattern: &str, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::crds::{StoragePool, StorageQuota};
@@ -128,7 +128,7 @@ mod tests {
         let object = |change: fn(&mut DeviceSelector)| {
             let mut spec = DeviceSelector::default();
             change(&mut spec);
-            let node: Value = json!({"metadata": {"name": "n1", "labels": {"disks": "fast", "os": "linux"}}});
+            let node = json!({"metadata": {"name": "n1", "labels": {"disks": "fast", "os": "linux"}}});
             Selector::new(&spec, &[Arc::new(serde_json::from_value(node).unwrap())]).objection("n1", &device())
         };
         assert_eq!(object(|_| ()), None);
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn no_selector_or_size_that_a_schema_accepts_panics_or_hangs() {
         survives(|pools: &[StoragePool]| {
-            let device: DeviceStatus = DeviceStatus {
+            let device = DeviceStatus {
                 model: "a".repeat(60),
                 ..DeviceStatus::default()
             };

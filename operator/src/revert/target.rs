@@ -57,7 +57,7 @@ pub(super) async fn moment(client: &Client, revert: &VolumeRevert, volume: &str)
 /// Cairn's name of a VolumeSnapshot of this volume.
 async fn snapshot(client: &Client, namespace: &str, name: &str, volume: &str) -> Result<String, Error> {
     let unknown = || {
-        let what: String = format!("there is no VolumeSnapshot '{name}' of this PVC that is ready and is not a backup");
+        let what = format!("there is no VolumeSnapshot '{name}' of this PVC that is ready and is not a backup");
         refusal(Kind::NotFound, what, "")
     };
     let snapshot: DynamicObject = binding::get(&binding::snapshots(client, namespace), name)

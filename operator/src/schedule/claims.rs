@@ -100,7 +100,7 @@ pub(super) async fn verified(
     let mut all: Vec<ScheduledSnapshot> = Vec::new();
     for object in list(context, namespace, schedule).await? {
         let Some(mut snapshot) = read(&object) else { continue };
-        let content: Value = json!(binding::content_of(&context.client, &object).await?);
+        let content = json!(binding::content_of(&context.client, &object).await?);
         snapshot.is_good = existing.has(&content).await?.unwrap_or(snapshot.is_good);
         all.push(snapshot);
     }

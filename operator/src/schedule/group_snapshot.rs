@@ -127,7 +127,7 @@ impl<'a> Together<'a> {
     }
 
     pub(super) async fn cut(&self, actor: Actor) -> Result<()> {
-        let request: CreateSnapshotsTogetherRequest = CreateSnapshotsTogetherRequest {
+        let request = CreateSnapshotsTogetherRequest {
             volumes: self.members.iter().map(|member| member.volume.clone()).collect(),
             name: self.name.clone(),
             freeze: self.freeze.into(),
@@ -162,7 +162,7 @@ impl<'a> Together<'a> {
         {
             let (name, content_name): (String, String) =
                 (self.free_name(claim, due).await?, content_name(&self.name, volume));
-            let content: Value = json!({
+            let content = json!({
                 "apiVersion": version, "kind": "VolumeSnapshotContent",
                 "metadata": {"name": content_name, "annotations": {SOURCE_CLAIM: claim.name}},
                 "spec": {
@@ -171,7 +171,7 @@ impl<'a> Together<'a> {
                     "volumeSnapshotRef": {"name": name, "namespace": self.schedule.namespace()},
                 },
             });
-            let snapshot: Value = json!({
+            let snapshot = json!({
                 "apiVersion": version, "kind": "VolumeSnapshot",
                 "metadata": {
                     "name": name, "labels": {LABEL: schedule, INSTANT: instant(&self.name, &self.members)},

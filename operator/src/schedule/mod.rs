@@ -200,7 +200,7 @@ fn last_good(claim: &Claim, taken: &[ScheduledSnapshot]) -> Option<Timestamp> {
     let good = taken
         .iter()
         .filter(|snapshot| snapshot.is_good && snapshot.claim == claim.name);
-    let now: Timestamp = Timestamp::now();
+    let now = Timestamp::now();
     good.map(|snapshot| snapshot.at)
         .filter(|at| !Calendar::is_ahead(*at, now))
         .max()

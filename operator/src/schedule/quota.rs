@@ -22,7 +22,7 @@ pub(super) async fn actor(context: &Context, namespace: &str, count: u64) -> Res
 }
 
 async fn read(engines: &Engines, name: &str, without_space: bool) -> Result<Tenant> {
-    let request: ListTenantsRequest = ListTenantsRequest {
+    let request = ListTenantsRequest {
         name: name.to_owned(),
         without_space,
     };

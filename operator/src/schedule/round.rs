@@ -206,7 +206,7 @@ impl Round<'_> {
 
     /// Deletes the group's snapshots for this time, and waits until their names are free.
     async fn discard(&self, group: &[&Claim]) -> Result<()> {
-        let begun: Instant = Instant::now();
+        let begun = Instant::now();
         loop {
             let mut is_left: bool = false;
             for claim in group {
@@ -232,7 +232,7 @@ impl Round<'_> {
     }
 
     async fn cut(&self, group: &[&Claim]) -> Result<()> {
-        let begun: Instant = Instant::now();
+        let begun = Instant::now();
         self.create(group).await?;
         while let taken = self.taken().await?
             && !self.is_cut(group, &taken)

@@ -11,7 +11,7 @@ const PASSED: &str = "CAIRN_OPERATOR_CRASHES";
 
 /// A crash point. It is placed after a change that no status records yet.
 pub(super) fn point(request: &str, place: &str) {
-    let word: String = format!("[{request} {place}]");
+    let word = format!("[{request} {place}]");
     if let (Ok(passed), Ok(program)) = (std::env::var(PASSED), std::env::current_exe())
         && !passed.contains(&word)
     {

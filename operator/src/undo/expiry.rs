@@ -102,7 +102,7 @@ mod tests {
             (Reserved, true, 10, None),
             (Reserved, false, 10, Some(0)),
         ] {
-            let own: RevertRecord = RevertRecord {
+            let own = RevertRecord {
                 stage: stage.into(),
                 kept: "point-1".to_owned(),
                 expires_unix_s: 10,

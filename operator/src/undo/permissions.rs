@@ -33,7 +33,7 @@ async fn is_needed<K: Request>(client: &Client, loan: &Value) -> kube::Result<bo
 }
 
 async fn reconcile(client: &Client) -> Result<(), Error> {
-    let bindings: Objects = Objects::new(client, "rbac.authorization.k8s.io", "ClusterRoleBinding", None);
+    let bindings = Objects::new(client, "rbac.authorization.k8s.io", "ClusterRoleBinding", None);
     let loan: Value = bindings.get(LOAN).await?;
     if !loan.is_null()
         && !is_needed::<WorkloadRollback>(client, &loan).await?
@@ -55,7 +55,7 @@ mod tests {
     async fn a_tenants_own_request_keeps_no_loan() {
         let client: Client = fakes::client(vec![fakes::resource("VolumeUndelete", "ci", "endless", &json!({}))]);
         for (key, expected) in [("cairn.storage/ci.endless", true), ("cairn.storage/other", false)] {
-            let loan: Value = json!({"metadata": {"annotations": {key: ""}}});
+            let loan = json!({"metadata": {"annotations": {key: ""}}});
             assert_eq!(is_needed::<VolumeUndelete>(&client, &loan).await.unwrap(), expected);
         }
     }

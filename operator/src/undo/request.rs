@@ -19,7 +19,7 @@ use kube::runtime::controller::Action;
 use kube::{Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::crash;
@@ -164,7 +164,7 @@ pub(crate) async fn reconcile<K: Request>(cached: Arc<K>, context: Arc<Context>)
         (false, false) if object.meta().deletion_timestamp.is_none() => finalizers.push(FINALIZER.to_owned()),
         (false, _) => return Box::pin(advance(&context, &api, &object)).await,
     }
-    let patch: Value = json!({"metadata": {"finalizers": finalizers, "resourceVersion": object.resource_version()}});
+    let patch = json!({"metadata": {"finalizers": finalizers, "resourceVersion": object.resource_version()}});
     api.patch(&object.name_any(), &PatchParams::default(), &Patch::Merge(patch))
         .await?;
     Ok(Action::requeue(Duration::from_secs(1)))
@@ -282,7 +282,7 @@ async fn advance<K: Request>(context: &Context, api: &Api<K>, object: &K) -> Res
     );
     if status != object.status_or_default() {
         // The `resourceVersion` keeps a former leader from setting the phase back.
-        let patch: Value = json!({
+        let patch = json!({
             "apiVersion": K::api_version(&()), "kind": K::kind(&()), "status": status,
             "metadata": {"name": object.name_any(), "resourceVersion": object.resource_version()},
         });

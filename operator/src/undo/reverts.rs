@@ -64,12 +64,12 @@ pub(crate) fn require_unreserved(volume: &Volume, claim: &str, uid: &str) -> Res
     let Some(other) = volume.reservation().filter(|own| own.uid != uid) else {
         return Ok(());
     };
-    let what: String = format!("PVC {claim} is being reverted for {}", other.request);
+    let what = format!("PVC {claim} is being reverted for {}", other.request);
     Err(refusal(Kind::Conflict, what, ""))
 }
 
 pub(crate) async fn read(engines: &Engines, name: &str) -> Result<Volume, Failure> {
-    let request: GetVolumeRequest = GetVolumeRequest { name: name.to_owned() };
+    let request = GetVolumeRequest { name: name.to_owned() };
     let found = engines.call("cannot read a volume", async move |client| {
         client.get_volume(request.clone()).await
     });
@@ -81,7 +81,7 @@ pub(super) async fn has_snapshot(engines: &Engines, volume: &str, name: &str) ->
 }
 
 pub(super) async fn protect(engines: &Engines, request: ProtectVolumeRequest) -> Result<(), Failure> {
-    let doing: String = format!("cannot change volume '{}'", request.name);
+    let doing = format!("cannot change volume '{}'", request.name);
     engines
         .call(&doing, async move |client| client.protect_volume(request.clone()).await)
         .await
@@ -106,7 +106,7 @@ pub(super) async fn end_record(
 ) -> Result<(), Failure> {
     tracing::info!(volume, own.request, ?snapshots, "ending the record of a revert");
     delete_snapshots(engines, volume, snapshots).await?;
-    let ended: RevertRecord = RevertRecord {
+    let ended = RevertRecord {
         uid: own.uid.clone(),
         ..RevertRecord::default()
     };
@@ -172,7 +172,7 @@ impl Member {
         if self.volume.attachment() != AttachedTo::Revert {
             return Ok(self.unfinished(&self.begin(pass, &undo, &back).await?));
         }
-        let cancelling: String = format!("the revert of PVC {} is being cancelled", self.claim);
+        let cancelling = format!("the revert of PVC {} is being cancelled", self.claim);
         let engines: Engines = pass.engines().await?;
         let request = CancelRevertRequest {
             name: name.to_owned(),
@@ -255,7 +255,7 @@ impl<'a> Group<'a> {
             if other.uid().as_ref() != Some(&self.pass.uid)
                 && let Some(member) = self.members.iter().find(is_pending)
             {
-                let what: String = format!(
+                let what = format!(
                     "VolumeRevert {} is about to revert PVC {}",
                     other.name_any(),
                     member.claim
@@ -272,7 +272,7 @@ impl<'a> Group<'a> {
         for member in &self.members {
             require_unreserved(&member.volume, &member.claim, &self.pass.uid)?;
             if !member.volume.iscsi_target.is_empty() {
-                let what: String = format!("PVC {} is exported over iSCSI", member.claim);
+                let what = format!("PVC {} is exported over iSCSI", member.claim);
                 return Err(refusal(Kind::Conflict, what, ""));
             }
             plans.push(member.plan(self.pass).await?);
@@ -337,7 +337,7 @@ impl<'a> Group<'a> {
         for member in &self.members {
             let plan: RevertPlan = member.plan(self.pass).await?;
             if member.record(self.pass).is_none() {
-                let new: RevertRecord = RevertRecord {
+                let new = RevertRecord {
                     kept: if plan.is_point { plan.to.clone() } else { String::new() },
                     expires_unix_s: now_unix_s() + u64::from(days) * DAY_S,
                     ..RevertRecord::default()
@@ -351,7 +351,7 @@ impl<'a> Group<'a> {
     }
 
     async fn set_stage(&self, member: &Member, old: RevertRecord, stage: RevertStage) -> Result<(), Failure> {
-        let new: RevertRecord = RevertRecord {
+        let new = RevertRecord {
             uid: self.pass.uid.clone(),
             request: self.pass.title.clone(),
             stage: stage.into(),

@@ -131,7 +131,7 @@ pub(crate) async fn require_all(client: &Client, namespace: &str, named: &BTreeS
         return Ok(());
     }
     // The remedy is part of the message, because the condition of a single-PVC revert shows no separate remedy.
-    let what: String = format!(
+    let what = format!(
         "the same workload also writes PVC {}, so a database on them may not recover: add these to otherClaims, or set allowDifferentInstants: true if they are independent",
         missing.join(", ")
     );
@@ -148,8 +148,8 @@ mod tests {
     #[test]
     fn the_pvc_that_a_placeholder_names_is_not_the_workloads() {
         let volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
-        let template: Value = json!({"spec": {"volumes": [volume("data"), volume("wal")]}});
-        let set: Value =
+        let template = json!({"spec": {"volumes": [volume("data"), volume("wal")]}});
+        let set =
             json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
         assert_eq!(
             ["data", "data-db-0", "wal"].map(|claim| writes(&set, &template, claim)),
@@ -252,7 +252,7 @@ mod tests {
     #[tokio::test]
     async fn a_writer_counts_while_none_of_its_pods_runs() {
         let spec: Value = pod_spec(["data-db-0", "wal-db-0"], false);
-        let template: Value = json!({"template": {"spec": spec}});
+        let template = json!({"template": {"spec": spec}});
         for (writer, expected) in [
             (finished(object("v1", "Pod", &spec), "Succeeded"), true),
             (finished(object("v1", "Pod", &spec), "Failed"), true),
@@ -278,7 +278,7 @@ mod tests {
     #[tokio::test]
     async fn only_the_owners_server_separates_its_pvcs() {
         let spec: Value = pod_spec(["data-db-0", "foreign"], false);
-        let template: Value = json!({"template": {"spec": spec}});
+        let template = json!({"template": {"spec": spec}});
         let own = |object: Value| owned(object, "Owner", "1");
         for (writer, expected) in [
             (object("apps/v1", "Deployment", &template), true),

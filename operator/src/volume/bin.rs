@@ -71,7 +71,7 @@ pub(crate) fn fitted(mut note: Map<String, Value>) -> Option<String> {
 
 /// The note from which an undeletion or a standby cluster recreates a PVC and its PersistentVolume.
 fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim, namespace: &Namespace) -> Option<String> {
-    let mut spec: PersistentVolumeSpec = PersistentVolumeSpec {
+    let mut spec = PersistentVolumeSpec {
         capacity: None,
         claim_ref: None,
         ..volume.spec.clone()?
@@ -126,7 +126,7 @@ pub(super) async fn reconcile(context: &Context, health_report: &HealthReport, c
     let is_outdated: bool = wanted.as_ref().is_some_and(|wanted| *wanted != volume.claim_manifest)
         || temporary.is_some_and(|own| own != volume.temporary);
     let result: Result<(), Failure> = if is_outdated {
-        let request: ProtectVolumeRequest = ProtectVolumeRequest {
+        let request = ProtectVolumeRequest {
             name,
             claim_manifest: wanted,
             temporary,
@@ -140,7 +140,7 @@ pub(super) async fn reconcile(context: &Context, health_report: &HealthReport, c
             .await
             .map(drop)
     } else if is_due && claims.is_abandoned(volume) && volume.attachment() == AttachedTo::Nobody {
-        let request: DeleteVolumeRequest = DeleteVolumeRequest {
+        let request = DeleteVolumeRequest {
             name,
             keep_snapshots: true,
             skip_loss_check: true,
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn one_long_annotation_does_not_displace_the_others() {
-        let note: Value = json!({"annotations": {"cnpg.io/nodeSerial": "1", "dump": "x".repeat(CLAIM_BYTES_MAX)}});
+        let note = json!({"annotations": {"cnpg.io/nodeSerial": "1", "dump": "x".repeat(CLAIM_BYTES_MAX)}});
         assert_eq!(
             fitted(from_value(note).unwrap()).unwrap(),
             r#"{"annotations":{"cnpg.io/nodeSerial":"1"},"omitted":{"annotations":1}}"#
@@ -179,9 +179,8 @@ mod tests {
 
     #[test]
     fn labels_go_last_and_every_omission_is_counted() {
-        let half: Value = json!({"key": "x".repeat(CLAIM_BYTES_MAX / 2)});
-        let note: Value =
-            json!({"labels": half, "annotations": half, "namespaceLabels": half, OMITTED: {"annotations": 2}});
+        let half = json!({"key": "x".repeat(CLAIM_BYTES_MAX / 2)});
+        let note = json!({"labels": half, "annotations": half, "namespaceLabels": half, OMITTED: {"annotations": 2}});
         let note: Value = serde_json::from_str(&fitted(from_value(note).unwrap()).unwrap()).unwrap();
         assert_eq!(note["labels"], half);
         assert_eq!(note[OMITTED], json!({"annotations": 3, "namespaceLabels": 1}));
@@ -206,7 +205,7 @@ mod tests {
     #[test]
     fn a_pvc_comes_back_with_its_source_and_stays_read_only() {
         let [mut claim, mut volume]: [Value; 2] = fakes::bound_claim("shop", "data", "orders");
-        let source: Value = json!({"kind": "PersistentVolumeClaim", "name": "template"});
+        let source = json!({"kind": "PersistentVolumeClaim", "name": "template"});
         claim["spec"] = json!({"dataSource": source, "resources": {"requests": {"storage": "1Gi"}}});
         (volume["spec"]["capacity"], volume["spec"]["csi"]["readOnly"]) = (json!({"storage": "1Gi"}), json!(true));
         let namespace: Namespace = from_value(fakes::namespace("shop", "2026-01-01T00:00:00Z")).unwrap();
@@ -225,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_statefulsets_pvc_is_not_temporary_when_its_pod_owns_it() {
-        let owner: Value = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": ""});
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": ""});
         let claim = |name: &str| from_value(json!({"metadata": {"name": name, "ownerReferences": [owner]}})).unwrap();
         assert_eq!(
             ["db-0-scratch", "data-db-0"].map(|name| is_temporary(&claim(name))),

@@ -59,7 +59,7 @@ pub(super) async fn reconcile(context: &Context, volume: &Volume, claims: &Claim
         Ok(()) => {
             let has = |key: &str| claim.labels().contains_key(key) || claim.annotations().contains_key(key);
             let warning: String = manifest_warning("size", has).map_or_else(String::new, |text| format!(". {text}"));
-            let message: String = format!("{full}, and is expanded to {}{warning}", ByteSize(bytes));
+            let message = format!("{full}, and is expanded to {}{warning}", ByteSize(bytes));
             Finding::underway(ABOUT, "Growing", message)
         }
     }

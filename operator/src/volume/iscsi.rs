@@ -34,7 +34,7 @@ pub(super) async fn apply(
             "the volume cannot be exported over iSCSI while it is attached to {node}: stop its pods"
         ));
     }
-    let mut request: ExportVolumeRequest = ExportVolumeRequest {
+    let mut request = ExportVolumeRequest {
         name: volume.name.clone(),
         remove: !spec.enabled,
         initiators: spec.initiators.clone(),
@@ -42,7 +42,7 @@ pub(super) async fn apply(
         ignore_sector_size: spec.ignore_sector_size,
         ..ExportVolumeRequest::default()
     };
-    let mut applied: String = String::new();
+    let mut applied = String::new();
     if spec.enabled {
         let name: &str = &spec.secret_name;
         let secrets: Api<Secret> = context.namespaced();

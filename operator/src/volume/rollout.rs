@@ -135,7 +135,7 @@ pub(super) async fn note(
 
 async fn record(engines: &Engines, volume: &Volume, revision_changes: Vec<RevisionChange>) -> Result<(), Error> {
     if !revision_changes.is_empty() {
-        let request: ProtectVolumeRequest = ProtectVolumeRequest {
+        let request = ProtectVolumeRequest {
             name: volume.name.clone(),
             revision_changes,
             ..Default::default()

@@ -57,7 +57,7 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
         bandwidth.filter(|bytes| *bytes != own(limits.bytes_per_s, volume.bandwidth_explicit));
     if iops.is_some() || bytes_per_s.is_some() {
         let unless_zero = |limit: u64| (limit > 0).then_some(limit);
-        let settings: Settings = Settings {
+        let settings = Settings {
             iops: iops.map(unless_zero),
             bandwidth: bytes_per_s.map(unless_zero),
             ..Settings::default()

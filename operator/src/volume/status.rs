@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn lost_blocks_are_told_before_a_missing_replica() {
         let reason = |health: &str, lost: Option<api::LostBlocks>| {
-            let volume: Volume = Volume {
+            let volume = Volume {
                 health: health.to_owned(),
                 lost,
                 ..Volume::default()

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use kube::api::{Api, Patch, PatchParams};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::context::{Context, Error};
 use crate::health::HealthReport;
@@ -37,7 +37,7 @@ pub(super) async fn note(
     let namespace: String = claim.namespace().unwrap_or_default();
     if claim.annotations().contains_key(SLEEPING) != volume.asleep {
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
-        let changes: Value =
+        let changes =
             json!({SLEEPING: volume.asleep.then_some("true"), SLEEP_CHANGED: format!("{:.0}", Timestamp::now())});
         claims
             .patch(
@@ -87,7 +87,7 @@ async fn adopt(
     if volume.terms.as_ref().is_some_and(|terms| terms.tenant == tenant) {
         return Ok(());
     }
-    let settings: VolumeSpec = VolumeSpec {
+    let settings = VolumeSpec {
         tenant: Some(tenant),
         ..VolumeSpec::default()
     };

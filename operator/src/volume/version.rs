@@ -62,15 +62,15 @@ pub(super) async fn admit(
             Ok(true)
         }
         Verdict::Outdated => {
-            let old: Value = json!(mirror.spec);
+            let old = json!(mirror.spec);
             let fields = old.as_object().into_iter().flatten();
             let removed: Value = fields.map(|(field, _)| (field.clone(), Value::Null)).collect();
             // The `resourceVersion` makes the patch fail if the spec only looks outdated because the cache is stale.
-            let patch: Value = json!({"metadata": {"resourceVersion": mirror.resource_version()}, "spec": removed});
+            let patch = json!({"metadata": {"resourceVersion": mirror.resource_version()}, "spec": removed});
             Api::<Volume>::all(context.client.clone())
                 .patch(&mirror.name_any(), &PatchParams::default(), &Patch::Merge(patch))
                 .await?;
-            let message: String = format!(
+            let message = format!(
                 "the spec {old} was removed: it is older than one that was applied, as after a restore of etcd"
             );
             context

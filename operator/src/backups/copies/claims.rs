@@ -83,7 +83,7 @@ async fn follow_size(client: &Client, namespace: &str, claim: &Claim, note: &str
     let patched: PersistentVolumeClaim = claims
         .patch_status(&claim.name, &params, &Patch::Merge(json!({"status": capacity})))
         .await?;
-    let request: Value = json!({"spec": {"resources": wanted["spec"]["resources"]}});
+    let request = json!({"spec": {"resources": wanted["spec"]["resources"]}});
     match claims.patch(&claim.name, &params, &Patch::Merge(request)).await {
         // The PVC's class or a ResourceQuota forbids the larger request. The reported capacity is still correct.
         Err(kube::Error::Api(status)) if [403, 422].contains(&status.code) => {}

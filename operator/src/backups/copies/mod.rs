@@ -174,7 +174,7 @@ fn judge(status: Option<&Status>) -> Finding {
         ),
         Some(status) if !status.unmet_placement.is_empty() => {
             let lacks = (status.unmet_placement.iter()).map(|(volume, what)| format!("{volume} lacks {what}"));
-            let message: String = format!("the standby is up to date, but {}", Vec::from_iter(lacks).join("; "));
+            let message = format!("the standby is up to date, but {}", Vec::from_iter(lacks).join("; "));
             Finding::good("Ready", "Replicating", message)
         }
         Some(_) => Finding::good("Ready", "Replicating", "the standby is up to date"),

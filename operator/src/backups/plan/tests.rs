@@ -126,7 +126,7 @@ fn a_group_is_backed_up_again_when_a_member_falls_asleep_or_wakes() {
         } = plan("here", 4);
         [claims[0].is_asleep, claims[1].is_asleep] = asleep;
         claims[1].since = now;
-        let after: Plan = Plan::new(
+        let after = Plan::new(
             &schedule,
             calendar,
             claims,
@@ -149,7 +149,7 @@ fn no_schedule_that_the_schema_accepts_panics_hangs_or_expires_the_newest_backup
             schedule.metadata = usual.schedule.metadata;
             let calendar: Calendar =
                 Calendar::new(&schedule.spec.schedule, schedule.spec.time_zone.as_deref()).unwrap_or(usual.calendar);
-            let plan: Plan = Plan::new(
+            let plan = Plan::new(
                 &schedule,
                 calendar,
                 usual.claims,
@@ -245,7 +245,7 @@ fn newcomers_add_no_scheduled_instant_to_their_group() {
         all.extend((1..=6).map(|seconds| extra("a", seconds)));
         plan.claims.truncate(1);
         for joined in 1..=6 {
-            let volume: String = format!("b{joined}");
+            let volume = format!("b{joined}");
             all.extend((joined..=6).map(|seconds| extra(&volume, seconds)));
             let since: Timestamp = time(if joined <= existing { 0 } else { 4 * DAY_S + joined }).0;
             plan.claims.push(Claim {

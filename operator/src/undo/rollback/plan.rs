@@ -97,7 +97,7 @@ impl<'a> Past<'a> {
                 Err(Doubt::Job(point)) => format!("a Job used it in the hour before the rollout of {}", time_of(point)),
                 Err(Doubt::Gap(point)) => format!("a pod of an unknown revision has used it since {}", time_of(point)),
             };
-            let remedy: String = format!(
+            let remedy = format!(
                 "choose the data's time: --to-revision {} --to TIME. If the PVC is of a pod that was added since, scale down and delete it",
                 revision.number
             );
@@ -159,7 +159,7 @@ impl<'a> Past<'a> {
                 let noted: &Value = &object["metadata"]["annotations"];
                 let is_same_time = |time: &str| self.left_at(good).is_none_or(|point| time_of(point) == time);
                 if noted[UNDONE] == bad.name && noted[UNDONE_TO].as_str().is_none_or(is_same_time) {
-                    let what: String = format!("{title} is already rolled back from revision {}", bad.name);
+                    let what = format!("{title} is already rolled back from revision {}", bad.name);
                     return Err(refusal(
                         Kind::Refused,
                         what,
@@ -256,7 +256,7 @@ fn require_sole_user(workload: &Workload) -> Result<(), Error> {
     if others.is_empty() {
         return Ok(());
     }
-    let what: String = format!("other pods use the PVCs of {}: {}", workload.title, others.join(", "));
+    let what = format!("other pods use the PVCs of {}: {}", workload.title, others.join(", "));
     Err(refusal(Kind::Conflict, what, "stop them first"))
 }
 
@@ -265,15 +265,15 @@ fn check_start(workload: &Workload, template: &Value, plan: &mut RollbackPlan) -
     let volumes = volumes_of(&workload.object, template);
     if let Some(claim) = workload.missing(volumes.filter_map(|own| own["persistentVolumeClaim"]["claimName"].as_str()))
     {
-        let what: String = format!("{} would need PVC {claim}, which is gone or not bound", workload.title);
+        let what = format!("{} would need PVC {claim}, which is gone or not bound", workload.title);
         return Err(refusal(Kind::Precondition, what, "kubectl cairn undelete"));
     }
     let Some(pod) = workload.unreached().filter(|_| plan.revision != plan.current) else {
         return Ok(());
     };
-    let unreached: String = format!("the rollout has not reached pod {pod}");
+    let unreached = format!("the rollout has not reached pod {pod}");
     if plan.revision.is_empty() {
-        let what: String = format!("{unreached}, which would start again with the new revision");
+        let what = format!("{unreached}, which would start again with the new revision");
         return Err(refusal(
             Kind::Precondition,
             what,
@@ -325,7 +325,7 @@ pub(super) async fn make(
     let mut past: Past<'_> = Past::read(pass, workload).await?;
     *choices = past.choices();
     let present: &Value = &workload.object["spec"]["template"];
-    let mut plan: RollbackPlan = RollbackPlan {
+    let mut plan = RollbackPlan {
         current: past.current.name.clone(),
         images_before: images(present),
         replicas: serde_json::from_value(workload.object["spec"]["replicas"].clone())?,
@@ -339,7 +339,7 @@ pub(super) async fn make(
     past.choose_moments(spec, target, &mut plan)?;
     let (staying, members): (Vec<Member>, Vec<Member>) = past.members.into_iter().partition(|own| own.to.is_empty());
     if members.is_empty() {
-        let what: String = format!("no later revision of {} has started on any PVC", workload.title);
+        let what = format!("no later revision of {} has started on any PVC", workload.title);
         return Err(refusal(Kind::Precondition, what, "`kubectl rollout undo` is enough"));
     }
     require_sole_user(workload)?;

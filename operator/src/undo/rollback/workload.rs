@@ -67,7 +67,7 @@ impl Workload {
         let (claims, other_claims): (Vec<Value>, Vec<Value>) = bound
             .into_iter()
             .partition(|claim| writes(&object, template, name(claim)));
-        let workload: Self = Self {
+        let workload = Self {
             objects,
             object,
             title,
@@ -205,7 +205,7 @@ impl Workload {
 
     /// Scales the workload up and annotates it. A replica count that somebody else has set meanwhile stays.
     pub(super) async fn start(&self, pass: &Pass<'_>, replicas: u32, annotations: &Value) -> Result<(), Error> {
-        let mut patch: Value = json!({"metadata": {"annotations": annotations}});
+        let mut patch = json!({"metadata": {"annotations": annotations}});
         if self.object["spec"]["replicas"] == 0 {
             patch["spec"] = json!({"replicas": replicas});
         }

@@ -97,7 +97,7 @@ pub(super) fn foreign<'a>(found: &'a [DeletedVolume], present: &Value) -> BTreeS
 /// annotations for its user ids.
 pub(super) fn namespace_object(found: &[DeletedVolume], name: &str, request: &str) -> Value {
     let last: Value = found.last().map(note).unwrap_or_default();
-    let mut annotations: Value = json!(last["namespaceAnnotations"].as_object());
+    let mut annotations = json!(last["namespaceAnnotations"].as_object());
     annotations[CREATED_FOR] = json!(request);
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": last["namespaceLabels"], "annotations": annotations}})
 }

@@ -92,7 +92,7 @@ impl Mark {
     }
 
     pub(super) async fn remove(&self, pass: &Pass<'_>, volume: &Value) -> Result<(), Error> {
-        let patch: Value = json!({"metadata": {"annotations": {ANNOTATION: null}}, "spec": {POLICY: self.policy}});
+        let patch = json!({"metadata": {"annotations": {ANNOTATION: null}}, "spec": {POLICY: self.policy}});
         volumes(pass).patch(volume, patch).await?;
         pass.changed("unmarked", handle(volume));
         Ok(())

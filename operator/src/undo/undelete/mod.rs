@@ -125,7 +125,7 @@ async fn prepare(object: &VolumeUndelete, pass: &Pass<'_>, status: &mut VolumeUn
             .await
             .map(|()| Step::Next(Phase::Planned));
     }
-    let mut now: VolumeUndeleteStatus = VolumeUndeleteStatus::default();
+    let mut now = VolumeUndeleteStatus::default();
     plan::make(pass, &scene, &object.spec, &mut now).await?;
     let was_shown = |own: &DeletedVolume| {
         status

@@ -31,9 +31,8 @@ async fn retain(pass: &Pass<'_>, volume: &Value) -> Result<(), Error> {
     if !is_terminating(volume) || mark.origin == Origin::Replaced {
         return mark.set(pass, volume).await;
     }
-    let metadata: Value =
-        json!({"name": format!("pv-{}", uid(volume)), "annotations": volume["metadata"]["annotations"]});
-    let mut next: Value =
+    let metadata = json!({"name": format!("pv-{}", uid(volume)), "annotations": volume["metadata"]["annotations"]});
+    let mut next =
         json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": volume["spec"]});
     next["spec"]["claimRef"]["uid"] = json!(pass.uid);
     marks::volumes(pass).create(mark.on(next)).await?;
@@ -165,7 +164,7 @@ fn check(scene: &Scene, own: &DeletedVolume) -> Result<(), Error> {
         } else {
             Kind::Precondition
         };
-        let remedy: String = format!(
+        let remedy = format!(
             "run `kubectl cairn volume undelete {}`, and write a PersistentVolume for it",
             own.volume
         );
@@ -196,7 +195,7 @@ async fn check_restart(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume],
     let owner: Option<&Value> = items(&pod["metadata"]["ownerReferences"])
         .iter()
         .find(|own| own["kind"] == "StatefulSet");
-    let sets: Objects = Objects::new(pass.client, "apps", "StatefulSet", Some(&pass.namespace));
+    let sets = Objects::new(pass.client, "apps", "StatefulSet", Some(&pass.namespace));
     let set: Value = sets.get(owner.map_or("", |own| text(&own["name"]))).await?;
     for claim in items(&pod["spec"]["volumes"])
         .iter()
@@ -207,7 +206,7 @@ async fn check_restart(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume],
             .find(|own| format!("{}-{}", name(own), name(pod)) == claim);
         match chosen.iter().find(|own| own.claim == claim) {
             None if is_terminating(scene.claim(claim)) => {
-                let what: String = format!(
+                let what = format!(
                     "nothing is undeleted: PVC {claim} is Terminating, too, and would go with pod {}",
                     name(pod)
                 );
@@ -218,7 +217,7 @@ async fn check_restart(pass: &Pass<'_>, scene: &Scene, chosen: &[DeletedVolume],
                 ));
             }
             Some(own) if template.is_some_and(|next| !fits(&next["spec"], &objects(pass, own)[0]["spec"])) => {
-                let what: String = format!(
+                let what = format!(
                     "nothing is undeleted: statefulset/{} would create PVC {claim} with settings that its volume lacks",
                     name(&set)
                 );
@@ -297,7 +296,7 @@ pub(super) async fn make(
 ) -> Result<(), Error> {
     let mut found: Vec<DeletedVolume> = choice::matching(&scene.deleted, &spec.from, &pass.namespace)?;
     if serde_json::to_vec(&found)?.len() > STATUS_BYTES_MAX {
-        let what: String = format!(
+        let what = format!(
             "{} deleted PVCs match, whose settings exceed {STATUS_BYTES_MAX} bytes",
             found.len()
         );
@@ -351,7 +350,7 @@ mod tests {
 
     #[test]
     fn a_plan_names_what_the_note_lacks() {
-        let noted: Value = json!({"omitted": {"annotations": 2, "namespaceLabels": 1}});
+        let noted = json!({"omitted": {"annotations": 2, "namespaceLabels": 1}});
         let warnings: Vec<String> = omission_warnings(&noted, "data", Some("shop"));
         assert!(warnings[0].starts_with("PVC data comes back without 2 of its annotations,"));
         assert!(warnings[1].starts_with("namespace shop comes back without 1 of its labels,"));
@@ -361,7 +360,7 @@ mod tests {
 
     #[test]
     fn a_claim_template_must_not_ask_for_anything_else() {
-        let volume: Value =
+        let volume =
             json!({"capacity": {"storage": "1024Ki"}, "accessModes": ["ReadWriteOnce"], "volumeMode": "Filesystem"});
         let size = |text: &str| json!({"resources": {"requests": {"storage": text}}});
         assert!(fits(&size("1Mi"), &volume));

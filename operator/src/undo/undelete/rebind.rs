@@ -214,7 +214,7 @@ async fn amend_note(pass: &Pass<'_>, pair: &Pair) -> Result<bool, Error> {
         if let Some(Value::Object(spec)) = noted.get_mut("spec") {
             spec.insert("persistentVolumeReclaimPolicy".to_owned(), json!(pair.mark.policy));
         }
-        let request: ProtectVolumeRequest = ProtectVolumeRequest {
+        let request = ProtectVolumeRequest {
             name: name.to_owned(),
             claim_manifest: crate::volume::bin::fitted(noted),
             ..Default::default()

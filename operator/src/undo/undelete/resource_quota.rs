@@ -10,7 +10,7 @@ fn amount(quantity: &Value) -> i128 {
 }
 
 fn demand(claim: &Value, resource: &str) -> i128 {
-    let of_class: String = format!(
+    let of_class = format!(
         "{}.storageclass.storage.k8s.io/",
         text(&claim["spec"]["storageClassName"])
     );
@@ -58,7 +58,7 @@ mod tests {
             ("persistentvolumeclaims", "1", "2"),
             ("fast.storageclass.storage.k8s.io/requests.storage", "0", "1536Mi"),
         ] {
-            let quota: Value = json!({"status": {"hard": {resource: limit, "pods": "0"}, "used": {resource: used}}});
+            let quota = json!({"status": {"hard": {resource: limit, "pods": "0"}, "used": {resource: used}}});
             assert_eq!(exceeded(&quota, &claims[..1], &[]), None);
             assert_eq!(exceeded(&quota, &claims, &claims[..1]), None);
             assert!(exceeded(&quota, &claims, &[]).is_some());

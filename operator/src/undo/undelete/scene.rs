@@ -81,7 +81,7 @@ pub(super) fn used_bytes(volume: &Volume) -> Option<u64> {
 
 /// Moves a volume to the bin, even if its retention of 0 would bypass the bin.
 pub(super) async fn move_to_bin(pass: &Pass<'_>, volume: &str) -> Result<(), Error> {
-    let request: DeleteVolumeRequest = DeleteVolumeRequest {
+    let request = DeleteVolumeRequest {
         name: volume.to_owned(),
         keep_snapshots: true,
         skip_loss_check: true,
@@ -126,7 +126,7 @@ impl Scene {
         };
         // Objects are read in the order of their deletion, so that a volume on its way to the bin is seen at least
         // once.
-        let scene: Self = Self {
+        let scene = Self {
             namespace: namespaces(pass).get(&pass.namespace).await?,
             claims: Objects::claims(pass.client, &pass.namespace).list().await?,
             volumes: marks::volumes(pass).list_where(is_own).await?,
@@ -292,7 +292,7 @@ impl Scene {
 
     /// Takes the volumes out of the bin, if the quota allows all of them once the volumes that they replace are gone.
     pub(super) async fn undelete(&self, pass: &Pass<'_>, chosen: &[DeletedVolume], dry_run: bool) -> Result<(), Error> {
-        let mut request: UndeleteVolumesRequest = UndeleteVolumesRequest {
+        let mut request = UndeleteVolumesRequest {
             volume_ids: chosen.iter().filter(|own| own.expires > 0).map(|own| own.id).collect(),
             replaced_ids: Vec::new(),
             dry_run,
@@ -343,7 +343,7 @@ mod tests {
         let deleted_at = |policy: &str, claims: &[Value], wanted: Value, now: u64| {
             let mut volume: Value = volume.clone();
             volume["spec"]["persistentVolumeReclaimPolicy"] = json!(policy);
-            let scene: Scene = Scene {
+            let scene = Scene {
                 namespace: Value::Null,
                 claims: claims.to_vec(),
                 volumes: vec![volume],
@@ -354,7 +354,7 @@ mod tests {
         let later: u64 = 10 + RECENT_S;
         assert_eq!(deleted_at("Retain", &[], json!({}), 20), Some(10));
         assert_eq!(deleted_at("Retain", &[claim], json!({}), 20), None);
-        let mut next: Value = json!({"metadata": {"name": "data", "uid": "new"}, "spec": {"volumeName": "repaired"}});
+        let mut next = json!({"metadata": {"name": "data", "uid": "new"}, "spec": {"volumeName": "repaired"}});
         assert_eq!(deleted_at("Retain", &[next.clone()], json!({}), 20), None);
         assert_eq!(
             deleted_at("Retain", &[next.clone()], json!({"claims": ["data"]}), 20),
