@@ -11,9 +11,9 @@ use crate::crds::BackupSchedule;
 
 /// When each schedule was last reconciled, by its uid.
 #[derive(Default)]
-pub(super) struct Rota(BTreeMap<Option<String>, Instant>);
+pub(super) struct Fairness(BTreeMap<Option<String>, Instant>);
 
-impl Rota {
+impl Fairness {
     /// Reconciles each namespace's schedules until they have taken longer than `share`. The rest come first in the next
     /// pass. The callback also gets the time of the schedule's last reconciliation.
     pub(super) async fn pass(
@@ -59,14 +59,15 @@ mod tests {
             ))
             .unwrap()
         });
-        let mut rota = Rota::default();
+        let mut fairness = Fairness::default();
         for wanted in ["ax", "bx", "ax"] {
             let mut seen = String::new();
-            rota.pass(&all, Duration::ZERO, async |schedule, _| {
-                seen += &schedule.name_any();
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            })
-            .await;
+            fairness
+                .pass(&all, Duration::ZERO, async |schedule, _| {
+                    seen += &schedule.name_any();
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                })
+                .await;
             assert_eq!(seen, wanted);
         }
     }

@@ -29,7 +29,7 @@ use kube::{Client, Config, ResourceExt as _};
 use crate::args::BackupArgs;
 use crate::crds::{BackupSchedule, BackupTarget};
 use crate::{decoding, run};
-use fairness::Rota;
+use fairness::Fairness;
 use metrics::Metrics;
 use pod::Pod;
 use sleep::Sleepers;
@@ -66,12 +66,13 @@ pub(crate) fn run(args: BackupArgs) -> Result<()> {
 async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     let client: Client = run::client(&Config::infer().await?, ANSWER_TIME_MAX)?;
     let mut worker = Worker::new(args.jobs.get());
-    let (mut targets, mut rota, mut sleepers): (Targets, Rota, Sleepers) = Default::default();
+    let (mut targets, mut fairness, mut sleepers): (Targets, Fairness, Sleepers) = Default::default();
     let pod: Pod = Pod::new(client, args).await?;
     let _restorer = pod.attend_restores();
     let jobs = async {
         loop {
-            if let Err(error) = reconcile(&pod, &mut targets, &mut rota, &mut sleepers, &mut worker, metrics).await {
+            if let Err(error) = reconcile(&pod, &mut targets, &mut fairness, &mut sleepers, &mut worker, metrics).await
+            {
                 tracing::warn!(error = format!("{error:#}"), "cannot reconcile backups; retrying");
             }
             if let Some(target) = worker.work_for(PAUSE).await {
@@ -85,7 +86,7 @@ async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
 async fn reconcile(
     pod: &Pod,
     targets: &mut Targets,
-    rota: &mut Rota,
+    fairness: &mut Fairness,
     sleepers: &mut Sleepers,
     worker: &mut Worker,
     metrics: &Metrics,
@@ -95,12 +96,13 @@ async fn reconcile(
     metrics.set(&desired, &schedules);
     targets.reconcile(pod, &desired, worker).await?;
     let result: Result<()> = sleep::reconcile(pod, targets, sleepers, worker).await;
-    rota.pass(&schedules, SHARE, async |schedule, last_pass| {
-        if let Err(error) = schedules::reconcile(pod, schedule, last_pass, targets, worker).await {
-            let (namespace, name): (Option<String>, String) = (schedule.namespace(), schedule.name_any());
-            tracing::warn!(namespace, name, %error, "cannot reconcile a BackupSchedule; retrying");
-        }
-    })
-    .await;
+    fairness
+        .pass(&schedules, SHARE, async |schedule, last_pass| {
+            if let Err(error) = schedules::reconcile(pod, schedule, last_pass, targets, worker).await {
+                let (namespace, name): (Option<String>, String) = (schedule.namespace(), schedule.name_any());
+                tracing::warn!(namespace, name, %error, "cannot reconcile a BackupSchedule; retrying");
+            }
+        })
+        .await;
     result
 }

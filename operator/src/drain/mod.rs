@@ -109,13 +109,13 @@ async fn reconcile(context: &Context, absences: &mut Absences, memory: &mut Memo
         .refresh(context, &seen.health_report, &seen.nodes)
         .await;
     memory.risks.note_volumes(&seen.nodes, health, &memory.locations);
-    memory.risks.note_expiry(&seen.signs.expiring, health);
+    memory.risks.note_expiry(&seen.signals.expiring, health);
     memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
     let verdicts = approvals::ask(context, &seen.health_report, &seen.nodes, &memory.turns).await;
     memory.risks.note_guards(&seen.nodes, &verdicts, Instant::now());
     *memory.page.lock().unwrap_or_else(PoisonError::into_inner) = memory.risks.metrics();
     *context.protection.lock().await = Some(memory.risks.finding());
-    let factory: PodFactory<'_> = PodFactory::new(context, &seen.signs.spec.image_pull_secrets).await?;
+    let factory: PodFactory<'_> = PodFactory::new(context, &seen.signals.spec.image_pull_secrets).await?;
     pdb::apply(&factory, &seen.nodes, &verdicts).await?;
     approvals::release_approvals(context, &seen.health_report, &seen.nodes, &memory.turns).await;
     placeholder::apply(&factory, &seen, &mut memory.asked).await?;

@@ -14,7 +14,7 @@ use super::idle::{self, COMPONENT, DETECTOR, GUARD, PLACEHOLDER, Phase};
 use super::losses::MemberView;
 use super::node::NodeView;
 use super::pdb;
-use super::signals::{self, Signs};
+use super::signals::{self, Signals};
 use crate::budgets;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod};
@@ -30,7 +30,7 @@ pub(super) struct ObservedNodes {
     pub(super) members: Vec<MemberView>,
     /// The names of deleted Nodes whose PDB still exists.
     pub(super) left_over: Vec<String>,
-    pub(super) signs: Signs,
+    pub(super) signals: Signals,
     pub(super) placeholder: Option<Pod>,
 }
 
@@ -97,17 +97,17 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
         .filter(|pod| pod.running && !pod.leaving)
         .map(|pod| pod.node.as_str())
         .collect();
-    let signs = Signs::read(context, &nodes, &health_report.health, is_cached).await?;
+    let signals = Signals::read(context, &nodes, &health_report.health, is_cached).await?;
     let views = nodes.iter().map(|(name, node)| {
-        let (leaves, cause) = signs.leaves(node).unzip();
+        let (leaves, cause) = signals.leaves(node).unzip();
         NodeView {
             name: name.clone(),
             leaves,
             cause: cause.unwrap_or_default(),
-            is_managed: signs.is_managed(node),
+            is_managed: signals.is_managed(node),
             drain_time_max: signals::drain_time_max(node)
                 .filter(|_| leaves == Some(Holder::Retire) && signals::is_closed(node)),
-            has_disks: signs.storing.contains(name),
+            has_disks: signals.storing.contains(name),
             is_served: running.contains(name.as_str()),
             budget: budgets.get(name).copied(),
             guard: Phase::of(guards.get(name).copied()),
@@ -118,7 +118,7 @@ async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes
     Ok(Some(ObservedNodes {
         nodes: views.collect(),
         placeholder: idle.iter().find(|pod| is_of(pod, PLACEHOLDER)).cloned(),
-        signs,
+        signals,
         objects: nodes,
         pods,
         health_report,

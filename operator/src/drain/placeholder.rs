@@ -46,7 +46,7 @@ pub(super) async fn apply(
             .into_iter()
             .chain(storing)
             .find_map(|member| seen.objects.get(&member.name))?;
-        Some(constraints(model, &needy.zone, &seen.signs.spec))
+        Some(constraints(model, &needy.zone, &seen.signals.spec))
     });
     if let Some(pod) = &seen.placeholder {
         let spec = pod.spec.as_ref();

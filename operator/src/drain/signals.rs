@@ -77,7 +77,7 @@ pub(super) enum Cause {
 
 /// The evidence about leaving nodes from StorageNodes, the StorageCluster, Karpenter and Cluster API.
 #[derive(Default)]
-pub(super) struct Signs {
+pub(super) struct Signals {
     node_specs: BTreeMap<String, StorageNodeSpec>,
     pub(super) spec: StorageClusterSpec,
     /// Nodes that Karpenter deletes at a fixed time, whatever blocks their drain.
@@ -90,7 +90,7 @@ pub(super) struct Signs {
     pub(super) storing: BTreeSet<String>,
 }
 
-impl Signs {
+impl Signals {
     pub(super) async fn read(
         context: &Context,
         nodes: &BTreeMap<String, Node>,
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_cordon_is_for_good_only_where_something_says_so() {
-        let signs: Signs = with_setting(&json!([{"pool": "cloud"}]));
+        let signals: Signals = with_setting(&json!([{"pool": "cloud"}]));
         for (pool, is_cordoned, taint, expected) in [
             ("cloud", false, "other", None),
             ("metal", true, "other", Some(Holder::Drain)),
@@ -288,15 +288,15 @@ mod tests {
         ] {
             let spec = json!({"unschedulable": is_cordoned, "taints": [{"key": taint, "effect": "NoSchedule"}]});
             let node = json!({"metadata": {"name": "a", "labels": {"pool": pool}}, "spec": spec});
-            let leaves: Option<(Holder, Cause)> = signs.leaves(&from_value(node.clone()).unwrap());
+            let leaves: Option<(Holder, Cause)> = signals.leaves(&from_value(node.clone()).unwrap());
             assert_eq!(leaves.map(|(holder, _)| holder), expected, "{node}");
         }
     }
 
-    fn with_setting(replaceable: &Value) -> Signs {
-        Signs {
+    fn with_setting(replaceable: &Value) -> Signals {
+        Signals {
             spec: from_value(json!({"replaceableNodes": replaceable})).unwrap(),
-            ..Signs::default()
+            ..Signals::default()
         }
     }
 
@@ -313,11 +313,11 @@ mod tests {
             (json!([{gke: "other"}]), gke, false, Holder::Drain),
             (json!([{gke: "a"}]), gke, true, Holder::Retire),
         ] {
-            let mut signs: Signs = with_setting(&setting);
+            let mut signals: Signals = with_setting(&setting);
             let node_spec: StorageNodeSpec = from_value(json!({"maintenance": maintenance})).unwrap();
-            signs.node_specs.insert("n".to_owned(), node_spec);
+            signals.node_specs.insert("n".to_owned(), node_spec);
             let node = json!({"metadata": {"name": "n", "labels": {label: "a"}}, "spec": {"unschedulable": true}});
-            let (holder, _) = signs.leaves(&from_value(node).unwrap()).unwrap();
+            let (holder, _) = signals.leaves(&from_value(node).unwrap()).unwrap();
             assert_eq!(holder, expected, "{setting} {label} {maintenance}");
         }
     }
@@ -394,10 +394,10 @@ mod tests {
                 node("b", 0, None),
                 node("c", 0, None),
             ];
-            let mut signs: Signs = with_setting(&setting);
-            signs.superseded = superseded(&Vec::from_iter(&nodes[..count]), &signs.spec, at(now));
+            let mut signals: Signals = with_setting(&setting);
+            signals.superseded = superseded(&Vec::from_iter(&nodes[..count]), &signals.spec, at(now));
             assert_eq!(
-                signs.leaves(&nodes[0]).unwrap().0,
+                signals.leaves(&nodes[0]).unwrap().0,
                 expected,
                 "{count} {joined} {cordon} {now}"
             );
