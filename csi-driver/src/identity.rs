@@ -1,7 +1,5 @@
 //! The CSI identity service: the driver's name, capabilities and readiness.
 
-use std::time::Duration;
-
 use cairn_api::control::{GetNodeRequest, NodeState};
 use tonic::{Request, Response, Status};
 
@@ -26,7 +24,7 @@ impl IdentityService {
     /// A driver that works through `engines`.
     pub(crate) fn new(engines: &Engines) -> Self {
         // A probe is asked again by whoever asked.
-        let engines = engines.with_patience(Duration::ZERO);
+        let engines = engines.without_retries();
         Self { engines }
     }
 }

@@ -167,7 +167,7 @@ async fn run_controller(settings: settings::Controller) -> Result<()> {
         .add_service(calls.of(ControllerServer::new(controller)));
     tokio::select! {
         served = serve(&settings.endpoint, router) => served,
-        served = health::serve(settings.health, engines.with_patience(Duration::ZERO), calls) => served,
+        served = health::serve(settings.health, engines.without_retries(), calls) => served,
     }
 }
 
@@ -240,7 +240,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     let served: Result<()> = tokio::select! {
         served = serve(&endpoint, router) => served,
         served = registration::serve(&registration_socket, &endpoint) => served,
-        served = health::serve(settings.health, engines.with_patience(Duration::ZERO), calls) => served,
+        served = health::serve(settings.health, engines.without_retries(), calls) => served,
     };
     if let Some(shares) = shares {
         shares.close().await;

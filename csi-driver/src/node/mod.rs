@@ -363,7 +363,7 @@ impl Node for NodeService {
         &self,
         _: Request<csi::NodeGetStorageHealthRequest>,
     ) -> Result<Response<csi::NodeGetStorageHealthResponse>, Status> {
-        let reason = identity::ready(&self.engines.with_patience(Duration::ZERO)).await.err();
+        let reason = identity::ready(&self.engines.without_retries()).await.err();
         let problem = reason.map(|message| StorageBackendHealth {
             status: csi::VolumeHealthErrorType::Inaccessible.into(),
             reason: "EngineSilent".to_owned(),

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
+use cairn_api::grpc::Interceptor;
 use cairn_tls::{Connector, Credentials, Rejection};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use crate::failure::{Failure, Kind};
 use crate::waiting::{Silence, Waiting};
@@ -26,6 +27,8 @@ pub type Client = ControlClient;
 pub const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The timeout of one connection attempt. On any network that is fit for storage, a live engine accepts far sooner.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+/// The connection timeout of [`Engines::relay`]: two attempts end before a CSI sidecar's timeout of 10 s.
+const RELAY_CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a pending request pings its engine. The interval shrinks when the deadline is near.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// An engine that answers no ping for this long is stopped or partitioned. One that is merely busy still answers pings.
@@ -55,6 +58,7 @@ pub struct Engines {
     connector: Connector,
     shown_by: fn() -> Box<dyn Waiting>,
     agent: Option<String>,
+    interceptor: Interceptor,
 }
 
 /// Why one engine did not do what was asked.
@@ -69,6 +73,17 @@ enum Attempt {
     NoQuorum(String),
     /// The engine refused the request, and a retry would not help.
     Refused(Status),
+}
+
+impl Attempt {
+    fn reason(&self) -> &str {
+        match self {
+            Self::Unreachable(reason) | Self::OutOfTime(reason) | Self::NotNow(reason) | Self::NoQuorum(reason) => {
+                reason
+            }
+            Self::Refused(status) => status.message(),
+        }
+    }
 }
 
 /// The outcome of asking each engine once without success.
@@ -99,6 +114,7 @@ impl Engines {
             connector: Connector::default(),
             shown_by: || Box::new(Silence),
             agent: None,
+            interceptor: Ok,
         }
     }
 
@@ -123,6 +139,13 @@ impl Engines {
         self
     }
 
+    /// Passes each request through `interceptor` before it is sent, for example to add a trace context.
+    #[must_use]
+    pub fn intercepted_by(mut self, interceptor: Interceptor) -> Self {
+        self.interceptor = interceptor;
+        self
+    }
+
     /// The seconds until the caller's certificate expires, if that is soon or past.
     pub fn login_ends_in_s(&self) -> Option<i64> {
         self.connector.ends_soon_in_s()
@@ -138,8 +161,15 @@ impl Engines {
     /// The same engines, with a fresh deadline.
     #[must_use]
     pub fn renewed(&self) -> Self {
+        self.with_timeout(self.timeout)
+    }
+
+    /// The same engines, asked for at most `timeout` from now.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
-            deadline: Instant::now() + self.timeout,
+            timeout,
+            deadline: Instant::now() + timeout,
             ..self.clone()
         }
     }
@@ -216,6 +246,41 @@ impl Engines {
         }
     }
 
+    /// Tries the engines in turn for a server that passes the outcome on to its own caller, as the CSI driver does.
+    ///
+    /// The deadline does not apply: an engine may work on the request for as long as it answers pings. Engines that are
+    /// unreachable or unavailable are tried at least once, and retried for [`Self::timeout`] from the start of this call.
+    ///
+    /// # Errors
+    /// An engine's own refusal, unchanged, or else `UNAVAILABLE` with each engine's problem. A rejected certificate is
+    /// such a problem too, because its renewal may solve it.
+    pub async fn relay<T, F>(&self, request: impl Fn(Client) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let retries_end = Instant::now() + self.timeout;
+        loop {
+            let mut reasons: Vec<String> = Vec::new();
+            for address in &self.addresses {
+                let failed: Attempt = match self.connect(address, RELAY_CONNECT_TIME_MAX, Duration::MAX).await {
+                    Ok(client) => match request(client).await {
+                        Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) => {
+                            self.classify(address, status)
+                        }
+                        answer => return answer.map(Response::into_inner),
+                    },
+                    Err(failed) => failed,
+                };
+                reasons.push(format!("{address}: {}", failed.reason()));
+            }
+            if Instant::now() + RETRY_PAUSE >= retries_end {
+                let message = format!("no engine can serve the request: {}", reasons.join("; "));
+                return Err(Status::unavailable(message));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
     /// Like [`Self::call`], but asks each engine only once.
     pub async fn call_once<T>(
         &self,
@@ -281,7 +346,7 @@ impl Engines {
 
     /// Connects to the engine at `address`, for calls that outlast the deadline.
     pub async fn client(&self, address: &str) -> Result<Client, Failure> {
-        self.connect(address, self.timeout)
+        self.connect(address, CONNECT_TIME_MAX, self.timeout)
             .await
             .map_err(|attempt| Self::failure(address, "cannot connect", attempt))
     }
@@ -304,42 +369,45 @@ impl Engines {
     ) -> Result<T, Attempt> {
         let time = self.time_left();
         let deadline = Instant::now() + time;
-        let mut client = self.connect(address, time).await?;
+        let mut client = self.connect(address, CONNECT_TIME_MAX, time).await?;
         match tokio::time::timeout_at(deadline, request(&mut client)).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(status)) if wants_certificate(&status) => {
-                let reason = format!("the engine at {address} asks for a certificate");
-                Err(Attempt::Refused(Status::unauthenticated(reason)))
-            }
-            Ok(Err(status)) if status.metadata().contains_key(NO_QUORUM) => {
-                Err(Attempt::NoQuorum(status.message().to_owned()))
-            }
-            Ok(Err(status)) if status.metadata().contains_key(NODE_SILENT) => Err(Attempt::Refused(status)),
-            Ok(Err(status)) => Err(match status.code() {
-                // A connection that broke half-way is reported as one of these, with its cause as the source.
-                Code::Unavailable | Code::Unknown if status.source().is_some() => {
-                    match certificate_refusal(address, &self.connector, &status) {
-                        Some(status) => Attempt::Refused(status),
-                        None => Attempt::Unreachable(match root_cause(&status) {
-                            cause if cause.contains("timed out") => {
-                                "no answer to pings: it is stopped or cut off".to_owned()
-                            }
-                            cause => cause,
-                        }),
-                    }
-                }
-                // An engine may pass `Unknown` on when its own connection breaks while it forwards a request.
-                Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled => {
-                    Attempt::NotNow(status.message().to_owned())
-                }
-                _ => Attempt::Refused(status),
-            }),
+            Ok(answer) => answer.map_err(|status| self.classify(address, status)),
             Err(_) => Err(Attempt::OutOfTime(format!("no answer within {}", Seconds(time)))),
         }
     }
 
-    async fn connect(&self, address: &str, time_left: Duration) -> Result<Client, Attempt> {
-        let time = time_left.min(CONNECT_TIME_MAX);
+    /// What the failure of a request to the engine at `address` means for the failover.
+    fn classify(&self, address: &str, status: Status) -> Attempt {
+        match status.code() {
+            _ if wants_certificate(&status) => {
+                let reason = format!("the engine at {address} asks for a certificate");
+                Attempt::Refused(Status::unauthenticated(reason))
+            }
+            _ if status.metadata().contains_key(NO_QUORUM) => Attempt::NoQuorum(status.message().to_owned()),
+            _ if status.metadata().contains_key(NODE_SILENT) => Attempt::Refused(status),
+            // A connection that broke half-way is reported as one of these, with its cause as the source.
+            Code::Unavailable | Code::Unknown if status.source().is_some() => {
+                match certificate_refusal(address, &self.connector, &status) {
+                    Some(status) => Attempt::Refused(status),
+                    None => Attempt::Unreachable(match root_cause(&status) {
+                        cause if cause.contains("timed out") => {
+                            "no answer to pings: it is stopped or cut off".to_owned()
+                        }
+                        cause => cause,
+                    }),
+                }
+            }
+            // An engine may pass `Unknown` on when its own connection breaks while it forwards a request.
+            Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled => {
+                Attempt::NotNow(status.message().to_owned())
+            }
+            _ => Attempt::Refused(status),
+        }
+    }
+
+    /// Connects within `time_max`. The less `time_left` the request has, the sooner its pings time out.
+    async fn connect(&self, address: &str, time_max: Duration, time_left: Duration) -> Result<Client, Attempt> {
+        let time = time_left.min(time_max);
         let uri = match address.strip_prefix("unix:") {
             Some(path) => format!("unix://{path}"),
             None => format!("http://{address}"),
@@ -360,7 +428,9 @@ impl Engines {
             }
         };
         match tokio::time::timeout(time, connecting).await {
-            Ok(Ok(channel)) => Ok(Client::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)),
+            Ok(Ok(channel)) => {
+                Ok(Client::with_interceptor(channel, self.interceptor).max_decoding_message_size(ANSWER_BYTES_MAX))
+            }
             // Among several engines, the next one may admit this user.
             Ok(Err(error)) if self.addresses.len() == 1 && address.starts_with("unix:") && is_denied(&error) => Err(
                 Attempt::Refused(Status::unauthenticated(format!("this user may not open {address}"))),

@@ -128,7 +128,7 @@ impl Clients {
         let Some(forwarder) = self.find(volume).filter(|forwarder| !forwarder.is_aborted()) else {
             return;
         };
-        let is_void: bool = match self.peers.engines.with_patience(Duration::ZERO).volume(volume).await {
+        let is_void: bool = match self.peers.engines.without_retries().volume(volume).await {
             Ok(found) => found
                 .fence_of(node)
                 .is_some_and(|fence| fence.generation > forwarder.route.generation),

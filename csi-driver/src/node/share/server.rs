@@ -273,7 +273,7 @@ impl Servers {
             match self.backing.devices.state(volume).await {
                 Some(keeper::State::Fenced) => return "its volume was detached".to_owned(),
                 Some(keeper::State::Connecting) => {
-                    if let Err(reason) = identity::ready(&self.backing.engines.with_patience(Duration::ZERO)).await {
+                    if let Err(reason) = identity::ready(&self.backing.engines.without_retries()).await {
                         return format!("it has lost its engine: {reason}");
                     }
                 }
@@ -296,7 +296,7 @@ impl Servers {
     }
 
     async fn stalled(&self, volume: &str) -> String {
-        let (start, engines): (Instant, Engines) = (Instant::now(), self.backing.engines.with_patience(Duration::ZERO));
+        let (start, engines): (Instant, Engines) = (Instant::now(), self.backing.engines.without_retries());
         while start.elapsed() < STALL_MAX {
             sleep(STALL).await;
             if let Err(reason) = identity::ready(&engines).await {
