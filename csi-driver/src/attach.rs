@@ -100,20 +100,18 @@ impl Claim {
             admits_mounts: self.client.starts_with(FILE_SERVER_PREFIX),
         };
         let is_shared: bool = self.is_shared;
-        let given = self
-            .engines
-            .call(request, |client, request| {
-                cairn_client::attach_from(request, move |request| {
-                    let mut client = client.clone();
-                    async move {
-                        match is_shared {
-                            true => client.share_volume(request).await,
-                            false => client.attach_volume(request).await,
-                        }
+        let send = |client: Client| {
+            cairn_client::attach_from(request.clone(), move |request| {
+                let mut client = client.clone();
+                async move {
+                    match is_shared {
+                        true => client.share_volume(request).await,
+                        false => client.attach_volume(request).await,
                     }
-                })
+                }
             })
-            .await?;
+        };
+        let given = self.engines.ask(send).await?;
         Ok(Attachment {
             export: given.export,
             generation: given.generation,
@@ -144,8 +142,7 @@ impl Claim {
             generation: next_generation(0),
             ..api::AttachVolumeRequest::default()
         };
-        let ask = |mut client: Client, request| async move { client.attach_reader(request).await };
-        match self.engines.call(request, ask).await {
+        match self.engines.call(request, Client::attach_reader).await {
             // Until all engines are upgraded, only a writer that is there already can be noticed.
             Err(status) if is_unsupported(status.code()) => match self.engines.volume(&self.volume).await?.attached() {
                 [] => Ok(()),
@@ -218,12 +215,7 @@ async fn detach(engines: &Engines, volume: &str, client: &str, generation: u64) 
         client: client.to_owned(),
         generation: if client.is_empty() { 0 } else { generation },
     };
-    engines
-        .call(request, |mut client, request| async move {
-            client.detach_volume(request).await
-        })
-        .await
-        .map(|_| ())
+    engines.call(request, Client::detach_volume).await.map(|_| ())
 }
 
 /// The time in milliseconds, and more than the last one whatever the clock does.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_api::control::{GetVolumeRequest, UpdateVolumeRequest, Volume};
+use cairn_api::control::{GetClusterRequest, GetVolumeRequest, NodeStatus, UpdateVolumeRequest, Volume};
+use cairn_api::grpc::Reply;
 use cairn_api::notes::Change;
 pub(crate) use cairn_client::Client;
 use cairn_tls::Credentials;
@@ -50,26 +51,30 @@ impl Engines {
         self.0.relay(request)
     }
 
-    /// As [`Self::ask`], with the same request each time.
-    pub(crate) async fn call<R, T, F>(
+    /// Like [`Self::ask`], for one `method` of [`Client`] with the same request each time.
+    pub(crate) async fn call<R: Clone, T>(
         &self,
         request: R,
-        call: impl Fn(Client, R) -> F + Send + Sync,
-    ) -> Result<T, Status>
-    where
-        R: Clone + Send + Sync,
-        F: Future<Output = Result<Response<T>, Status>> + Send,
-    {
-        self.ask(|client| call(client, request.clone())).await
+        method: fn(&mut Client, R) -> Reply<'_, T>,
+    ) -> Result<T, Status> {
+        let send = |mut client: Client| {
+            let request: R = request.clone();
+            async move { method(&mut client, request).await }
+        };
+        self.ask(send).await
     }
 
-    /// The volume of this name.
     pub(crate) async fn volume(&self, name: &str) -> Result<Volume, Status> {
         let request = GetVolumeRequest { name: name.to_owned() };
-        self.call(request, |mut client, request| async move {
-            client.get_volume(request).await
-        })
-        .await
+        self.call(request, Client::get_volume).await
+    }
+
+    pub(crate) async fn nodes(&self) -> Result<Vec<NodeStatus>, Status> {
+        let request = GetClusterRequest {
+            nodes_only: true,
+            without_volumes: true,
+        };
+        Ok(self.call(request, Client::get_cluster).await?.nodes)
     }
 
     /// Changes one of a volume's labels, if there is a change.
@@ -78,8 +83,7 @@ impl Engines {
             return Ok(());
         }
         let request: UpdateVolumeRequest = UpdateVolumeRequest::labelling(volume, change);
-        let update = |mut client: Client, request| async move { client.update_volume(request).await };
-        self.call(request, update).await.map(drop)
+        self.call(request, Client::update_volume).await.map(drop)
     }
 }
 

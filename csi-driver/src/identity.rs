@@ -3,7 +3,7 @@
 use cairn_api::control::{GetNodeRequest, NodeState};
 use tonic::{Request, Response, Status};
 
-use crate::engine::Engines;
+use crate::engine::{Client, Engines};
 use crate::protocol::csi::identity_server::Identity;
 use crate::protocol::csi::plugin_capability::{Service, Type, VolumeExpansion, service, volume_expansion};
 use crate::protocol::csi::{
@@ -34,7 +34,7 @@ impl IdentityService {
 /// # Errors
 /// Why not, for people.
 pub(crate) async fn ready(engines: &Engines) -> Result<(), String> {
-    let asked = engines.ask(|mut client| async move { client.get_node(GetNodeRequest {}).await });
+    let asked = engines.call(GetNodeRequest {}, Client::get_node);
     let node = asked.await.map_err(|status| status.message().to_owned())?;
     match node.state() {
         NodeState::Ready => Ok(()),

@@ -34,9 +34,7 @@ pub(crate) async fn before_pod(
         volume: publish.volume_id.clone(),
         pod: pod.clone(),
     };
-    let take = engines.call(request, |mut client: Client, request| async move {
-        client.create_point(request).await
-    });
+    let take = engines.call(request, Client::create_point);
     if publish.volume_context.contains_key(RECOVERY_POINTS) {
         return take.await.map(drop).or_else(|status| excuse(status, is_share));
     }

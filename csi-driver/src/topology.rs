@@ -5,7 +5,7 @@ use cairn_api::control::Volume;
 use cairn_api::control::{GetHealthRequest, Health};
 use tonic::Status;
 
-use crate::engine::Engines;
+use crate::engine::{Client, Engines};
 use crate::protocol::csi::{Topology, TopologyRequirement};
 
 /// The key of a node's segment; a label of it in Kubernetes.
@@ -75,10 +75,7 @@ pub(crate) fn narrow_zones(zones: &mut Vec<String>, requirement: Option<&Topolog
 
 async fn zoned_nodes(engines: &Engines) -> Result<impl Iterator<Item = (String, String)>, Status> {
     let health: Health = engines
-        .call(
-            GetHealthRequest { without_leader: true },
-            |mut client, request| async move { client.get_health(request).await },
-        )
+        .call(GetHealthRequest { without_leader: true }, Client::get_health)
         .await?;
     Ok(health
         .nodes

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::parameters::SIDECARS;
 use crate::capability::{Access, Use};
-use crate::engine::Engines;
+use crate::engine::{Client, Engines};
 
 const fn access_mode(wanted: &Use) -> &'static str {
     match (wanted.is_read_only, wanted.is_shared, wanted.is_exclusive) {
@@ -50,9 +50,7 @@ pub(super) async fn store(engines: &Engines, volume: &api::Volume, note: Option<
         claim_manifest: note,
         ..api::ProtectVolumeRequest::default()
     };
-    let stored = engines.call(request, |mut client, request| async move {
-        client.protect_volume(request).await
-    });
+    let stored = engines.call(request, Client::protect_volume);
     if let Err(status) = stored.await {
         tracing::warn!(volume = volume.name, %status, "its PVC cannot be undeleted until the operator has noted it");
     }

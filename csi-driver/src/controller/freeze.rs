@@ -4,6 +4,7 @@ use cairn_api::control::{DeleteSnapshotRequest, Freeze, Snapshot};
 use tonic::Status;
 
 use super::ControllerService;
+use crate::engine::Client;
 
 impl ControllerService {
     /// Deletes snapshots that had to be frozen and were not, so that the snapshotter's retry takes new ones. None was reported to it.
@@ -22,11 +23,7 @@ impl ControllerService {
                 now: true,
                 ..Default::default()
             };
-            self.engines
-                .call(request, |mut client, request| async move {
-                    client.delete_snapshot(request).await
-                })
-                .await?;
+            self.engines.call(request, Client::delete_snapshot).await?;
         }
         Err(Status::failed_precondition(format!(
             "volume '{}' did not stay frozen for its snapshot, which the class requires: it will be retried",

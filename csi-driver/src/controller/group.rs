@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 use super::snapshot_class::SnapshotClass;
 use super::snapshots::told;
 use super::{ControllerService, backups, required};
+use crate::engine::Client;
 use crate::names;
 use crate::protocol::csi;
 use crate::protocol::csi::group_controller_server::GroupController;
@@ -98,9 +99,7 @@ impl ControllerService {
         };
         let made = self
             .engines
-            .call(wanted, |mut client, request| async move {
-                client.create_snapshots_together(request).await
-            })
+            .call(wanted, Client::create_snapshots_together)
             .await
             .map_err(super::snapshots::as_final)?
             .snapshots;

@@ -45,12 +45,7 @@ impl Listing {
         {
             return Ok(true);
         }
-        let request = api::GetClusterRequest {
-            nodes_only: true,
-            without_volumes: true,
-        };
-        let ask = |mut client: Client, request| async move { client.get_cluster(request).await };
-        let nodes: Vec<api::NodeStatus> = self.engines.call(request, ask).await?.nodes;
+        let nodes: Vec<api::NodeStatus> = self.engines.nodes().await?;
         let names: BTreeSet<String> = nodes.into_iter().filter_map(|node| Some(node.spec?.name)).collect();
         let exists: bool = names.contains(name);
         *self.nodes.lock().await = (Instant::now(), names);
@@ -109,9 +104,8 @@ impl Listing {
         let mut watch: MutexGuard<'_, VolumeWatch> = timeout(WATCH_TIMEOUT, self.watch.lock()).await.ok()?;
         let mut next: Option<api::WatchVolumesRequest> = Some(watch.begin());
         while let Some(request) = next {
-            let ask = |mut client: Client, request| async move { client.watch_volumes(request).await };
             next = watch.take(
-                timeout(WATCH_TIMEOUT, self.engines.call(request, ask))
+                timeout(WATCH_TIMEOUT, self.engines.call(request, Client::watch_volumes))
                     .await
                     .ok()?
                     .ok()?,
@@ -126,8 +120,7 @@ impl Listing {
             after: pages::after(token)?.to_owned(),
             entries_max: u32::try_from(entries_max).unwrap_or(0),
         };
-        let list = |mut client: Client, request| async move { client.list_volumes(request).await };
-        let reply: api::ListVolumesReply = self.engines.call(request, list).await?;
+        let reply: api::ListVolumesReply = self.engines.call(request, Client::list_volumes).await?;
         // This refuses a negative length, and sorts a full listing, which the engines do not order by name.
         let (volumes, next): Page = pages::page(reply.volumes, |volume| &volume.name, token, entries_max)?;
         let next: String = match volumes.last() {

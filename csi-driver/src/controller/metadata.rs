@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 use super::size::signed;
 use super::snapshots::SnapshotId;
 use super::{ControllerService, required};
+use crate::engine::Client;
 use crate::protocol::csi;
 use crate::protocol::csi::snapshot_metadata_server::SnapshotMetadata;
 use crate::protocol::csi::{BlockMetadata, BlockMetadataType};
@@ -67,12 +68,7 @@ impl Question {
             to: self.to.name.clone(),
             first_byte: self.begin / BLOCK_BYTES * BLOCK_BYTES,
         };
-        let mut replies = service
-            .engines
-            .call(request, |mut client, request| async move {
-                client.diff_snapshots(request).await
-            })
-            .await?;
+        let mut replies = service.engines.call(request, Client::diff_snapshots).await?;
         let (sender, answers) = mpsc::channel(ANSWERS_AHEAD);
         tokio::spawn(async move {
             // A stream that breaks off ends with the reason: who asks begins again behind the last block that he has.

@@ -37,7 +37,7 @@ use crate::attach;
 use crate::capability::Filesystem;
 use crate::capability::{ACCESS, Access, MKFS_OPTIONS, READ, SHARED_FILESYSTEM, Use, sharing_disabled};
 use crate::condition;
-use crate::engine::Engines;
+use crate::engine::{Client, Engines};
 use crate::names;
 use crate::points::RECOVERY_POINTS;
 use crate::protocol::csi;
@@ -183,12 +183,7 @@ impl ControllerService {
         spec: &VolumeSpec,
     ) -> Result<api::Volume, Status> {
         let name: String = wanted.name.clone();
-        let made = self
-            .engines
-            .call(wanted, |mut client, request| async move {
-                client.create_volume(request).await
-            })
-            .await;
+        let made = self.engines.call(wanted, Client::create_volume).await;
         Ok(match made {
             // One of another size will do if it is within the range: it may have grown since.
             Err(status) if status.code() == Code::AlreadyExists => {
@@ -309,11 +304,7 @@ impl ControllerService {
         // The limits come first: a quota may refuse either step, and only they can be taken back.
         let expanded = async {
             self.follow_size(&there, wanted).await?;
-            self.engines
-                .call(request, |mut client, request| async move {
-                    client.resize_volume(request).await
-                })
-                .await
+            self.engines.call(request, Client::resize_volume).await
         };
         match expanded.await {
             Ok(volume) => Ok(volume.size_bytes),
@@ -411,13 +402,7 @@ impl Controller for ControllerService {
         };
         // No volume has a name that none can have.
         if names::is_valid(&name) {
-            gone_is_fine(
-                self.engines
-                    .call(request, |mut client, request| async move {
-                        client.delete_volume(request).await
-                    })
-                    .await,
-            )?;
+            gone_is_fine(self.engines.call(request, Client::delete_volume).await)?;
             gone_is_fine(self.drop_snapshots_of_backups(&name).await)?;
             self.readers.remove(&name, "");
             tracing::info!(volume = %name, "deleted");

@@ -53,8 +53,7 @@ impl ControllerService {
                 replicas,
                 ..Default::default()
             };
-            let set = |mut client: Client, request| async move { client.set_replicas(request).await };
-            self.engines.call(request, set).await
+            self.engines.call(request, Client::set_replicas).await
         };
         // First, since the moves are placed by the new spread, and a refusal must not leave fewer replicas.
         self.update(
@@ -112,8 +111,7 @@ impl ControllerService {
             replicas,
             near: String::new(),
         };
-        let list = |mut client: Client, request| async move { client.list_pools(request).await };
-        let pools: Vec<api::Pool> = self.engines.call(request, list).await?.pools;
+        let pools: Vec<api::Pool> = self.engines.call(request, Client::list_pools).await?.pools;
         let used = volume
             .replicas
             .iter()
@@ -131,9 +129,8 @@ impl ControllerService {
             pool: pool.to_owned(),
             ..api::MoveVolumeRequest::default()
         };
-        let start = |mut client: Client, request| async move { client.move_volume(request).await };
         self.engines
-            .call(request, start)
+            .call(request, Client::move_volume)
             .await
             .map(drop)
             .map_err(|status| match status.code() {

@@ -7,6 +7,7 @@ use super::ControllerService;
 use super::content::Source;
 use super::parameters::Parameters;
 use super::size::signed;
+use crate::engine::Client;
 use crate::protocol::csi;
 use crate::topology;
 
@@ -73,8 +74,7 @@ impl ControllerService {
         let near = node.filter(|_| parameters.is_local).cloned().unwrap_or_default();
         let is_near = !near.is_empty();
         let asked = api::ListPoolsRequest { replicas, near };
-        let list = |mut client: crate::engine::Client, asked| async move { client.list_pools(asked).await };
-        let pools = match self.engines.call(asked, list).await {
+        let pools = match self.engines.call(asked, Client::list_pools).await {
             // A node without an engine has no data.
             Err(status) if status.code() == Code::NotFound && is_near => Vec::new(),
             reply => reply?.pools,

@@ -14,6 +14,7 @@ use super::pages::page;
 use super::size::signed;
 use super::snapshot_class::SnapshotClass;
 use super::{ControllerService, gone_is_fine, required};
+use crate::engine::Client;
 use crate::names;
 use crate::protocol::csi;
 
@@ -95,11 +96,7 @@ impl ControllerService {
             volume: id.volume.clone(),
             name: id.name.clone(),
         };
-        self.engines
-            .call(request, |mut client, request| async move {
-                client.get_snapshot(request).await
-            })
-            .await
+        self.engines.call(request, Client::get_snapshot).await
     }
 
     /// Those of one volume, of one name, or all.
@@ -109,13 +106,7 @@ impl ControllerService {
             name: name.to_owned(),
             without_space: true,
         };
-        Ok(self
-            .engines
-            .call(request, |mut client, request| async move {
-                client.list_snapshots(request).await
-            })
-            .await?
-            .snapshots)
+        Ok(self.engines.call(request, Client::list_snapshots).await?.snapshots)
     }
 
     pub(super) async fn make_snapshot(&self, request: &csi::CreateSnapshotRequest) -> Result<csi::Snapshot, Status> {
@@ -146,9 +137,7 @@ impl ControllerService {
         };
         let made = self
             .engines
-            .call(request, |mut client, request| async move {
-                client.create_snapshot(request).await
-            })
+            .call(request, Client::create_snapshot)
             .await
             .map_err(as_final)?;
         self.enforce_freeze(freeze, std::slice::from_ref(&made)).await?;
@@ -181,13 +170,7 @@ impl ControllerService {
             name: id.name.clone(),
             ..Default::default()
         };
-        gone_is_fine(
-            self.engines
-                .call(request, |mut client, request| async move {
-                    client.delete_snapshot(request).await
-                })
-                .await,
-        )?;
+        gone_is_fine(self.engines.call(request, Client::delete_snapshot).await)?;
         tracing::info!(snapshot = %id, "deleted");
         Ok(())
     }

@@ -24,7 +24,7 @@ use super::volume;
 use crate::capability::{Access, Use};
 use crate::controller::parameters::Parameters;
 use crate::device::Devices;
-use crate::engine::Engines;
+use crate::engine::{Client, Engines};
 use crate::names;
 
 /// By this the kubelet says that a volume is such a one.
@@ -78,11 +78,7 @@ impl Inline {
             None => Ok(()),
         });
         noted.map_err(|error| failed(&staging, &error))?;
-        self.engines
-            .call(request, |mut client, request| async move {
-                client.create_volume(request).await
-            })
-            .await?;
+        self.engines.call(request, Client::create_volume).await?;
         // A pod that may not write to it would never find anything in it: the filesystem is made all the same.
         let written = Use {
             is_read_only: false,
@@ -112,12 +108,7 @@ impl Inline {
             name: name.to_owned(),
             ..api::DeleteVolumeRequest::default()
         };
-        let deleted = self
-            .engines
-            .call(request, |mut client, request| async move {
-                client.delete_volume(request).await
-            })
-            .await;
+        let deleted = self.engines.call(request, Client::delete_volume).await;
         match deleted {
             Err(status) if status.code() != Code::NotFound => return Err(status),
             _ => tracing::info!(volume = name, "deleted with its pod"),

@@ -26,8 +26,7 @@ impl Admissions {
         if self.known().contains(&key) {
             return Ok(true);
         }
-        let ask = |mut client: Client, request| async move { client.admit_mount(request).await };
-        let is_admitted: bool = engines.call(mount, ask).await?.admitted;
+        let is_admitted: bool = engines.call(mount, Client::admit_mount).await?.admitted;
         self.known().extend(is_admitted.then_some(key));
         Ok(is_admitted)
     }

@@ -5,7 +5,6 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_api::control::{ClusterStatus, GetClusterRequest};
 use cairn_tls::{BulkLink, Credentials, Identity, Paths, Role};
 use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
@@ -16,7 +15,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::spec::Spec;
-use crate::engine::{Client, Engines};
+use crate::engine::Engines;
 use crate::settings::Sharing;
 
 /// Enough for one lost SYN.
@@ -109,18 +108,7 @@ impl Peers {
 
     /// The cluster's nodes.
     pub(super) async fn all(&self) -> Result<Vec<Peer>, Status> {
-        let ask = |mut client: Client, request| async move { client.get_cluster(request).await };
-        let cluster: ClusterStatus = self
-            .engines
-            .call(
-                GetClusterRequest {
-                    nodes_only: true,
-                    without_volumes: true,
-                },
-                ask,
-            )
-            .await?;
-        let members = cluster.nodes.into_iter().filter_map(|node| {
+        let members = self.engines.nodes().await?.into_iter().filter_map(|node| {
             let host: String = node.spec.as_ref()?.control_address.rsplit_once(':')?.0.to_owned();
             Some(Peer {
                 name: node.spec?.name,

@@ -36,8 +36,7 @@ impl Recorder {
             writable,
             sequence: next_generation(0),
         };
-        let ask = |mut client: Client, request| async move { client.record_mount(request).await };
-        timeout(TIMEOUT, Box::pin(self.engines.call(request, ask)))
+        timeout(TIMEOUT, Box::pin(self.engines.call(request, Client::record_mount)))
             .await
             .map_err(|_| {
                 Status::unavailable(format!(
