@@ -27,6 +27,7 @@ use crate::attach::{self, Claim, next_generation};
 use crate::capability::Role;
 use crate::crash;
 use crate::engine::Engines;
+use crate::errors::{failed, ignore_missing, ignore_not_found};
 use crate::keeper::plan::Plan;
 use crate::keeper::{self, Question, State};
 use crate::kind::Kind;
@@ -262,7 +263,7 @@ impl Devices {
         let dir = self.folder(volume);
         let path = staging.as_os_str().as_encoded_bytes();
         let written = fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join(UNFINISHED), path));
-        written.map_err(|error| Status::internal(format!("{}: {error}", dir.display())))
+        written.map_err(failed(&dir))
     }
 
     /// Where the volume was to be staged, if that has not come to its end.
@@ -274,12 +275,7 @@ impl Devices {
     /// Says that the volume is staged: it stays until somebody asks for the way back.
     pub(crate) fn finish(&self, volume: &str) -> Result<(), Status> {
         let file = self.folder(volume).join(UNFINISHED);
-        match fs::remove_file(&file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Status::internal(format!("{}: {error}", file.display())))
-            }
-            _ => Ok(()),
-        }
+        ignore_missing(fs::remove_file(&file)).map_err(failed(&file))
     }
 
     /// Takes the volume over in the engine, and makes it a device. One that is to be read only is taken from nobody. After a final error
@@ -332,8 +328,7 @@ impl Devices {
             attachment,
         };
         let dir = self.folder(volume);
-        let saved = plan.save(&dir);
-        saved.map_err(|error| Status::internal(format!("{}: {error}", dir.display())))?;
+        plan.save(&dir).map_err(failed(&dir))?;
         crash::point("planned");
         self.start(volume).await.inspect(|device| read_ahead::set(&device.path))
     }
@@ -459,7 +454,6 @@ impl Devices {
     /// Lets the device go, and gives the volume back. Whatever is left of either is removed; nothing is fine, too.
     pub(crate) async fn close(&self, volume: &str) -> Result<(), Status> {
         let dir = self.folder(volume);
-        let failed = |error: io::Error| Status::internal(format!("{}: {error}", dir.display()));
         if !self.is_known(volume) {
             return Ok(());
         }
@@ -470,15 +464,10 @@ impl Devices {
             None => next_generation(0),
         };
         crash::point("let-go");
-        match self.claim(volume).release(generation).await {
-            Err(status) if status.code() != Code::NotFound => return Err(status),
-            _ => tracing::info!(volume, "detached"),
-        }
+        ignore_not_found(self.claim(volume).release(generation).await)?;
+        tracing::info!(volume, "detached");
         crash::point("given-back");
-        match fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-            _ => Ok(()),
-        }
+        ignore_missing(fs::remove_dir_all(&dir)).map_err(failed(&dir))
     }
 
     /// A guest keeps a hotplugged disk open after the pod to which it was published has ended.

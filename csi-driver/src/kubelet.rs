@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tonic::{Code, Status};
 
+use crate::errors::ignore_missing;
 use crate::identity::NAME;
 
 /// Where kubelets have their folders: usually, and in distributions that differ.
@@ -104,10 +105,7 @@ pub(crate) fn make_room(socket: &Path) -> std::io::Result<()> {
     if let Some(parent) = socket.parent() {
         fs::create_dir_all(parent)?;
     }
-    match fs::remove_file(socket) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    ignore_missing(fs::remove_file(socket))
 }
 
 #[cfg(test)]

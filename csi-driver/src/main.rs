@@ -21,6 +21,7 @@ mod crash;
 mod device;
 mod device_nodes;
 mod engine;
+mod errors;
 mod freezer;
 mod health;
 mod identity;

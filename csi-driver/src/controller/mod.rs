@@ -38,6 +38,7 @@ use crate::capability::Filesystem;
 use crate::capability::{ACCESS, Access, MKFS_OPTIONS, READ, SHARED_FILESYSTEM, Use, sharing_disabled};
 use crate::condition;
 use crate::engine::{Client, Engines};
+use crate::errors::ignore_not_found;
 use crate::names;
 use crate::points::RECOVERY_POINTS;
 use crate::protocol::csi;
@@ -370,14 +371,6 @@ pub(crate) fn required<'a>(what: &str, value: &'a str) -> Result<&'a str, Status
     Ok(value)
 }
 
-/// What is gone already is what was asked for.
-fn gone_is_fine<T>(answer: Result<T, Status>) -> Result<(), Status> {
-    match answer {
-        Err(status) if status.code() != Code::NotFound => Err(status),
-        _ => Ok(()),
-    }
-}
-
 #[tonic::async_trait]
 impl Controller for ControllerService {
     async fn create_volume(
@@ -402,8 +395,8 @@ impl Controller for ControllerService {
         };
         // No volume has a name that none can have.
         if names::is_valid(&name) {
-            gone_is_fine(self.engines.call(request, Client::delete_volume).await)?;
-            gone_is_fine(self.drop_snapshots_of_backups(&name).await)?;
+            ignore_not_found(self.engines.call(request, Client::delete_volume).await)?;
+            ignore_not_found(self.drop_snapshots_of_backups(&name).await)?;
             self.readers.remove(&name, "");
             tracing::info!(volume = %name, "deleted");
         }
@@ -426,7 +419,7 @@ impl Controller for ControllerService {
         let request = request.get_ref();
         let id = required("volume id", &request.volume_id)?;
         if names::is_valid(id) {
-            gone_is_fine(attach::fence(&self.engines, id, &request.node_id).await)?;
+            ignore_not_found(attach::fence(&self.engines, id, &request.node_id).await)?;
             self.readers.remove(id, &request.node_id);
             tracing::info!(volume = %id, node = %request.node_id, "fenced");
         }

@@ -13,8 +13,9 @@ use super::backups;
 use super::pages::page;
 use super::size::signed;
 use super::snapshot_class::SnapshotClass;
-use super::{ControllerService, gone_is_fine, required};
+use super::{ControllerService, required};
 use crate::engine::Client;
+use crate::errors::ignore_not_found;
 use crate::names;
 use crate::protocol::csi;
 
@@ -170,7 +171,7 @@ impl ControllerService {
             name: id.name.clone(),
             ..Default::default()
         };
-        gone_is_fine(self.engines.call(request, Client::delete_snapshot).await)?;
+        ignore_not_found(self.engines.call(request, Client::delete_snapshot).await)?;
         tracing::info!(snapshot = %id, "deleted");
         Ok(())
     }

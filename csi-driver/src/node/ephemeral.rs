@@ -9,7 +9,6 @@
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs;
-use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::busy::Busy;
 use super::volume;
@@ -25,6 +24,7 @@ use crate::capability::{Access, Use};
 use crate::controller::parameters::Parameters;
 use crate::device::Devices;
 use crate::engine::{Client, Engines};
+use crate::errors::{failed, ignore_missing, ignore_not_found};
 use crate::names;
 
 /// By this the kubelet says that a volume is such a one.
@@ -77,7 +77,7 @@ impl Inline {
             Some(pod) => fs::write(self.note(name), pod.as_os_str().as_encoded_bytes()),
             None => Ok(()),
         });
-        noted.map_err(|error| failed(&staging, &error))?;
+        noted.map_err(failed(&staging))?;
         self.engines.call(request, Client::create_volume).await?;
         // A pod that may not write to it would never find anything in it: the filesystem is made all the same.
         let written = Use {
@@ -108,19 +108,14 @@ impl Inline {
             name: name.to_owned(),
             ..api::DeleteVolumeRequest::default()
         };
-        let deleted = self.engines.call(request, Client::delete_volume).await;
-        match deleted {
-            Err(status) if status.code() != Code::NotFound => return Err(status),
-            _ => tracing::info!(volume = name, "deleted with its pod"),
-        }
+        ignore_not_found(self.engines.call(request, Client::delete_volume).await)?;
+        tracing::info!(volume = name, "deleted with its pod");
         // One of an earlier release has no note.
-        for removed in [fs::remove_file(self.note(name)), fs::remove_dir(&staging)] {
-            match removed {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(&staging, &error)),
-                _ => {}
-            }
-        }
-        Ok(())
+        let removed = [fs::remove_file(self.note(name)), fs::remove_dir(&staging)];
+        removed
+            .into_iter()
+            .try_for_each(ignore_missing)
+            .map_err(failed(&staging))
     }
 
     /// The file with the folder of a volume's pod. No volume's name begins like this.
@@ -155,10 +150,6 @@ fn pod_of(target: &Path) -> Option<&Path> {
 /// Whether the kubelet has removed the folder of a pod. Where it has none at all nothing is known.
 fn is_gone(pod: &Path) -> bool {
     pod.parent().is_some_and(Path::is_dir) && matches!(pod.try_exists(), Ok(false))
-}
-
-fn failed(path: &Path, error: &io::Error) -> Status {
-    Status::internal(format!("{}: {error}", path.display()))
 }
 
 /// The parameters of a storage class, and a size.
@@ -203,6 +194,8 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code;
+
     use super::*;
 
     #[test]

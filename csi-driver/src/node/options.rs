@@ -5,13 +5,13 @@
 //! directly to the system call. After either kind of mount it checks the options in the mount table.
 
 use std::fs;
-use std::io;
 use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
 use tonic::Status;
 
 use crate::capability::Filesystem;
+use crate::errors::failed;
 use crate::mounts::{self, Mount};
 use crate::programs::run;
 
@@ -80,13 +80,12 @@ pub(super) async fn mount_with(
         args.extend([device, &*place]);
         run("mount", &args).await?;
     }
-    let failed = |error: io::Error| Status::internal(format!("{place}: {error}"));
-    let mounted = mounts::at(path).map_err(failed)?;
+    let mounted = mounts::at(path).map_err(failed(path))?;
     let mounted = mounted.ok_or_else(|| Status::internal(format!("{place}: nothing is mounted there")))?;
     match options.iter().find(|option| is_missing(option, &mounted, has_labels)) {
         None => Ok(()),
         Some(missing) => {
-            mounts::unmount(path).map_err(failed)?;
+            mounts::unmount(path).map_err(failed(path))?;
             Err(Status::failed_precondition(format!(
                 "the kernel has mounted the volume without the option {missing}, and it was unmounted again"
             )))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tonic::Status;
 
+use crate::errors::failed;
 use crate::mounts;
 use crate::{loops, programs};
 
@@ -22,8 +23,7 @@ pub(super) async fn over(device: &Path) -> Result<PathBuf, Status> {
     let limit: PathBuf = blocks
         .join(device.file_name().unwrap_or_default())
         .join("queue/logical_block_size");
-    let sector_bytes: String =
-        fs::read_to_string(&limit).map_err(|error| Status::internal(format!("{}: {error}", limit.display())))?;
+    let sector_bytes: String = fs::read_to_string(&limit).map_err(failed(&limit))?;
     let sectors: String = format!("--sector-size={}", sector_bytes.trim());
     let options = ["--find", "--show", "--read-only", "--direct-io=on", &sectors];
     crate::device_nodes::prepare_loop().await;
@@ -50,9 +50,8 @@ pub(super) async fn end(device: &Path) -> Result<(), Status> {
     let Some(found) = find(Path::new("/sys/block"), device) else {
         return Ok(());
     };
-    let failed = |error: std::io::Error| Status::internal(format!("{}: {error}", found.display()));
-    let numbers = mounts::device_numbers(&found).map_err(failed)?;
-    if mounts::of_device(numbers, &found).map_err(failed)?.is_empty() {
+    let numbers = mounts::device_numbers(&found).map_err(failed(&found))?;
+    if mounts::of_device(numbers, &found).map_err(failed(&found))?.is_empty() {
         programs::run("losetup", &["--detach", &found.to_string_lossy()]).await?;
     }
     Ok(())

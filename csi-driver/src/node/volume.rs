@@ -20,6 +20,7 @@ use crate::controller::size::signed;
 use crate::crash;
 use crate::device::{Device, Devices};
 use crate::engine::Engines;
+use crate::errors::{failed, ignore_missing};
 use crate::kubelet;
 use crate::mounts;
 use crate::protocol::csi::VolumeUsage;
@@ -32,11 +33,6 @@ const GROWTH_TIME_MAX: Duration = Duration::from_secs(10);
 const REPLAY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(100);
-
-/// An error of the machine's, with what it is about.
-fn failed(what: &Path) -> impl FnOnce(io::Error) -> Status {
-    move |error| Status::internal(format!("{}: {error}", what.display()))
-}
 
 /// Runs what may wait for a disk on a thread that may.
 async fn wait<T: Send + 'static>(work: impl FnOnce() -> Result<T, Status> + Send + 'static) -> Result<T, Status> {
@@ -328,10 +324,7 @@ pub(super) async fn unpublish(devices: &Devices, volume: &str, target: &Path) ->
         Ok(_) => fs::remove_file(target),
         Err(error) => Err(error),
     };
-    match removed {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(target)(error)),
-        _ => Ok(()),
-    }
+    ignore_missing(removed).map_err(failed(target))
 }
 
 /// Lets the device, and the filesystem at `path` if there is one, have the size that the volume has. Returns that.

@@ -160,6 +160,7 @@ const CSI_DRIVER_ROWS: Rows = &[
         "calls",
         "crash",
         "engine",
+        "errors",
         "kind",
         "log_file",
         "loops",
