@@ -78,7 +78,7 @@ impl Claim {
     /// # Errors
     /// `FAILED_PRECONDITION` if a living client has it, who is named.
     pub(crate) async fn take(&self) -> Result<Attachment, Status> {
-        self.attach(next_generation(0), 0).await
+        self.take_again(next_generation(0), 0).await
     }
 
     /// Takes the volume under `generation` if this client has it still, under `instead_of`: to connect anew after a break. Who gets no
@@ -87,10 +87,6 @@ impl Claim {
     /// # Errors
     /// `FAILED_PRECONDITION` if this client is fenced: it must not connect again.
     pub(crate) async fn take_again(&self, generation: u64, instead_of: u64) -> Result<Attachment, Status> {
-        self.attach(generation, instead_of).await
-    }
-
-    async fn attach(&self, generation: u64, instead_of: u64) -> Result<Attachment, Status> {
         let request = api::AttachVolumeRequest {
             name: self.volume.clone(),
             client: self.client.clone(),

@@ -185,8 +185,12 @@ impl Devices {
             return Ok(None);
         }
         let dir = self.folder(volume);
-        let unreadable = |error| Status::unavailable(format!("the plan in {} cannot be read: {error}", dir.display()));
-        Plan::find(&dir).map_err(unreadable)
+        let unreadable =
+            |error: io::Error| Status::unavailable(format!("the plan in {} cannot be read: {error}", dir.display()));
+        match Plan::load(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found.map(Some).map_err(unreadable),
+        }
     }
 
     /// What the volume's keeper says, if there is one.

@@ -98,13 +98,8 @@ fn main() -> ExitCode {
     let mode = Arguments::parse().mode;
     // A keeper answers nobody's calls, and must not have threads yet.
     let traces = match mode {
-        Mode::Keep { .. }
-        | Mode::Freeze { .. }
-        | Mode::Flush { .. }
-        | Mode::FileServer(_)
-        | Mode::StandIn(_)
-        | Mode::Abort { .. } => Ok(None),
         Mode::Controller(_) | Mode::Node(_) => Traces::begin("cairn-csi"),
+        _ => Ok(None),
     };
     let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     let has_log_file: bool = matches!(mode, Mode::Keep { .. } | Mode::StandIn(_));
@@ -158,8 +153,12 @@ async fn run_controller(settings: settings::Controller) -> Result<()> {
         .map(|dir| Credentials::load(Paths::in_folder(dir)));
     let engines = Engines::new(&settings.engines, TIMEOUT).known_by(credentials.transpose()?);
     tracing::info!(engines = ?engines.addresses(), "controller");
-    let controller = controller::ControllerService::new(engines.clone(), settings.volumes_max, settings.backup_targets)
-        .with_shared_filesystems(settings.shared_filesystems);
+    let controller = controller::ControllerService::new(
+        engines.clone(),
+        settings.volumes_max,
+        settings.backup_targets,
+        settings.shared_filesystems,
+    );
     let calls = Calls::default();
     let router = Server::builder()
         .add_service(calls.of(IdentityServer::new(IdentityService::new(&engines))))

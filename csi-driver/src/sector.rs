@@ -39,16 +39,8 @@ impl SectorSize {
             .find(|size| size.bytes() == bytes)
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        Self::of_bytes(text.parse().ok()?)
-    }
-
     pub(crate) fn of_spec(spec: &VolumeSpec) -> Self {
-        if spec.sector_size == Some(Self::Small.bytes()) {
-            Self::Small
-        } else {
-            Self::Native
-        }
+        spec.sector_size.and_then(Self::of_bytes).unwrap_or_default()
     }
 
     /// Of a volume in a class of this size, whose source has that one.
@@ -68,7 +60,7 @@ impl SectorSize {
     /// `INVALID_ARGUMENT` for another size, as a hand-written PersistentVolume may have.
     pub(crate) fn of_context(context: &HashMap<String, String>) -> Result<Option<Self>, Status> {
         let parse = |text: &String| {
-            Self::parse(text).ok_or_else(|| {
+            text.parse().ok().and_then(Self::of_bytes).ok_or_else(|| {
                 Status::invalid_argument(format!(
                     "the PersistentVolume's attribute {SECTOR_SIZE} is '{text}': it has to be \"512\" or \"4096\""
                 ))

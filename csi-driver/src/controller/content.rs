@@ -1,7 +1,5 @@
 //! A new volume's content source: none, a snapshot, a backup, or the current state of another volume.
 
-use std::fmt;
-
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
 use cairn_backup::claims::{OF_NAMESPACE, SAME_VOLUME_MODE};
@@ -56,7 +54,8 @@ pub(super) fn check(source: Option<&Source>, uses: &[Use]) -> Result<(), Status>
     {
         let mode: &str = if is_block { "Block" } else { "Filesystem" };
         return Err(Status::invalid_argument(format!(
-            "backup {source} is of a volume with volumeMode: {mode}; ask for that mode"
+            "backup {} is of a volume with volumeMode: {mode}; ask for that mode",
+            source.name
         )));
     }
     Ok(())
@@ -71,12 +70,6 @@ fn check_namespace(id: &str, manifest: &Manifest) -> Result<(), Status> {
             Err(Status::not_found(format!("namespace {wanted} has no such backup")))
         }
         _ => Ok(()),
-    }
-}
-
-impl fmt::Display for Source {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.name)
     }
 }
 

@@ -25,7 +25,7 @@ struct Question {
     from: String,
     to: SnapshotId,
     begin: u64,
-    /// Entries of an answer; any number if 0.
+    /// Entries of an answer.
     entries_max: usize,
 }
 
@@ -47,7 +47,10 @@ impl Question {
             from,
             to,
             begin: number("starting_offset", begin)?,
-            entries_max: usize::try_from(number("max_results", entries_max.into())?).unwrap_or(usize::MAX),
+            entries_max: match number("max_results", entries_max.into())? {
+                0 => usize::MAX,
+                count => usize::try_from(count).unwrap_or(usize::MAX),
+            },
         })
     }
 
@@ -104,13 +107,8 @@ impl Question {
                 size_bytes: signed(extent.length),
             })
             .collect();
-        let length = if self.entries_max == 0 {
-            usize::MAX
-        } else {
-            self.entries_max
-        };
         blocks
-            .chunks(length)
+            .chunks(self.entries_max)
             .map(|piece| Ok((signed(reply.size_bytes), piece.to_vec())))
             .collect()
     }

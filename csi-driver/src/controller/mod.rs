@@ -71,21 +71,19 @@ pub(crate) struct ControllerService {
 
 impl ControllerService {
     /// A controller of the cluster to which `engines` belong. A node gets at most `volumes_max` volumes, or any number if that is 0.
-    pub(crate) fn new(engines: Engines, volumes_max: u32, backup_targets: PathBuf) -> Self {
+    pub(crate) fn new(
+        engines: Engines,
+        volumes_max: u32,
+        backup_targets: PathBuf,
+        has_shared_filesystems: bool,
+    ) -> Self {
         Self {
             backups: Backups::new(&engines, backup_targets),
             listing: Listing::new(engines.clone()).into(),
             engines,
             volumes_max,
             readers: Readers::default(),
-            has_shared_filesystems: false,
-        }
-    }
-
-    pub(crate) fn with_shared_filesystems(self, has_shared_filesystems: bool) -> Self {
-        Self {
             has_shared_filesystems,
-            ..self
         }
     }
 
@@ -96,17 +94,9 @@ impl ControllerService {
         if is_shared && !self.has_shared_filesystems {
             return Err(sharing_disabled());
         }
-        if is_shared
-            && uses.iter().any(|wanted| {
-                matches!(
-                    wanted.access,
-                    Access::Mount {
-                        filesystem: Filesystem::Btrfs,
-                        ..
-                    }
-                )
-            })
-        {
+        let is_btrfs =
+            |wanted: &Use| matches!(wanted.access, Access::Mount { filesystem, .. } if filesystem == Filesystem::Btrfs);
+        if is_shared && uses.iter().any(is_btrfs) {
             return Err(Status::invalid_argument(
                 "a shared filesystem cannot be btrfs: choose ext4 or xfs",
             ));
@@ -115,15 +105,12 @@ impl ControllerService {
     }
 
     async fn create(&self, request: &csi::CreateVolumeRequest) -> Result<csi::Volume, Status> {
-        let given = (!request.name.is_empty()).then_some(&request.name);
-        let given = given.ok_or_else(|| Status::invalid_argument("the volume's name is missing"))?;
+        let given: &str = required("volume's name", &request.name)?;
         let (uses, is_shared): (Vec<Use>, bool) = self.uses(&request.volume_capabilities)?;
         let mut parameters = Parameters::read(&request.parameters)?;
         parameters.spec = parameters::attributes(&request.mutable_parameters)?.or(&parameters.spec);
-        topology::narrow_zones(
-            parameters.spec.zones.get_or_insert_default(),
-            request.accessibility_requirements.as_ref(),
-        )?;
+        let requirement: Option<&csi::TopologyRequirement> = request.accessibility_requirements.as_ref();
+        topology::narrow_zones(parameters.spec.zones.get_or_insert_default(), requirement)?;
         for wanted in &uses {
             wanted.access.mkfs_options(&parameters.mkfs_options)?;
         }
@@ -133,10 +120,9 @@ impl ControllerService {
         content::check(source.as_ref(), &uses)?;
         let is_local = parameters.is_local;
         let cloned: Option<&Source> = source.as_ref().filter(|source| source.backup.is_none());
-        let mut near: Vec<String> = place::near(request.accessibility_requirements.as_ref(), is_local, cloned)?;
+        let mut near: Vec<String> = place::near(requirement, is_local, cloned)?;
         if near.is_empty() && cloned.is_none() {
-            near =
-                topology::in_preferred_zone(&self.engines, request.accessibility_requirements.as_ref(), given).await?;
+            near = topology::in_preferred_zone(&self.engines, requirement, given).await?;
         }
         let size_bytes = match &source {
             Some(source) => source.size(&range)?,
@@ -168,7 +154,7 @@ impl ControllerService {
         tracing::info!(volume = %volume.name, size = %ByteSize(volume.size_bytes), "made");
         Ok(csi::Volume {
             capacity_bytes: signed(volume.size_bytes),
-            accessible_topology: place::accessible(&volume, is_local, request.accessibility_requirements.as_ref()),
+            accessible_topology: place::accessible(&volume, is_local, requirement),
             volume_id: volume.name,
             content_source: request.volume_content_source.clone(),
             volume_context,

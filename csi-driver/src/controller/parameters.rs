@@ -10,13 +10,13 @@ use cairn_api::spec::{Parameter, SETTINGS, Setting, VolumeSpec};
 use cairn_api::units::ByteSize;
 use tonic::Status;
 
+use crate::capability::MKFS_OPTIONS;
 use crate::sector::SectorSize;
 
 /// Keys of the sidecars' own, which they pass on: names of the claim and the volume, and what they have handled themselves.
 pub(super) const SIDECARS: &str = "csi.storage.k8s.io/";
 /// Also the key in a volume's context, where the operator finds it.
 pub(super) const GROW_UP_TO: &str = "growUpTo";
-const MKFS_OPTIONS: &str = "mkfsOptions";
 
 /// What a class asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -28,7 +28,8 @@ pub(super) fn near(
         let has_data = |node: &String| source.nodes.contains(node);
         if is_local && !nodes.is_empty() && !nodes.iter().any(has_data) {
             return Err(Status::resource_exhausted(format!(
-                "with locality \"strict\", a clone must be on the nodes of its source {source} ({}), but {} was requested",
+                "with locality \"strict\", a clone must be on the nodes of its source {} ({}), but {} was requested",
+                source.name,
                 source.nodes.join(", "),
                 nodes.join(", ")
             )));

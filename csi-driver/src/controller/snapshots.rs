@@ -59,7 +59,7 @@ pub(super) fn told(snapshot: &api::Snapshot) -> csi::Snapshot {
         size_bytes: signed(snapshot.size_bytes),
         snapshot_id: id.to_string(),
         source_volume_id: id.volume,
-        creation_time: Some(created(snapshot)),
+        creation_time: Some(timestamp(snapshot.created_unix_s)),
         ready_to_use: snapshot.state() == SnapshotState::Ready,
         // All that were made together have the name of their group. Kubernetes imports no snapshot of a group
         // that it does not know, so those that the operator imports have none.
@@ -76,9 +76,9 @@ pub(super) fn told(snapshot: &api::Snapshot) -> csi::Snapshot {
     }
 }
 
-pub(super) fn created(snapshot: &api::Snapshot) -> prost_types::Timestamp {
+pub(super) fn timestamp(unix_s: u64) -> prost_types::Timestamp {
     prost_types::Timestamp {
-        seconds: signed(snapshot.created_unix_s),
+        seconds: signed(unix_s),
         nanos: 0,
     }
 }

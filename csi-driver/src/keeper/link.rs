@@ -37,33 +37,22 @@ struct Waiting {
 }
 
 /// Whoever holds this sends. Nobody waits for it who must read replies: the engine may want some read before it takes more.
+#[derive(Default)]
 struct Sending {
     stream: Option<UnixStream>,
-    next_cookie: u64,
+    last_cookie: u64,
     /// Requests are refused instead of kept.
     refuses: bool,
 }
 
 /// The requests of one device.
+#[derive(Default)]
 pub(super) struct Link {
     sending: Mutex<Sending>,
     waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
 
 impl Link {
-    /// Without a connection: requests wait for the first one.
-    pub(super) fn new() -> Self {
-        let sending = Sending {
-            stream: None,
-            next_cookie: 1,
-            refuses: false,
-        };
-        Self {
-            sending: Mutex::new(sending),
-            waiting: Mutex::default(),
-        }
-    }
-
     /// Sends a request now or as soon as there is a connection. `done` is called once, from any thread.
     pub(super) fn ask(&self, asked: EngineRequest, payload: &[u8], done: Done) {
         let mut sending = lock(&self.sending);
@@ -71,8 +60,8 @@ impl Link {
             drop(sending);
             return done(Err(nix::libc::EIO));
         }
-        let cookie = sending.next_cookie;
-        sending.next_cookie += 1;
+        sending.last_cookie += 1;
+        let cookie = sending.last_cookie;
         let request = Request {
             flags: asked.flags,
             command: asked.command,
@@ -230,7 +219,7 @@ mod tests {
 
     #[test]
     fn what_a_broken_connection_leaves_the_next_one_carries() {
-        let link = Arc::new(Link::new());
+        let link = Arc::new(Link::default());
         let early = ask(&link, command::READ, 0, &[]);
         let carry = |stream: UnixStream| {
             let link = Arc::clone(&link);
@@ -262,7 +251,7 @@ mod tests {
 
     #[test]
     fn nothing_hangs_once_requests_are_refused() {
-        let link = Link::new();
+        let link = Link::default();
         let before = ask(&link, command::WRITE, 0, b"data");
         assert!(before.recv_timeout(Duration::from_millis(20)).is_err());
         link.refuse();

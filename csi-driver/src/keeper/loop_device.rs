@@ -37,7 +37,7 @@ pub(super) struct LoopDevice {
 impl LoopDevice {
     /// Makes the file. Reading it waits until there is a connection.
     pub(super) fn open(plan: &Plan, root: &Root) -> Result<Self> {
-        let link = Arc::new(Link::new());
+        let link = Arc::new(Link::default());
         let size_bytes = Arc::new(AtomicU64::new(plan.attachment.size_bytes));
         let filesystem = VolumeFile {
             link: Arc::clone(&link),

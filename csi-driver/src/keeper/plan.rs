@@ -34,14 +34,6 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// The plan in a volume's folder, if there is one. One that cannot be read is there.
-    pub(crate) fn find(dir: &Path) -> io::Result<Option<Self>> {
-        match Self::load(dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            found => found.map(Some),
-        }
-    }
-
     /// Reads the plan in a volume's folder.
     pub(crate) fn load(dir: &Path) -> io::Result<Self> {
         Ok(serde_json::from_slice(&fs::read(dir.join(FILE))?)?)

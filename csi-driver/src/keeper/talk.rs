@@ -10,6 +10,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The socket, in the volume's folder.
@@ -79,16 +80,18 @@ pub(crate) fn inherited() -> io::Result<UnixListener> {
 pub(super) fn serve(listener: &UnixListener, answer: impl Fn(Question) -> Status) {
     for stream in listener.incoming().flatten() {
         // Whoever asks wrongly, or does not wait, gets no answer.
-        let Ok(question) = question_of(&stream) else { continue };
+        let Ok(question) = receive::<Question>(&stream) else {
+            continue;
+        };
         let status: Status = answer(question);
-        let _ = line_of(&status).and_then(|line| (&stream).write_all(&line));
+        let _ = send(&stream, &status);
         if question == Question::End && status.problem.is_empty() {
             return;
         }
     }
 }
 
-fn question_of(stream: &UnixStream) -> io::Result<Question> {
+fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<T> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
@@ -107,17 +110,14 @@ pub(crate) fn has_ended(error: &io::Error) -> bool {
 /// See [`has_ended`].
 pub(crate) fn ask(dir: &Path, question: Question) -> io::Result<Status> {
     let stream: UnixStream = connect(dir)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    (&stream).write_all(&line_of(&question)?)?;
-    let mut line = String::new();
-    BufReader::new(&stream).read_line(&mut line)?;
-    Ok(serde_json::from_str(&line)?)
+    send(&stream, &question)?;
+    receive(&stream)
 }
 
-fn line_of(value: &impl Serialize) -> io::Result<Vec<u8>> {
+fn send(mut stream: &UnixStream, value: &impl Serialize) -> io::Result<()> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
-    Ok(line)
+    stream.write_all(&line)
 }
 
 /// The socket's path by way of the open folder: a socket's path has at most 107 bytes, and the kubelet's folder may have more.

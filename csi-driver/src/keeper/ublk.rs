@@ -38,7 +38,7 @@ pub(crate) fn let_go(plan: &Plan) -> Result<()> {
 impl UblkDevice {
     /// Makes the device, or takes over what an earlier keeper has left. Its requests wait until there is a connection.
     pub(super) fn open(plan: &Plan) -> Result<Self> {
-        let link = Arc::new(Link::new());
+        let link = Arc::new(Link::default());
         let wanted = DeviceSpec {
             tag: tag(plan),
             size_bytes: plan.attachment.size_bytes,

@@ -103,12 +103,8 @@ pub(crate) async fn mount(
         options.push("nouuid");
     }
     if wanted == Filesystem::Btrfs {
-        let (path, volume): (PathBuf, String) = (device.into(), volume.into());
-        let renewed: io::Result<()> =
-            tokio::task::spawn_blocking(move || btrfs::ensure_id(&path, &volume, is_read_only))
-                .await
-                .unwrap_or_else(|error| Err(io::Error::other(error)));
-        renewed.map_err(|error| Status::internal(format!("{device}: {error}")))?;
+        let volume: String = volume.into();
+        on_device(device, move |path| btrfs::ensure_id(path, &volume, is_read_only)).await?;
         options.extend(btrfs::default_compression(flags));
     }
     let mounted = mount_with(device, path, wanted, &options).await;
@@ -222,7 +218,10 @@ fn is_unfinished(begin: &[u8]) -> bool {
 }
 
 /// Runs what waits for the device on a thread that may wait.
-async fn on_device<T: Send + 'static>(device: &str, work: fn(&Path) -> io::Result<T>) -> Result<T, Status> {
+async fn on_device<T: Send + 'static>(
+    device: &str,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
     let path: PathBuf = device.into();
     let done = tokio::task::spawn_blocking(move || work(&path)).await;
     let done: io::Result<T> = done.unwrap_or_else(|error| Err(io::Error::other(error)));

@@ -214,12 +214,8 @@ impl Node for NodeService {
         kubelet::check_visible(&self.kubelet_dir, &staging)?;
         if wanted.is_shared_filesystem(&request.volume_context) {
             let shares: Arc<Shares> = self.shares.clone().ok_or_else(sharing_disabled)?;
-            self.busy
-                .run(
-                    &id,
-                    shares.stage(request.volume_id, staging, wanted, request.volume_context),
-                )
-                .await?;
+            let work = shares.stage(request.volume_id, staging, wanted, request.volume_context);
+            self.busy.run(&id, work).await?;
             return Ok(Response::new(csi::NodeStageVolumeResponse {}));
         }
         let sector_size: Option<SectorSize> = SectorSize::of_context(&request.volume_context)?;

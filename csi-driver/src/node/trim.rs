@@ -72,11 +72,8 @@ impl NodeService {
         let mut next: Option<u64> = Some(0);
         while let Some(offset) = next {
             let begun = Instant::now();
-            match self
-                .busy
-                .run_housekeeping(name, slice(Arc::clone(&self.devices), name.to_owned(), offset))
-                .await
-            {
+            let work = slice(Arc::clone(&self.devices), name.to_owned(), offset);
+            match self.busy.run_housekeeping(name, work).await {
                 Err(status) if status.code() == Code::Aborted => {}
                 done => next = done?,
             }

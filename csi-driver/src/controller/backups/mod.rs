@@ -24,6 +24,7 @@ use tonic::{Code, Status};
 use super::jobs::Jobs;
 use super::pending_snapshots::PendingSnapshots;
 use super::size::signed;
+use super::snapshots::timestamp;
 use crate::engine::Engines;
 use crate::protocol::csi;
 
@@ -68,10 +69,7 @@ fn told(path: &BackupPath, size_bytes: u64, created_unix_s: u64, ready_to_use: b
         size_bytes: signed(size_bytes),
         snapshot_id: path.to_string(),
         source_volume_id: path.volume.clone().unwrap_or_default(),
-        creation_time: Some(prost_types::Timestamp {
-            seconds: signed(created_unix_s),
-            nanos: 0,
-        }),
+        creation_time: Some(timestamp(created_unix_s)),
         ready_to_use,
         ..csi::Snapshot::default()
     }

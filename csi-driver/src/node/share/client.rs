@@ -22,6 +22,7 @@ use super::peers::Peers;
 use super::recovery;
 use super::route::{Fenced, Route};
 use super::spec::Spec;
+use crate::errors::ignore_missing;
 use crate::node::options;
 use crate::{mounts, programs};
 
@@ -255,11 +256,7 @@ impl Clients {
             umount2(&dir.join(NETWORK), MntFlags::MNT_DETACH)?;
         }
         self.forwarders().remove(volume).inspect(|forwarder| forwarder.abort());
-        if dir.try_exists()? {
-            fs::remove_dir_all(dir)
-        } else {
-            Ok(())
-        }
+        ignore_missing(fs::remove_dir_all(dir))
     }
 }
 

@@ -181,16 +181,8 @@ impl Route {
     /// Has the file server expand the filesystem, and returns the volume's size in bytes.
     pub(super) async fn expand(&self) -> Result<u64, Status> {
         let (server, _connection): (Peer, Box<dyn Stream>) = self.connect().await.map_err(|Fenced| self.fenced())?;
-        match self
-            .peers
-            .ask(
-                &server,
-                &Request::Expand {
-                    volume: self.spec.volume.clone(),
-                },
-            )
-            .await
-        {
+        let volume: String = self.spec.volume.clone();
+        match self.peers.ask(&server, &Request::Expand { volume }).await {
             Ok((Answer::Expanded { size_bytes }, _)) => Ok(size_bytes),
             Ok((other, _)) => Err(Status::internal(format!("{} answered {other:?}", server.name))),
             Err(error) => Err(Status::unavailable(format!(

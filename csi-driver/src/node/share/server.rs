@@ -134,12 +134,8 @@ impl Servers {
     pub(super) async fn expand(&self, name: String) -> Result<u64, Status> {
         let (node, path, id): (NodeService, PathBuf, String) =
             (self.backing.clone(), self.staging(&name), name.clone());
-        self.backing
-            .busy
-            .run(&id, async move {
-                volume::expand(&node.devices, &node.engines, &name, &path).await
-            })
-            .await
+        let expand = async move { volume::expand(&node.devices, &node.engines, &name, &path).await };
+        self.backing.busy.run(&id, expand).await
     }
 
     async fn run(self: Arc<Self>, spec: Spec, refusing: Vec<Peer>, state: watch::Sender<State>) {
@@ -312,12 +308,9 @@ impl Servers {
     /// Fails the volume's pending I/O, as a crash would. A thread that waited for it would keep this process and its ports from ending.
     async fn disconnect(&self, volume: &str) {
         let (node, id): (NodeService, String) = (self.backing.clone(), volume.to_owned());
+        let close = async move { node.devices.close(&id).await };
         // Without an engine only the detachment fails, and that is repeated.
-        let _ = self
-            .backing
-            .busy
-            .run(volume, async move { node.devices.close(&id).await })
-            .await;
+        let _ = self.backing.busy.run(volume, close).await;
     }
 
     async fn release(self: Arc<Self>, name: String) {
@@ -325,12 +318,8 @@ impl Servers {
         loop {
             let (node, path, id): (NodeService, PathBuf, String) =
                 (self.backing.clone(), self.staging(&name), name.clone());
-            match self
-                .backing
-                .busy
-                .run(&name, async move { volume::unstage(&node.devices, &id, &path).await })
-                .await
-            {
+            let unstage = async move { volume::unstage(&node.devices, &id, &path).await };
+            match self.backing.busy.run(&name, unstage).await {
                 Ok(()) => break,
                 Err(status) => tracing::info!(
                     volume = name,
