@@ -119,20 +119,20 @@ impl Claim {
     ///
     /// # Errors
     /// As [`Self::take`].
-    pub(crate) async fn take_when_free(&self, patience: Duration) -> Result<Attachment, Status> {
-        self.when_free(patience, || self.take()).await
+    pub(crate) async fn take_when_free(&self, timeout: Duration) -> Result<Attachment, Status> {
+        self.when_free(timeout, || self.take()).await
     }
 
     /// Keeps writers out until the volume is released, and waits for as long as `patience` says while there is one.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if a writer has the volume, who is named.
-    pub(crate) async fn exclude_writers(&self, patience: Duration) -> Result<(), Status> {
-        self.when_free(patience, || self.attach_reader()).await
+    pub(crate) async fn exclude_writers(&self, timeout: Duration) -> Result<(), Status> {
+        self.when_free(timeout, || self.attach_reader()).await
     }
 
     async fn attach_reader(&self) -> Result<(), Status> {
-        let request: api::AttachVolumeRequest = api::AttachVolumeRequest {
+        let request = api::AttachVolumeRequest {
             name: self.volume.clone(),
             client: self.client.clone(),
             generation: next_generation(0),
@@ -153,10 +153,10 @@ impl Claim {
 
     async fn when_free<T, F: Future<Output = Result<T, Status>>>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         attempt: impl Fn() -> F,
     ) -> Result<T, Status> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let mut is_told = false;
         loop {
             match attempt().await {

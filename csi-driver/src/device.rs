@@ -36,7 +36,7 @@ use crate::loops;
 use crate::names;
 use crate::programs;
 use crate::sector::SectorSize;
-use crate::{device_nodes, modules, openers, read_ahead};
+use crate::{device_nodes, kernel_modules, openers, read_ahead};
 
 /// How long a volume is waited for that a living node has not let go. The kubelet asks for two minutes, and then again.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(90);
@@ -83,7 +83,7 @@ impl Kind {
     pub(crate) fn choose(asked: Option<Self>) -> Result<Self, String> {
         if asked.is_none_or(|kind| kind == Self::Nbd)
             && Self::Nbd.check().is_err()
-            && let Err(error) = modules::load("nbd")
+            && let Err(error) = kernel_modules::load("nbd")
         {
             tracing::info!(%error, "the module nbd was not loaded");
         }
@@ -125,7 +125,7 @@ pub(crate) struct Devices {
     /// This node.
     client: String,
     pub(crate) kind: Kind,
-    holder_patience: Duration,
+    holder_timeout: Duration,
 }
 
 impl Devices {
@@ -144,14 +144,14 @@ impl Devices {
             nbd_socket,
             client: client.to_owned(),
             kind,
-            holder_patience: HOLDER_TIMEOUT,
+            holder_timeout: HOLDER_TIMEOUT,
         })
     }
 
     /// Fails at once for a volume that another client has.
     pub(crate) fn without_waiting(self) -> Self {
         Self {
-            holder_patience: Duration::ZERO,
+            holder_timeout: Duration::ZERO,
             ..self
         }
     }
@@ -201,7 +201,7 @@ impl Devices {
         match ask(&self.folder(volume), Question::Status).await {
             Ok(status) => Ok(Some(status)),
             Err(error) if keeper::has_ended(&error) => Ok(None),
-            Err(error) => Err(silent(volume, &error)),
+            Err(error) => Err(unresponsive(volume, &error)),
         }
     }
 
@@ -214,13 +214,13 @@ impl Devices {
             return Ok(None);
         };
         let status = match self.status(volume).await? {
-            None if is_left(&plan)? => return self.replace_keeper(volume).await.map(Some),
+            None if has_orphan(&plan)? => return self.replace_keeper(volume).await.map(Some),
             None => return Ok(None),
             Some(status) => status,
         };
         if status.device.is_empty() {
             // Of what an earlier keeper has left this one does not know yet whether it can go on with it.
-            return match status.state != State::Fenced && is_left(&plan)? {
+            return match status.state != State::Fenced && has_orphan(&plan)? {
                 true => Err(Status::unavailable(format!(
                     "volume {volume} has a device that does not work yet: {}",
                     status.problem
@@ -311,7 +311,7 @@ impl Devices {
             attach::as_reader(&self.engines, volume).await?
         } else {
             let claim = self.claim(volume).with_role(role);
-            claim.take_when_free(self.holder_patience).await?
+            claim.take_when_free(self.holder_timeout).await?
         };
         crash::point("taken");
         let plan = Plan {
@@ -389,7 +389,7 @@ impl Devices {
     ///
     /// # Errors
     /// `UNAVAILABLE` while nobody knows.
-    pub(crate) async fn mend(&self, volume: &str) -> Result<bool, Status> {
+    pub(crate) async fn ensure_keeper(&self, volume: &str) -> Result<bool, Status> {
         let Some(plan) = self.plan(volume)? else {
             return Ok(false);
         };
@@ -397,7 +397,7 @@ impl Devices {
             return Ok(true);
         }
         match plan.kind {
-            Kind::Nbd | Kind::Ublk if is_left(&plan)? => self.replace_keeper(volume).await.map(|_| true),
+            Kind::Nbd | Kind::Ublk if has_orphan(&plan)? => self.replace_keeper(volume).await.map(|_| true),
             Kind::Nbd | Kind::Ublk => Ok(false),
             // It is dead, and somebody may have it still, who is told so by each request.
             Kind::Fuse => Ok(!loops::on(&plan.file_name()).is_empty()),
@@ -437,7 +437,7 @@ impl Devices {
         let not_there = || Status::not_found(format!("volume {volume} is not staged on this node"));
         let plan = self.plan(volume)?.ok_or_else(not_there)?;
         let status = ask(&self.folder(volume), Question::Grow(bytes)).await;
-        let status = status.map_err(|error| silent(volume, &error))?;
+        let status = status.map_err(|error| unresponsive(volume, &error))?;
         if status.size_bytes < bytes {
             let reason = format!("volume {volume} cannot be expanded: {}", status.problem);
             return Err(match status.is_passing {
@@ -524,7 +524,7 @@ impl Devices {
         }
         if let Some(status) = &found {
             let ended = ask(dir, Question::End).await;
-            let ended = ended.map_err(|error| silent(&plan.volume, &error))?;
+            let ended = ended.map_err(|error| unresponsive(&plan.volume, &error))?;
             if !ended.problem.is_empty() {
                 return Err(Status::internal(ended.problem));
             }
@@ -534,7 +534,7 @@ impl Devices {
             }
         } else {
             let plan = plan.clone();
-            let ended = tokio::task::spawn_blocking(move || keeper::let_go(&plan)).await;
+            let ended = tokio::task::spawn_blocking(move || keeper::remove_orphan(&plan)).await;
             let ended = ended.unwrap_or_else(|error| Err(error.into()));
             ended.map_err(|error| Status::internal(format!("{error:#}")))?;
         }
@@ -550,13 +550,13 @@ impl Devices {
 }
 
 /// Why nothing is known of a volume.
-fn silent(volume: &str, error: &io::Error) -> Status {
+fn unresponsive(volume: &str, error: &io::Error) -> Status {
     Status::unavailable(format!("volume {volume}: its keeper does not answer: {error}"))
 }
 
 /// Whether the kernel has a device that a keeper has left, and another one can go on with.
-fn is_left(plan: &Plan) -> Result<bool, Status> {
-    keeper::is_left(plan).map_err(|error| Status::unavailable(format!("volume {}: {error}", plan.volume)))
+fn has_orphan(plan: &Plan) -> Result<bool, Status> {
+    keeper::has_orphan(plan).map_err(|error| Status::unavailable(format!("volume {}: {error}", plan.volume)))
 }
 
 /// Asks a keeper, on a thread that may wait.

@@ -55,9 +55,9 @@ fn is_released_within(engine: &UnixStream, time: Duration) -> bool {
 }
 
 fn flush(engine: &UnixStream, root: &File) -> Result<()> {
-    let first: Instant = Instant::now();
+    let first = Instant::now();
     loop {
-        let began: Instant = Instant::now();
+        let began = Instant::now();
         nix::unistd::syncfs(root).context("cannot flush the filesystem")?;
         ensure!(
             first.elapsed() < ANSWER_TIME_MAX && !is_released_within(engine, Duration::ZERO),
@@ -80,7 +80,7 @@ fn hold(mut engine: &UnixStream, dir: &Path, mount: &Mount) -> Result<()> {
     let root: File = open(mount).context("it is not mounted any more")?;
     flush(engine, &root)?;
     record.write_all(&serde_json::to_vec(mount)?)?;
-    let began: Instant = Instant::now();
+    let began = Instant::now();
     if let Err(error) = cairn_fsfreeze::freeze(&root) {
         record.set_len(0)?;
         ensure!(

@@ -11,9 +11,9 @@ use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::Ipv6V6Only;
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::calls::Calls;
 use crate::engine::Engines;
 use crate::identity::ready;
+use crate::metrics::Calls;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 

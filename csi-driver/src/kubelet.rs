@@ -101,7 +101,7 @@ fn root_of(path: &Path) -> Option<&Path> {
 }
 
 /// Removes a socket that a driver has left which was killed, and makes the folder for a new one.
-pub(crate) fn make_room(socket: &Path) -> std::io::Result<()> {
+pub(crate) fn prepare_socket_path(socket: &Path) -> std::io::Result<()> {
     if let Some(parent) = socket.parent() {
         fs::create_dir_all(parent)?;
     }

@@ -12,10 +12,8 @@
 
 mod attach;
 mod btrfs;
-mod calls;
 mod capability;
 mod compat;
-mod condition;
 mod controller;
 mod crash;
 mod device;
@@ -26,23 +24,25 @@ mod freezer;
 mod health;
 mod identity;
 mod keeper;
+mod kernel_modules;
 mod kind;
 mod kubelet;
 mod log_file;
 mod loops;
-mod modules;
+mod metrics;
 mod mounts;
 mod names;
 mod node;
 mod openers;
-mod points;
 mod programs;
 mod protocol;
 mod read_ahead;
+mod recovery_point;
 mod registration;
 mod sector;
 mod settings;
 mod topology;
+mod volume_health;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -64,11 +64,11 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
-use calls::Calls;
 use device::Devices;
 use engine::Engines;
 use identity::IdentityService;
 use kind::Kind;
+use metrics::Calls;
 use node::NodeService;
 use node::share::Shares;
 use protocol::csi::controller_server::ControllerServer;
@@ -225,7 +225,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
         None
     };
     let node: NodeService = service(&dir, devices(&dir, &settings.name)?)
-        .with_at_most(settings.volumes_max)
+        .with_volumes_max(settings.volumes_max)
         .with_zone(settings.zone_topology)
         .with_shares(shares.clone());
     if !settings.no_freeze {
@@ -250,7 +250,8 @@ async fn run_node(settings: settings::Node) -> Result<()> {
 
 /// Serves on a unix socket until the program is told to end.
 async fn serve(socket: &Path, router: Router) -> Result<()> {
-    kubelet::make_room(socket).with_context(|| format!("cannot prepare the socket path {}", socket.display()))?;
+    kubelet::prepare_socket_path(socket)
+        .with_context(|| format!("cannot prepare the socket path {}", socket.display()))?;
     let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let mut terminate = signal(SignalKind::terminate())?;
     let ended = async move {

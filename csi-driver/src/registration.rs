@@ -57,8 +57,10 @@ pub(crate) async fn serve(socket: &Path, endpoint: &Path) -> Result<()> {
         supported_versions: vec!["1.0.0".to_owned()],
     };
     let message = info.encode_to_vec();
-    let clear =
-        || kubelet::make_room(socket).with_context(|| format!("cannot prepare the socket path {}", socket.display()));
+    let clear = || {
+        kubelet::prepare_socket_path(socket)
+            .with_context(|| format!("cannot prepare the socket path {}", socket.display()))
+    };
     clear()?;
     loop {
         let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;

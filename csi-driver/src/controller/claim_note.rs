@@ -45,7 +45,7 @@ pub(super) async fn store(engines: &Engines, volume: &api::Volume, note: Option<
     if note.is_none() || !volume.claim_manifest.is_empty() {
         return;
     }
-    let request: api::ProtectVolumeRequest = api::ProtectVolumeRequest {
+    let request = api::ProtectVolumeRequest {
         name: volume.name.clone(),
         claim_manifest: note,
         ..api::ProtectVolumeRequest::default()

@@ -17,7 +17,7 @@ impl ControllerService {
         };
         // That one goes last, so that the rest of a group never passes for the whole.
         for snapshot in taken.iter().filter(|other| *other != unfrozen).chain([unfrozen]) {
-            let request: DeleteSnapshotRequest = DeleteSnapshotRequest {
+            let request = DeleteSnapshotRequest {
                 volume: snapshot.volume.clone(),
                 name: snapshot.name.clone(),
                 now: true,

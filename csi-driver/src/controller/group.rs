@@ -9,7 +9,7 @@ use cairn_backup::BackupPath;
 use tonic::{Request, Response, Status};
 
 use super::snapshot_class::SnapshotClass;
-use super::snapshots::told;
+use super::snapshots::to_csi;
 use super::{ControllerService, backups, required};
 use crate::engine::Client;
 use crate::names;
@@ -80,7 +80,7 @@ impl ControllerService {
         let known: BTreeSet<&String> = there.iter().map(|snapshot| &snapshot.volume).collect();
         // The list may be stale: only the meta leader's reply says that a whole group was not frozen.
         if known == volumes && freeze != api::Freeze::Required {
-            return Ok(group(&id, there.iter().map(told)));
+            return Ok(group(&id, there.iter().map(to_csi)));
         }
         if !there.is_empty() && known != volumes {
             if known.is_subset(&volumes) {
@@ -105,13 +105,13 @@ impl ControllerService {
             .snapshots;
         self.enforce_freeze(freeze, &made).await?;
         tracing::info!(group = id, volumes = made.len(), "made");
-        Ok(group(&id, made.iter().map(told)))
+        Ok(group(&id, made.iter().map(to_csi)))
     }
 }
 
 /// Refuses snapshots that are not of the group, and returns whether all are still there. A salvage may have lost some.
 fn check(id: &str, there: &[api::Snapshot], named: &[String]) -> Result<bool, Status> {
-    let known: BTreeSet<String> = there.iter().map(|snapshot| told(snapshot).snapshot_id).collect();
+    let known: BTreeSet<String> = there.iter().map(|snapshot| to_csi(snapshot).snapshot_id).collect();
     let mut absent = named.iter().filter(|own| !known.contains(*own));
     match absent
         .clone()
@@ -163,7 +163,7 @@ impl GroupController for ControllerService {
             check(id, &there, &request.snapshot_ids)?;
         }
         for snapshot in &there {
-            self.drop_snapshot(&told(snapshot).snapshot_id).await?;
+            self.drop_snapshot(&to_csi(snapshot).snapshot_id).await?;
         }
         Ok(Response::new(csi::DeleteVolumeGroupSnapshotResponse {}))
     }
@@ -183,7 +183,7 @@ impl GroupController for ControllerService {
             } else {
                 let there: Vec<api::Snapshot> = self.group(id).await?;
                 let is_whole: bool = !there.is_empty() && check(id, &there, &request.snapshot_ids)?;
-                (there.iter().map(told).collect(), is_whole)
+                (there.iter().map(to_csi).collect(), is_whole)
             };
         if members.is_empty() {
             return Err(Status::not_found(format!("there is no group snapshot '{id}'")));

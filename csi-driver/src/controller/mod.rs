@@ -19,7 +19,7 @@ mod modify;
 mod pages;
 pub(crate) mod parameters;
 mod pending_snapshots;
-mod place;
+mod placement;
 mod readers;
 pub(crate) mod size;
 mod snapshot_class;
@@ -36,16 +36,16 @@ use tonic::{Code, Request, Response, Status};
 use crate::attach;
 use crate::capability::Filesystem;
 use crate::capability::{ACCESS, Access, MKFS_OPTIONS, READ, SHARED_FILESYSTEM, Use, sharing_disabled};
-use crate::condition;
 use crate::engine::{Client, Engines};
 use crate::errors::ignore_not_found;
 use crate::names;
-use crate::points::RECOVERY_POINTS;
 use crate::protocol::csi;
 use crate::protocol::csi::controller_server::Controller;
 use crate::protocol::csi::controller_service_capability::{Rpc, Type, rpc};
+use crate::recovery_point::RECOVERY_POINTS;
 use crate::sector::SECTOR_SIZE;
 use crate::topology;
+use crate::volume_health;
 use backups::Backups;
 use content::Source;
 use listing::Listing;
@@ -120,7 +120,7 @@ impl ControllerService {
         content::check(source.as_ref(), &uses)?;
         let is_local = parameters.is_local;
         let cloned: Option<&Source> = source.as_ref().filter(|source| source.backup.is_none());
-        let mut near: Vec<String> = place::near(requirement, is_local, cloned)?;
+        let mut near: Vec<String> = placement::near(requirement, is_local, cloned)?;
         if near.is_empty() && cloned.is_none() {
             near = topology::in_preferred_zone(&self.engines, requirement, given).await?;
         }
@@ -154,7 +154,7 @@ impl ControllerService {
         tracing::info!(volume = %volume.name, size = %ByteSize(volume.size_bytes), "made");
         Ok(csi::Volume {
             capacity_bytes: signed(volume.size_bytes),
-            accessible_topology: place::accessible(&volume, is_local, requirement),
+            accessible_topology: placement::accessible(&volume, is_local, requirement),
             volume_id: volume.name,
             content_source: request.volume_content_source.clone(),
             volume_context,
@@ -201,7 +201,7 @@ impl ControllerService {
             status: Some(csi::list_volumes_response::VolumeStatus {
                 published_node_ids: self.readers.and_writers(&volume.name, volume.attached()),
             }),
-            volume: Some(told(volume)),
+            volume: Some(to_csi(volume)),
         };
         Ok(csi::ListVolumesResponse {
             entries: shown.into_iter().map(entry).collect(),
@@ -239,7 +239,7 @@ impl ControllerService {
             return Ok([(ACCESS.to_owned(), READ.to_owned())].into());
         }
         if self.volumes_max > 0 && !there.is_attached_to(node) {
-            self.check_room(node).await?;
+            self.check_volume_limit(node).await?;
         }
         // Attaching again would end the node's connections.
         if there.shared_read_only || !there.shared_with.iter().any(|sharer| sharer == node) {
@@ -252,7 +252,7 @@ impl ControllerService {
     }
 
     /// Refuses one more volume on a node that has as many as it may.
-    async fn check_room(&self, node: &str) -> Result<(), Status> {
+    async fn check_volume_limit(&self, node: &str) -> Result<(), Status> {
         let limit: usize = usize::try_from(self.volumes_max).unwrap_or(usize::MAX);
         let attached = |volumes: Vec<api::Volume>| volumes.iter().filter(|volume| volume.is_attached_to(node)).count();
         if limit > UNSEEN_ATTACHMENTS_MAX && attached(self.listing.watched().await?) < limit - UNSEEN_ATTACHMENTS_MAX {
@@ -326,7 +326,7 @@ fn context(parameters: &Parameters, is_shared: bool) -> HashMap<String, String> 
 }
 
 /// As CSI tells of it.
-fn told(volume: api::Volume) -> csi::Volume {
+fn to_csi(volume: api::Volume) -> csi::Volume {
     csi::Volume {
         capacity_bytes: signed(volume.size_bytes),
         volume_id: volume.name,
@@ -466,7 +466,7 @@ impl Controller for ControllerService {
             status: Some(csi::controller_get_volume_response::VolumeStatus {
                 published_node_ids: self.readers.and_writers(&volume.name, volume.attached()),
             }),
-            volume: Some(told(volume)),
+            volume: Some(to_csi(volume)),
         }))
     }
 
@@ -479,7 +479,7 @@ impl Controller for ControllerService {
             .volume(required("volume id", &request.get_ref().volume_id)?)
             .await?;
         Ok(Response::new(csi::ControllerGetVolumeHealthResponse {
-            volume_health: Some(condition::of(&volume)),
+            volume_health: Some(volume_health::of(&volume)),
         }))
     }
 
@@ -490,7 +490,7 @@ impl Controller for ControllerService {
     ) -> Result<Response<csi::ControllerListVolumeHealthResponse>, Status> {
         let request = request.get_ref();
         let volumes = self.listing.watched().await?;
-        let mut conditions: Vec<csi::VolumeHealth> = volumes.iter().map(condition::of).collect();
+        let mut conditions: Vec<csi::VolumeHealth> = volumes.iter().map(volume_health::of).collect();
         conditions.retain(|condition| !condition.health_statuses.is_empty());
         let (entries, next_token) = page(
             conditions,
@@ -544,7 +544,7 @@ impl Controller for ControllerService {
         let id: &str = required("snapshot id", &request.get_ref().snapshot_id)?;
         let snapshot: csi::Snapshot = match backups::path(id) {
             Some(path) => self.backups.describe(&path, backups::is_import(id)).await?,
-            None => snapshots::told(&self.snapshot(&id.parse()?).await?),
+            None => snapshots::to_csi(&self.snapshot(&id.parse()?).await?),
         };
         Ok(Response::new(csi::GetSnapshotResponse {
             snapshot: Some(snapshot),

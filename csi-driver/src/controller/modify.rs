@@ -94,7 +94,7 @@ impl ControllerService {
         if replicas.is_none() && pool.is_none() {
             return Ok(());
         }
-        let start: Instant = Instant::now();
+        let start = Instant::now();
         while let Some(progress) = progress(&self.engines.volume(name).await?, replicas, pool) {
             if start.elapsed() >= WAIT {
                 return Err(Status::failed_precondition(format!(
@@ -107,7 +107,7 @@ impl ControllerService {
     }
 
     async fn has_space(&self, volume: &api::Volume, pool: &str, replicas: u32) -> Result<bool, Status> {
-        let request: api::ListPoolsRequest = api::ListPoolsRequest {
+        let request = api::ListPoolsRequest {
             replicas,
             near: String::new(),
         };
@@ -124,7 +124,7 @@ impl ControllerService {
     }
 
     async fn move_to(&self, volume: &api::Volume, pool: &str) -> Result<(), Status> {
-        let request: api::MoveVolumeRequest = api::MoveVolumeRequest {
+        let request = api::MoveVolumeRequest {
             name: volume.name.clone(),
             pool: pool.to_owned(),
             ..api::MoveVolumeRequest::default()
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_class_is_in_progress_until_the_replicas_are_there_or_the_volume_sleeps() {
-        let mut volume: api::Volume = api::Volume {
+        let mut volume = api::Volume {
             replicas: vec![api::Replica::default()],
             joining: vec![api::Replica::default(); 2],
             replicas_wanted: 3,

@@ -51,7 +51,7 @@ const fn is_mutable(setting: &Setting) -> bool {
 /// # Errors
 /// `INVALID_ARGUMENT` for a parameter that cannot change, and for an invalid value.
 pub(super) fn attributes(given: &HashMap<String, String>) -> Result<VolumeSpec, Status> {
-    let mut named: Parameters = Parameters::default();
+    let mut named = Parameters::default();
     // No sidecar acts on the keys of an attributes class, whatever their prefix. The resizer may add these.
     let is_added = |name: &str| {
         matches!(
@@ -96,7 +96,7 @@ impl Parameters {
     /// # Errors
     /// `INVALID_ARGUMENT` for one that does not exist, with those that do, and for a value that is none, with what it may be.
     pub(crate) fn read(given: &HashMap<String, String>) -> Result<Self, Status> {
-        let mut parameters: Self = Self {
+        let mut parameters = Self {
             spec: VolumeSpec::defaults().only(|setting| setting.parameter != Parameter::Absent),
             ..Self::default()
         };
@@ -189,7 +189,7 @@ impl Parameters {
 
     /// Whether it has zones, a replica that follows its pod, or a policy for cold data.
     pub(crate) fn has_policies(&self) -> bool {
-        let terms: api::VolumeTerms = api::VolumeTerms {
+        let terms = api::VolumeTerms {
             tenant: String::new(),
             ..self.spec.terms()
         };

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filesystem_gets_the_room_that_it_needs() {
+    fn a_filesystem_gets_the_space_that_it_needs() {
         let range = |required_bytes, limit_bytes| {
             let range = CapacityRange {
                 required_bytes,

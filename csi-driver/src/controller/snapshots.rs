@@ -50,7 +50,7 @@ impl FromStr for SnapshotId {
 }
 
 /// As CSI tells of it.
-pub(super) fn told(snapshot: &api::Snapshot) -> csi::Snapshot {
+pub(super) fn to_csi(snapshot: &api::Snapshot) -> csi::Snapshot {
     let id = SnapshotId {
         volume: snapshot.volume.clone(),
         name: snapshot.name.clone(),
@@ -143,14 +143,14 @@ impl ControllerService {
             .map_err(as_final)?;
         self.enforce_freeze(freeze, std::slice::from_ref(&made)).await?;
         tracing::info!(snapshot = %id, "made");
-        Ok(told(&made))
+        Ok(to_csi(&made))
     }
 
     /// They are kept for a next backup only, and would keep a deleted volume's space for ever.
     pub(super) async fn drop_snapshots_of_backups(&self, volume: &str) -> Result<(), Status> {
         for snapshot in self.snapshots(volume, "").await? {
             if Owner::of(&snapshot.name).is_worker() || snapshot.of_revert {
-                self.drop_snapshot(&told(&snapshot).snapshot_id).await?;
+                self.drop_snapshot(&to_csi(&snapshot).snapshot_id).await?;
             }
         }
         Ok(())
@@ -189,9 +189,9 @@ impl ControllerService {
             ("", None) => self
                 .snapshots(&request.source_volume_id, "")
                 .await
-                .map(|all| all.iter().map(told).collect()),
+                .map(|all| all.iter().map(to_csi).collect()),
             (id, None) => match id.parse::<SnapshotId>() {
-                Ok(id) => self.snapshot(&id).await.map(|snapshot| vec![told(&snapshot)]),
+                Ok(id) => self.snapshot(&id).await.map(|snapshot| vec![to_csi(&snapshot)]),
                 Err(status) => Err(status),
             },
         };
@@ -203,9 +203,9 @@ impl ControllerService {
         let is_wanted = |snapshot: &csi::Snapshot| {
             request.source_volume_id.is_empty() || snapshot.source_volume_id == request.source_volume_id
         };
-        let told = found.into_iter().filter(is_wanted).collect();
+        let wanted = found.into_iter().filter(is_wanted).collect();
         let (shown, next_token) = page(
-            told,
+            wanted,
             |snapshot: &csi::Snapshot| &snapshot.snapshot_id,
             &request.starting_token,
             request.max_entries,

@@ -19,7 +19,7 @@ use super::link::{EngineRequest, Link};
 /// The file's inode; that of the folder is the protocol's own.
 const FILE: INodeNo = INodeNo(2);
 /// Nothing is remembered by the kernel: the file grows.
-const FORGET: Duration = Duration::ZERO;
+const CACHE_TIME: Duration = Duration::ZERO;
 /// The longest write, in bytes. Loop devices make none that are longer.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Requests that the kernel has under way at a time: as deep as a loop device's queue.
@@ -87,14 +87,14 @@ impl Filesystem for VolumeFile {
             .attributes(FILE)
             .filter(|_| parent == INodeNo::ROOT && name == self.name)
         {
-            Some(attributes) => reply.entry(&FORGET, &attributes, Generation(0)),
+            Some(attributes) => reply.entry(&CACHE_TIME, &attributes, Generation(0)),
             None => reply.error(Errno::ENOENT),
         }
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.attributes(inode) {
-            Some(attributes) => reply.attr(&FORGET, &attributes),
+            Some(attributes) => reply.attr(&CACHE_TIME, &attributes),
             None => reply.error(Errno::ENOENT),
         }
     }

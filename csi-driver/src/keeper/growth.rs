@@ -41,7 +41,7 @@ const READ_BYTES: usize = 4096;
 pub(super) struct Growth {
     wanted: Mutex<Option<Wanted>>,
     /// A byte in it wakes that thread.
-    bell: (UnixStream, UnixStream),
+    wakeup: (UnixStream, UnixStream),
     /// Whether a read waits for its answer still.
     is_reading: Arc<AtomicBool>,
 }
@@ -69,12 +69,12 @@ pub(super) fn later(reason: &str) -> io::Error {
 
 impl Growth {
     pub(super) fn new() -> io::Result<Self> {
-        let bell = UnixStream::pair()?;
-        bell.0.set_nonblocking(true)?;
-        bell.1.set_nonblocking(true)?;
+        let wakeup = UnixStream::pair()?;
+        wakeup.0.set_nonblocking(true)?;
+        wakeup.1.set_nonblocking(true)?;
         Ok(Self {
             wanted: Mutex::default(),
-            bell,
+            wakeup,
             is_reading: Arc::default(),
         })
     }
@@ -87,7 +87,7 @@ impl Growth {
         let (answer, answered) = sync_channel(1);
         *lock(&self.wanted) = Some(Wanted { bytes, answer });
         // A bell that is full rings already.
-        let _ = (&self.bell.0).write_all(&[0]);
+        let _ = (&self.wakeup.0).write_all(&[0]);
         let told = answered.recv_timeout(ANSWER_TIME_MAX);
         // Nobody waits for the answer to what is left.
         *lock(&self.wanted) = None;
@@ -106,7 +106,7 @@ impl Growth {
     /// Waits until a connection ends, somebody asks, or `limit` has passed.
     pub(super) fn wait(&self, exports: &[Export], limit: Duration) -> io::Result<Woken> {
         let limit = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);
-        let mut watched = vec![PollFd::new(self.bell.1.as_fd(), PollFlags::POLLIN)];
+        let mut watched = vec![PollFd::new(self.wakeup.1.as_fd(), PollFlags::POLLIN)];
         // An end is told though nothing is asked for; what there is to read is the kernel's.
         watched.extend(
             exports
@@ -123,7 +123,7 @@ impl Growth {
         }
         if watched.first().is_some_and(is_awake) {
             // The bell is silent again when all is read.
-            let _ = (&self.bell.1).read(&mut [0; 64]);
+            let _ = (&self.wakeup.1).read(&mut [0; 64]);
             return Ok(Woken::Asked);
         }
         Ok(Woken::Late)

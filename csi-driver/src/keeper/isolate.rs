@@ -63,7 +63,7 @@ fn group_files(root: &Path, line: &str) -> Vec<PathBuf> {
 }
 
 /// Sees to it that I/O can go on when memory is short: whoever frees memory may wait for this process to write.
-pub(crate) fn stand_firm() {
+pub(crate) fn survive_memory_pressure() {
     // Each of these makes a rare standstill rarer still, and none is worth a volume that cannot be used.
     let tried = [
         ("oom_score_adj", fs::write("/proc/self/oom_score_adj", "-1000")),

@@ -8,6 +8,7 @@
 //! /dev/nbdN   <- the kernel - - - - - - - - - - - - > the engine's NBD socket, by connections that the keeper makes
 //! ```
 
+mod control_socket;
 mod fuse;
 mod growth;
 mod handshake;
@@ -17,7 +18,6 @@ mod loop_device;
 mod nbd;
 mod netlink;
 pub(crate) mod plan;
-mod talk;
 mod ublk;
 
 use std::io;
@@ -34,10 +34,10 @@ use crate::crash;
 use crate::engine::Engines;
 use crate::identity::ready;
 use crate::kind::Kind;
+pub(crate) use control_socket::{Question, State, Status, ask, connect, has_ended, inherited, listen};
 use handshake::Export;
 use link::lock;
 use plan::Plan;
-pub(crate) use talk::{Question, State, Status, ask, connect, has_ended, inherited, listen};
 
 pub(crate) use nbd::is_there as kernel_has_nbd;
 
@@ -45,7 +45,7 @@ pub(crate) use nbd::is_there as kernel_has_nbd;
 ///
 /// # Errors
 /// If the kernel does not say.
-pub(crate) fn is_left(plan: &Plan) -> io::Result<bool> {
+pub(crate) fn has_orphan(plan: &Plan) -> io::Result<bool> {
     match plan.kind {
         Kind::Nbd => nbd::of_plan(plan).map(|found| found.is_some()),
         Kind::Ublk => ublk::is_there(plan),
@@ -54,10 +54,10 @@ pub(crate) fn is_left(plan: &Plan) -> io::Result<bool> {
 }
 
 /// Lets go what a keeper has left that is no more.
-pub(crate) fn let_go(plan: &Plan) -> Result<()> {
+pub(crate) fn remove_orphan(plan: &Plan) -> Result<()> {
     match plan.kind {
-        Kind::Nbd => nbd::let_go(plan),
-        Kind::Ublk => ublk::let_go(plan),
+        Kind::Nbd => nbd::remove_orphan(plan),
+        Kind::Ublk => ublk::remove_orphan(plan),
         Kind::Fuse => Ok(()),
     }
 }
@@ -96,7 +96,7 @@ trait Device: Send + Sync {
 /// If there cannot be a device.
 pub(crate) fn run(dir: &Path) -> Result<()> {
     isolate::leave_container();
-    isolate::stand_firm();
+    isolate::survive_memory_pressure();
     let plan = Plan::load(dir).with_context(|| format!("no plan in {}", dir.display()))?;
     tracing::info!(volume = %plan.volume, kind = %plan.kind, pid = std::process::id(), "keeping the volume");
     crash::linger("kept");
@@ -124,7 +124,7 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     }
     device.make(&keeper)?;
     root.enter().context("cannot enter its folders")?;
-    talk::serve(&listener, |question| keeper.answer(&*device, question));
+    control_socket::serve(&listener, |question| keeper.answer(&*device, question));
     // The device's threads never end by themselves.
     std::process::exit(0)
 }
@@ -180,7 +180,7 @@ impl Keeper {
     }
 
     /// Says how it is, once a change.
-    fn say(&self, state: State, problem: &str) {
+    fn set_state(&self, state: State, problem: &str) {
         let mut status = lock(&self.status);
         if status.state != state || status.problem != problem {
             tracing::info!(?state, problem, "the volume");
@@ -204,7 +204,7 @@ impl Keeper {
     /// Connects, after a break with the engine's word that the volume is this node's still. Asks until an engine answers, and calls
     /// `give_up_waiting` if none has for long. `None` once somebody else has the volume: who connected again would write beside him.
     /// For a reader, once the volume's content was replaced.
-    fn connect(&self, is_first: bool, connections: usize, give_up_waiting: impl Fn()) -> Option<Vec<Export>> {
+    fn connect(&self, is_first: bool, connections: usize, fail_io: impl Fn()) -> Option<Vec<Export>> {
         let start = Instant::now();
         let mut is_over = false;
         let planned = lock(&self.plan).attachment.clone();
@@ -225,22 +225,22 @@ impl Keeper {
             };
             match exports {
                 Ok(exports) => {
-                    self.say(State::Serving, "");
+                    self.set_state(State::Serving, "");
                     return Some(exports);
                 }
                 Err(error) if planned.is_reader() && cairn_client::nbd::is_unknown(&error) => {
-                    self.say(
+                    self.set_state(
                         State::Fenced,
                         "the volume was deleted, or its content was replaced, while it was mounted",
                     );
                     return None;
                 }
-                Err(error) => self.say(State::Connecting, &error.to_string()),
+                Err(error) => self.set_state(State::Connecting, &error.to_string()),
             }
             if !is_over && start.elapsed() > DEAD_TIME_MAX {
                 tracing::error!("no engine for {DEAD_TIME_MAX:?}: I/O fails until there is one");
                 is_over = true;
-                give_up_waiting();
+                fail_io();
             }
             sleep(RETRY_PAUSE);
         }
@@ -292,7 +292,7 @@ impl Keeper {
                 Ok(Some(attachment))
             }
             Err(status) if is_refusal(&status) => {
-                self.say(State::Fenced, status.message());
+                self.set_state(State::Fenced, status.message());
                 Ok(None)
             }
             Err(status) => Err(io::Error::other(status.message().to_owned())),

@@ -66,7 +66,7 @@ const AGAIN_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long the engine may take to answer a read before the device grows.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 /// The pause between two looks at a connection of which this process has no part.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const POLL_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between two tries to end the device.
 const END_PAUSE: Duration = Duration::from_secs(5);
 /// `EINVAL`, by which the kernel says that it has no device of that number and identifier.
@@ -184,16 +184,16 @@ impl KernelDevice {
     /// Leaves the connection alone that an earlier keeper has made, for as long as it serves: to take the volume again would end it, with an error for
     /// each request that is under way. This process does not have its socket, and so reads from the device. By the time it gives up, the kernel has
     /// given the connection up itself.
-    fn outlast(&self, keeper: &Keeper, index: u32) {
+    fn keep_earlier_connection(&self, keeper: &Keeper, index: u32) {
         if !keeper.may_have_the_volume() {
             return;
         }
         let began = Instant::now();
         let path = PathBuf::from(format!("/dev/nbd{index}"));
         keeper.set_device(&path.to_string_lossy());
-        keeper.say(State::Serving, "");
+        keeper.set_state(State::Serving, "");
         while self.growth.check(&path, SETTLING_TIME).is_ok() {
-            if matches!(self.growth.wait(&[], LOOK_PAUSE), Ok(Woken::Asked)) {
+            if matches!(self.growth.wait(&[], POLL_PAUSE), Ok(Woken::Asked)) {
                 self.grow_if_asked(index, &path, began.elapsed() > SETTLING_TIME);
             }
         }
@@ -241,7 +241,7 @@ impl Device for KernelDevice {
     fn run(&self, keeper: &Keeper) {
         let found = *lock(&self.index);
         if let Index::Is(index) = found {
-            self.outlast(keeper, index);
+            self.keep_earlier_connection(keeper, index);
         }
         let mut is_first = found == Index::None;
         while let Some(exports) = keeper.connect(is_first, CONNECTIONS, || {}) {
@@ -255,11 +255,11 @@ impl Device for KernelDevice {
                 Ok(()) => tracing::info!("a connection has ended"),
                 Err(error) if error.raw_os_error() == Some(GONE) && *lock(&self.index) != Index::None => {
                     *lock(&self.index) = Index::Ended;
-                    keeper.say(State::Fenced, "the volume's device no longer exists in the kernel");
+                    keeper.set_state(State::Fenced, "the volume's device no longer exists in the kernel");
                     return;
                 }
                 Err(error) => {
-                    keeper.say(State::Connecting, &format!("the kernel's NBD client: {error}"));
+                    keeper.set_state(State::Connecting, &format!("the kernel's NBD client: {error}"));
                     thread::sleep(RETRY_PAUSE);
                 }
             }
@@ -285,7 +285,7 @@ impl Device for KernelDevice {
 }
 
 /// Lets go what a keeper has left that is no more.
-pub(super) fn let_go(plan: &Plan) -> Result<()> {
+pub(super) fn remove_orphan(plan: &Plan) -> Result<()> {
     match of_plan(plan)? {
         Some(_) => KernelDevice::open(plan)?.end(),
         None => Ok(()),

@@ -31,7 +31,7 @@ pub(crate) fn is_there(plan: &Plan) -> io::Result<bool> {
 }
 
 /// Lets go what a keeper has left that is no more.
-pub(crate) fn let_go(plan: &Plan) -> Result<()> {
+pub(crate) fn remove_orphan(plan: &Plan) -> Result<()> {
     cairn_ublk::remove(tag(plan)).context("the kernel's ublk driver")
 }
 

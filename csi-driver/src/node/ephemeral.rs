@@ -18,7 +18,7 @@ use cairn_api::spec::VolumeSpec;
 use cairn_api::units::ByteSize;
 use tonic::Status;
 
-use super::busy::Busy;
+use super::locks::VolumeLocks;
 use super::volume;
 use crate::capability::{Access, Use};
 use crate::controller::parameters::Parameters;
@@ -66,7 +66,7 @@ impl Inline {
         }
         let (parameters, size_bytes) = read(context)?;
         // A pod's author must not keep space beyond the pod's life.
-        let spec: VolumeSpec = VolumeSpec {
+        let spec = VolumeSpec {
             bin_s: None,
             points: None,
             ..parameters.spec_for(size_bytes)
@@ -124,14 +124,14 @@ impl Inline {
     }
 
     /// Ends the volumes whose pods are gone. Returns those for which that has to wait, with the reasons.
-    pub(super) async fn look_after(&self, busy: &Busy) -> Vec<(String, Status)> {
+    pub(super) async fn reconcile(&self, locks: &VolumeLocks) -> Vec<(String, Status)> {
         let mut later = Vec::new();
         let entries = fs::read_dir(&self.dir).into_iter().flatten();
         for name in entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()) {
             let pod = fs::read(self.note(&name)).map(OsString::from_vec);
             if pod.is_ok_and(|pod| is_gone(Path::new(&pod))) {
                 let (inline, volume) = (self.clone(), name.clone());
-                let ended = busy
+                let ended = locks
                     .run_housekeeping(&name, async move { inline.end(&volume).await })
                     .await;
                 later.extend(ended.err().map(|status| (name, status)));

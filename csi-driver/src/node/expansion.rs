@@ -71,7 +71,7 @@ impl NodeService {
                     continue;
                 }
                 let work = retry(Arc::clone(&self.devices), volume.clone());
-                if let Err(status) = self.busy.run_housekeeping(&volume, work).await {
+                if let Err(status) = self.locks.run_housekeeping(&volume, work).await {
                     tracing::debug!(volume, reason = status.message(), "the expansion waits");
                 }
             }

@@ -34,7 +34,7 @@ pub(crate) fn serve(nbd_socket: &Path, services: Vec<NodeService>) {
 }
 
 fn listen(socket: &Path, services: Arc<[NodeService]>) -> io::Result<()> {
-    kubelet::make_room(socket)?;
+    kubelet::prepare_socket_path(socket)?;
     let listener: UnixListener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, Permissions::from_mode(0o600))?;
     tokio::spawn(async move {
@@ -49,7 +49,7 @@ fn listen(socket: &Path, services: Arc<[NodeService]>) -> io::Result<()> {
 }
 
 async fn answer(mut stream: UnixStream, services: Arc<[NodeService]>) -> io::Result<()> {
-    let mut line: String = String::new();
+    let mut line = String::new();
     timeout(
         ANSWER_TIME_MAX,
         BufReader::new((&mut stream).take(LINE_BYTES_MAX)).read_line(&mut line),
@@ -63,14 +63,14 @@ async fn answer(mut stream: UnixStream, services: Arc<[NodeService]>) -> io::Res
     else {
         return writeln!(stream, "it is not mounted");
     };
-    let began: Instant = Instant::now();
+    let began = Instant::now();
     loop {
         let work = supervise(
             Arc::clone(&service.devices),
             volume.to_owned(),
             stream.try_clone()?.into(),
         );
-        match service.busy.run_housekeeping(volume, work).await {
+        match service.locks.run_housekeeping(volume, work).await {
             Err(status) if status.code() == Code::Aborted && began.elapsed() < LOCK_TIME_MAX => sleep(PAUSE).await,
             Err(status) => return writeln!(stream, "{}", status.message()),
             Ok(()) => return Ok(()),

@@ -1,14 +1,14 @@
 //! The CSI node service: provides volumes to this node's pods as block devices and mounted filesystems.
 
-mod busy;
 mod ephemeral;
 mod expansion;
 mod filesystem;
 pub(crate) mod freeze;
+mod locks;
 mod mkfs_marks;
+mod nearly_full;
 mod options;
 mod read_only;
-mod room;
 pub(crate) mod share;
 mod trim;
 mod volume;
@@ -21,7 +21,6 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 use crate::capability::{ACCESS, MKFS_OPTIONS, READ, Use, sharing_disabled};
-use crate::condition;
 use crate::controller::required;
 use crate::controller::size::signed;
 use crate::device::Devices;
@@ -36,12 +35,13 @@ use crate::protocol::csi::node_server::Node;
 use crate::protocol::csi::node_service_capability::{Rpc, Type, rpc};
 use crate::sector::SectorSize;
 use crate::topology;
-use busy::Busy;
+use crate::volume_health;
 use ephemeral::Inline;
+use locks::VolumeLocks;
 use share::Shares;
 
 /// How often keepers are looked after.
-const ROUND: Duration = Duration::from_secs(30);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The service.
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ pub(crate) struct NodeService {
     kubelet_dir: PathBuf,
     engines: Engines,
     devices: Arc<Devices>,
-    busy: Busy,
+    locks: VolumeLocks,
     inline: Inline,
     /// Whether pods may have volumes of their own.
     has_inline: bool,
@@ -82,12 +82,12 @@ impl NodeService {
             shares: None,
             engines,
             devices,
-            busy: Busy::default(),
+            locks: VolumeLocks::default(),
         }
     }
 
     /// The same, with at most so many volumes at a time.
-    pub(crate) fn with_at_most(self, volumes_max: u32) -> Self {
+    pub(crate) fn with_volumes_max(self, volumes_max: u32) -> Self {
         Self { volumes_max, ..self }
     }
 
@@ -106,7 +106,7 @@ impl NodeService {
     }
 
     /// Whether one more volume may be staged, or this one is already.
-    fn check_room(&self, volume: &str) -> Result<(), Status> {
+    fn check_volume_limit(&self, volume: &str) -> Result<(), Status> {
         let there = self.devices.volumes();
         let most = usize::try_from(self.volumes_max).unwrap_or(usize::MAX);
         if most == 0 || there.len() < most || there.iter().any(|other| other == volume) {
@@ -124,8 +124,8 @@ impl NodeService {
 
     /// Starts the work that no request asks for. An interval of zero disables trimming.
     pub(crate) fn start_housekeeping(&self, trim_interval: Duration) {
-        tokio::spawn(self.clone().look_after());
-        tokio::spawn(self.clone().watch_room());
+        tokio::spawn(self.clone().reconcile());
+        tokio::spawn(self.clone().watch_free_space());
         tokio::spawn(self.clone().retry_expansions());
         if !trim_interval.is_zero() {
             tokio::spawn(self.clone().trim_every(trim_interval));
@@ -133,40 +133,40 @@ impl NodeService {
     }
 
     /// Looks after the volumes that this node has, for ever: those that an earlier driver has left, too.
-    pub(crate) async fn look_after(self) {
+    pub(crate) async fn reconcile(self) {
         let mut unfinished = BTreeSet::new();
         loop {
             let mut left = BTreeSet::new();
             for volume in self.devices.volumes() {
                 tokio::spawn(crate::freezer::thaw_abandoned(self.devices.folder(&volume)));
                 let was_unfinished = unfinished.contains(&volume);
-                let look = look_at(Arc::clone(&self.devices), volume.clone(), was_unfinished);
-                match self.busy.run_housekeeping(&volume, look).await {
+                let work = reconcile_volume(Arc::clone(&self.devices), volume.clone(), was_unfinished);
+                match self.locks.run_housekeeping(&volume, work).await {
                     Ok(false) => {}
                     Ok(true) => _ = left.insert(volume),
                     Err(status) => tracing::info!(volume, reason = status.message(), "later"),
                 }
             }
             unfinished = left;
-            for (volume, reason) in self.inline.look_after(&self.busy).await {
+            for (volume, reason) in self.inline.reconcile(&self.locks).await {
                 tracing::info!(volume, reason = reason.message(), "later");
             }
-            tokio::time::sleep(ROUND).await;
+            tokio::time::sleep(RECONCILE_INTERVAL).await;
         }
     }
 }
 
 /// Sees to it that a volume has its keeper, and gives back what nobody will ask to be given back. Says whether the volume is not staged yet: who is
 /// at it asks again within a round or two, and one for whom nothing is done from one look to the next was forgotten.
-async fn look_at(devices: Arc<Devices>, volume: String, was_unfinished: bool) -> Result<bool, Status> {
-    if !devices.mend(&volume).await? {
+async fn reconcile_volume(devices: Arc<Devices>, volume: String, was_unfinished: bool) -> Result<bool, Status> {
+    if !devices.ensure_keeper(&volume).await? {
         // The node was restarted, so that nobody can have the volume in use.
         tracing::info!(volume, "detaching a volume that has no device any more");
         devices.close(&volume).await?;
         return Ok(false);
     }
     match devices.unfinished(&volume) {
-        Some(staging) if was_unfinished => volume::give_up(&devices, &volume, &staging).await.map(|()| false),
+        Some(staging) if was_unfinished => volume::abandon(&devices, &volume, &staging).await.map(|()| false),
         unfinished => Ok(unfinished.is_some()),
     }
 }
@@ -215,16 +215,16 @@ impl Node for NodeService {
         if wanted.is_shared_filesystem(&request.volume_context) {
             let shares: Arc<Shares> = self.shares.clone().ok_or_else(sharing_disabled)?;
             let work = shares.stage(request.volume_id, staging, wanted, request.volume_context);
-            self.busy.run(&id, work).await?;
+            self.locks.run(&id, work).await?;
             return Ok(Response::new(csi::NodeStageVolumeResponse {}));
         }
         let sector_size: Option<SectorSize> = SectorSize::of_context(&request.volume_context)?;
-        self.check_room(&id)?;
+        self.check_volume_limit(&id)?;
         let work = async move {
             let options = request.volume_context.get(MKFS_OPTIONS).map_or("", String::as_str);
             volume::stage(&devices, &request.volume_id, &staging, &wanted, options, sector_size).await
         };
-        self.busy.run(&id, work).await?;
+        self.locks.run(&id, work).await?;
         Ok(Response::new(csi::NodeStageVolumeResponse {}))
     }
 
@@ -236,7 +236,7 @@ impl Node for NodeService {
         required("volume id", &request.volume_id)?;
         let staging = path("staging target path", &request.staging_target_path)?;
         if let Some(shares) = self.shares_of(&request.volume_id) {
-            self.busy
+            self.locks
                 .run(&request.volume_id, shares.unstage(request.volume_id.clone(), staging))
                 .await?;
         } else if let Ok(id) = volume_id(&request.volume_id) {
@@ -244,10 +244,10 @@ impl Node for NodeService {
             let devices = Arc::clone(&self.devices);
             let work = async move {
                 // Only a keeper tells which device to look for among the open files.
-                let _ = devices.mend(&request.volume_id).await;
+                let _ = devices.ensure_keeper(&request.volume_id).await;
                 volume::unstage(&devices, &request.volume_id, &staging).await
             };
-            self.busy.run(&id, work).await?;
+            self.locks.run(&id, work).await?;
         }
         Ok(Response::new(csi::NodeUnstageVolumeResponse {}))
     }
@@ -266,7 +266,7 @@ impl Node for NodeService {
             let id = volume_id(&request.volume_id)?;
             let (inline, volume) = (self.inline()?.clone(), id.clone());
             let work = async move { inline.publish(&volume, &target, &wanted, &request.volume_context).await };
-            self.busy.run(&id, work).await?;
+            self.locks.run(&id, work).await?;
             return Ok(Response::new(csi::NodePublishVolumeResponse {}));
         }
         if request.staging_target_path.is_empty() {
@@ -277,11 +277,11 @@ impl Node for NodeService {
         // A mount that could not be replaced for this pod is gone.
         let is_share: bool = wanted.is_shared_filesystem(&request.volume_context) && !devices.is_known(&id);
         let shares: Option<Arc<Shares>> = self.shares.clone().filter(|shares| is_share || shares.has(&id));
-        crate::points::before_pod(&self.engines, &request, shares.is_some()).await?;
+        crate::recovery_point::before_pod(&self.engines, &request, shares.is_some()).await?;
         let work = async move {
             match shares {
                 Some(shares) => {
-                    if !shares.has(&request.volume_id) || shares.is_spent(&request.volume_id, &staging).await? {
+                    if !shares.has(&request.volume_id) || shares.needs_remount(&request.volume_id, &staging).await? {
                         let staged: Use = staged_use(request.volume_capability.as_ref(), &request.publish_context)?;
                         Arc::clone(&shares)
                             .stage(
@@ -299,7 +299,7 @@ impl Node for NodeService {
                 None => volume::publish(&devices, &request.volume_id, &staging, &target, &wanted).await,
             }
         };
-        self.busy.run(&id, work).await?;
+        self.locks.run(&id, work).await?;
         Ok(Response::new(csi::NodePublishVolumeResponse {}))
     }
 
@@ -316,7 +316,7 @@ impl Node for NodeService {
             volume::unpublish(&devices, &volume, &target).await?;
             inline.end(&volume).await
         };
-        self.busy.run(&id, work).await?;
+        self.locks.run(&id, work).await?;
         Ok(Response::new(csi::NodeUnpublishVolumeResponse {}))
     }
 
@@ -339,15 +339,15 @@ impl Node for NodeService {
         request: Request<csi::NodeGetVolumeHealthRequest>,
     ) -> Result<Response<csi::NodeGetVolumeHealthResponse>, Status> {
         let name = volume_id(&request.get_ref().volume_id)?;
-        let mut health: csi::VolumeHealth = condition::of(&self.engines.volume(&name).await?);
+        let mut health: csi::VolumeHealth = volume_health::of(&self.engines.volume(&name).await?);
         let failure: Option<String> = expansion::failure(&self.devices, &name);
         health
             .health_statuses
-            .extend(failure.as_deref().map(condition::unexpanded));
+            .extend(failure.as_deref().map(volume_health::unexpanded));
         if let Some(device) = self.devices.serving(&name).await
             && mounts::first(&mounts::all()?, &device).is_some_and(Mount::has_turned_read_only)
         {
-            health.health_statuses.push(condition::turned_read_only());
+            health.health_statuses.push(volume_health::turned_read_only());
         }
         Ok(Response::new(csi::NodeGetVolumeHealthResponse {
             volume_health: Some(health),
@@ -385,7 +385,7 @@ impl Node for NodeService {
         }
         let (devices, engines) = (Arc::clone(&self.devices), self.engines.clone());
         let work = async move { volume::expand(&devices, &engines, &request.volume_id, &path).await };
-        let capacity_bytes = signed(self.busy.run(&id, work).await?);
+        let capacity_bytes = signed(self.locks.run(&id, work).await?);
         Ok(Response::new(csi::NodeExpandVolumeResponse { capacity_bytes }))
     }
 

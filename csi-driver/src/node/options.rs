@@ -18,7 +18,7 @@ use crate::programs::run;
 /// Options that give all files of a filesystem a label.
 const LABELS: [&str; 4] = ["context", "fscontext", "defcontext", "rootcontext"];
 /// Options that only programs know.
-const OF_PROGRAMS: [&str; 7] = ["defaults", "auto", "noauto", "nofail", "_netdev", "user", "nouser"];
+const USERSPACE_OPTIONS: [&str; 7] = ["defaults", "auto", "noauto", "nofail", "_netdev", "user", "nouser"];
 /// Those of the kernel's own, whatever the filesystem, and what becomes of them.
 const FLAGS: [(&str, MsFlags); 20] = [
     ("ro", MsFlags::MS_RDONLY),
@@ -123,7 +123,7 @@ pub(super) fn for_kernel(options: &[&str]) -> (MsFlags, String) {
     for option in options {
         if let Some((_, flag)) = FLAGS.iter().find(|(name, _)| name == option) {
             flags |= *flag;
-        } else if !OF_PROGRAMS.contains(option) && !option.starts_with("x-") && !option.starts_with("X-") {
+        } else if !USERSPACE_OPTIONS.contains(option) && !option.starts_with("x-") && !option.starts_with("X-") {
             others.push(*option);
         }
     }

@@ -73,7 +73,7 @@ impl NodeService {
         while let Some(offset) = next {
             let begun = Instant::now();
             let work = slice(Arc::clone(&self.devices), name.to_owned(), offset);
-            match self.busy.run_housekeeping(name, work).await {
+            match self.locks.run_housekeeping(name, work).await {
                 Err(status) if status.code() == Code::Aborted => {}
                 done => next = done?,
             }

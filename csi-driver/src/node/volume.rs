@@ -77,7 +77,7 @@ pub(super) async fn stage(
     match &staged {
         Ok(()) => devices.finish(volume)?,
         Err(status) if kubelet::is_final(status) => {
-            if let Err(error) = give_up(devices, volume, staging).await {
+            if let Err(error) = abandon(devices, volume, staging).await {
                 tracing::warn!(volume, reason = error.message(), "the volume will be detached later");
             }
         }
@@ -111,7 +111,7 @@ impl Staging<'_> {
                 self.protect_reader(device.role).await?;
                 device
             }
-            Some(device) if !device.is_fenced && is_shown(&device.path, path)? => {
+            Some(device) if !device.is_fenced && is_published(&device.path, path)? => {
                 let access = match device.role {
                     Role::Reader => "read-only",
                     Role::Writer => "read-write",
@@ -189,7 +189,7 @@ impl Staging<'_> {
 }
 
 /// Whether a pod is shown the device, or the filesystem on it that is staged at `staging`.
-fn is_shown(device: &Path, staging: &Path) -> Result<bool, Status> {
+fn is_published(device: &Path, staging: &Path) -> Result<bool, Status> {
     let numbers = match mounts::device_numbers(device) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         numbers => numbers.map_err(failed(device))?,
@@ -199,13 +199,13 @@ fn is_shown(device: &Path, staging: &Path) -> Result<bool, Status> {
 }
 
 /// Gives a volume back of which whoever asked for it believes that it was never staged. A pod that has it, from an earlier time, keeps it.
-pub(super) async fn give_up(devices: &Devices, volume: &str, staging: &Path) -> Result<(), Status> {
+pub(super) async fn abandon(devices: &Devices, volume: &str, staging: &Path) -> Result<(), Status> {
     if !devices.is_known(volume) {
         return Ok(());
     }
     if let Some(device) = devices.find(volume).await? {
         read_only::end(&device.path).await?;
-        if is_shown(&device.path, staging)? {
+        if is_published(&device.path, staging)? {
             return devices.finish(volume);
         }
     }
@@ -285,7 +285,7 @@ pub(super) async fn publish(
     if device.role == Role::Sharer && !wanted.is_read_only {
         match devices.rejoin(volume, &device.path).await {
             // The kubelet does not stage it again while a pod waits for it.
-            Err(refusal) if refusal.code() == Code::FailedPrecondition && !is_shown(&device.path, staging)? => {
+            Err(refusal) if refusal.code() == Code::FailedPrecondition && !is_published(&device.path, staging)? => {
                 device = devices.reopen(volume, staging).await?;
             }
             rejoined => rejoined?,

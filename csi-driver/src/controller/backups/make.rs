@@ -55,7 +55,7 @@ impl Backups {
             .collect();
         let paths: Result<Vec<BackupPath>, Error> = ids.iter().map(|id| id.parse()).collect();
         let paths: Vec<BackupPath> = paths.map_err(|error| status(&error))?;
-        let order: Order = Order {
+        let order = Order {
             volumes: volumes
                 .iter()
                 .map(|&volume| (volume.to_owned(), labels.clone()))
@@ -64,7 +64,7 @@ impl Backups {
             bytes_per_s: class.bytes_per_s,
             ..Order::default()
         };
-        let own: Self = Self {
+        let own = Self {
             sources: order.volumes.keys().cloned().collect(),
             ..self.clone()
         };
@@ -94,7 +94,7 @@ impl Backups {
         let mut snapshots: Vec<csi::Snapshot> = Vec::new();
         for (path, member) in paths.iter().zip(&members) {
             let mut snapshot: csi::Snapshot = member
-                .told(path)
+                .describe(path)
                 .ok_or_else(|| Status::internal(format!("backup {path} has no snapshot")))?;
             if is_done {
                 snapshot.ready_to_use = lack.is_none();

@@ -64,7 +64,7 @@ fn status(error: &Error) -> Status {
     Status::new(code, error.to_string())
 }
 
-fn told(path: &BackupPath, size_bytes: u64, created_unix_s: u64, ready_to_use: bool) -> csi::Snapshot {
+fn to_csi(path: &BackupPath, size_bytes: u64, created_unix_s: u64, ready_to_use: bool) -> csi::Snapshot {
     csi::Snapshot {
         size_bytes: signed(size_bytes),
         snapshot_id: path.to_string(),
@@ -117,11 +117,11 @@ impl Member {
         }
     }
 
-    fn told(&self, path: &BackupPath) -> Option<csi::Snapshot> {
+    fn describe(&self, path: &BackupPath) -> Option<csi::Snapshot> {
         match self {
             Self::Unknown => None,
-            Self::Cut(cut) => Some(told(path, cut.size_bytes, cut.created_unix_s, false)),
-            Self::Committed(id) => Some(told(path, id.size_bytes, id.created_unix_s, true)),
+            Self::Cut(cut) => Some(to_csi(path, cut.size_bytes, cut.created_unix_s, false)),
+            Self::Committed(id) => Some(to_csi(path, id.size_bytes, id.created_unix_s, true)),
         }
     }
 }
@@ -190,12 +190,12 @@ impl Backups {
     /// A backup that is not known to be damaged, and its manifest. The check of a very large one may
     /// take longer than the provisioner waits. Then the restore begins without its result, and reports damage when it reads.
     pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, Manifest), Status> {
-        let (tell, told) = oneshot::channel::<(BackupId, Manifest)>();
+        let (sender, receiver) = oneshot::channel::<(BackupId, Manifest)>();
         let check = tokio::task::spawn_blocking(self.job(path, move |_, repository, path| {
             let id: BackupId = path.find(repository)?;
             let manifest: Manifest = repository.manifest(&id)?;
             // The caller may have given up.
-            let _ = tell.send((id.clone(), manifest.clone()));
+            let _ = sender.send((id.clone(), manifest.clone()));
             match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
                     "backup {path} is corrupt: {error}; recover a copy of that object, or take another backup"
@@ -204,7 +204,7 @@ impl Backups {
             }
         }));
         // Nothing is told only if the job has failed.
-        let found: Option<(BackupId, Manifest)> = told.await.ok();
+        let found: Option<(BackupId, Manifest)> = receiver.await.ok();
         match tokio::time::timeout(CHECK_TIME_MAX, check).await {
             Ok(checked) => checked.map_err(|error| Status::internal(error.to_string()))??,
             Err(_) => tracing::warn!(%path, "restoring before all of the backup's objects were found"),
@@ -221,12 +221,12 @@ impl Backups {
             pending,
         ) {
             (Err(status), Some(cut)) if status.code() == Code::NotFound => {
-                Ok(told(path, cut.size_bytes, cut.created_unix_s, false))
+                Ok(to_csi(path, cut.size_bytes, cut.created_unix_s, false))
             }
             (found, _) => {
                 let id: BackupId = found?;
                 let is_ready: bool = is_import || !self.is_held_back(path, id.clone()).await?;
-                Ok(told(path, id.size_bytes, id.created_unix_s, is_ready))
+                Ok(to_csi(path, id.size_bytes, id.created_unix_s, is_ready))
             }
         }
     }
@@ -288,7 +288,7 @@ impl Backups {
         Ok(paths
             .iter()
             .zip(&members)
-            .filter_map(|(path, member)| member.told(path))
+            .filter_map(|(path, member)| member.describe(path))
             .map(|snapshot| csi::Snapshot {
                 ready_to_use: snapshot.ready_to_use && (is_import || !has_failed),
                 ..snapshot
@@ -367,7 +367,7 @@ impl Backups {
         warning.inspect(|warning| tracing::warn!(volume = like.name, warning));
         // No class can name these, so they come from the source, as for a clone.
         let stored: VolumeSpec = of_backup(&manifest.subject);
-        let inherited: VolumeSpec = VolumeSpec {
+        let inherited = VolumeSpec {
             burst_ms: stored.burst_ms,
             labels: stored.labels,
             ..VolumeSpec::default()

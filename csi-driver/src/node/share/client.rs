@@ -55,7 +55,7 @@ impl Clients {
     /// Resumes the mounts that an earlier plugin has left, and removes what a reboot or an interrupted request has.
     pub(super) async fn resume(dir: PathBuf, peers: Arc<Peers>) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
-        let clients: Self = Self {
+        let clients = Self {
             dir,
             peers,
             forwarders: Mutex::default(),
@@ -112,7 +112,7 @@ impl Clients {
     }
 
     /// Whether the volume's mount has been aborted or fenced, and no pod has it any more.
-    pub(super) fn is_spent(&self, volume: &str, staging: &Path) -> io::Result<bool> {
+    pub(super) fn needs_remount(&self, volume: &str, staging: &Path) -> io::Result<bool> {
         if !self.find(volume).is_some_and(|forwarder| forwarder.is_aborted()) {
             return Ok(false);
         }
@@ -125,7 +125,7 @@ impl Clients {
     }
 
     /// Aborts a mount that is fenced, or whose volume is deleted. An idle one would hear of its fence only with its next request.
-    pub(super) async fn abort_if_void(&self, node: &str, volume: &str) {
+    pub(super) async fn abort_if_obsolete(&self, node: &str, volume: &str) {
         let Some(forwarder) = self.find(volume).filter(|forwarder| !forwarder.is_aborted()) else {
             return;
         };
@@ -164,12 +164,12 @@ impl Clients {
         flags: Vec<String>,
     ) -> Result<(), Status> {
         let volume: &str = &spec.volume.clone();
-        if self.find(volume).is_some() && mounts::at(&staging)?.is_some() && !self.is_spent(volume, &staging)? {
+        if self.find(volume).is_some() && mounts::at(&staging)?.is_some() && !self.needs_remount(volume, &staging)? {
             return Ok(());
         }
         let found: Volume = self.peers.engines.volume(volume).await?;
         self.unstage(node, volume, &staging).await?;
-        let plan: Plan = Plan {
+        let plan = Plan {
             spec,
             staging,
             hostname: recovery::new_hostname(node),
@@ -219,7 +219,7 @@ impl Clients {
             Ok(Err(status)) => status.message().to_owned(),
             Err(_) => "its file server is slow or unreachable".to_owned(),
         };
-        self.abort_if_void(node, volume).await;
+        self.abort_if_obsolete(node, volume).await;
         if self.find(volume).is_some_and(|forwarder| forwarder.is_aborted()) {
             return Ok(());
         }
@@ -284,7 +284,7 @@ pub(crate) fn flush(mount: &Path) -> io::Result<()> {
 fn mount_nfs(hostname: &str, staging: &Path, flags: &[String]) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWUTS)?;
     nix::unistd::sethostname(hostname)?;
-    let fixed: String = format!(
+    let fixed = format!(
         "vers=4.1,hard,sec=sys,addr={0},clientaddr={0},port={1}",
         NFS.ip(),
         NFS.port()

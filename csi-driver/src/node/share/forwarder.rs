@@ -42,7 +42,7 @@ pub(super) struct Forwarder {
 }
 
 async fn bind(network: &Network) -> io::Result<TcpListener> {
-    let start: Instant = Instant::now();
+    let start = Instant::now();
     let listener: std::net::TcpListener = loop {
         match network.run(|| std::net::TcpListener::bind(NFS)).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && start.elapsed() < BIND_TIME_MAX => {
@@ -153,7 +153,7 @@ impl Forwarder {
 }
 
 async fn fail_all(kernel: &mut TcpStream) -> io::Result<()> {
-    let mut call: Record = Record::default();
+    let mut call = Record::default();
     loop {
         call.read(kernel).await?;
         kernel.write_all(&call.failure()).await?;

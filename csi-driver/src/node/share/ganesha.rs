@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns when it listens. It ends with the calling thread, which must therefore be one of the runtime's workers.
 pub(super) async fn start(settings: &FileServer, network: &Network) -> io::Result<Child> {
-    let mut command: Command = Command::new("/proc/self/exe");
+    let mut command = Command::new("/proc/self/exe");
     command
         .arg0("cairn-csi")
         .arg("file-server")

@@ -45,7 +45,7 @@ async fn answer(shares: &Shares, socket: TcpStream, permit: OwnedSemaphorePermit
             forwarder.iter().for_each(|own| own.probe());
             Answer::Mounted(forwarder.map(|own| own.hostname.clone()))
         }
-        Request::HasGivenUp { volume } => match shares.servers.given_up(&volume) {
+        Request::HasGivenUp { volume } => match shares.servers.fault(&volume) {
             Some(reason) => Answer::GaveUp(reason),
             None => Answer::Refused("it has not given the volume up".to_owned()),
         },
@@ -58,7 +58,7 @@ async fn answer(shares: &Shares, socket: TcpStream, permit: OwnedSemaphorePermit
             refusing,
             generation,
         } if names::is_valid(&spec.volume) => {
-            let mount: AdmitMountRequest = AdmitMountRequest {
+            let mount = AdmitMountRequest {
                 name: spec.volume.clone(),
                 node,
                 generation,

@@ -140,9 +140,9 @@ impl Shares {
     }
 
     /// Whether the volume must be staged again for a new pod, which the kubelet does not do while that pod waits.
-    pub(super) async fn is_spent(&self, volume: &str, staging: &Path) -> std::io::Result<bool> {
-        self.clients.abort_if_void(&self.node, volume).await;
-        self.clients.is_spent(volume, staging)
+    pub(super) async fn needs_remount(&self, volume: &str, staging: &Path) -> std::io::Result<bool> {
+        self.clients.abort_if_obsolete(&self.node, volume).await;
+        self.clients.needs_remount(volume, staging)
     }
 
     pub(super) fn check_connected(&self, volume: &str) -> Result<(), Status> {

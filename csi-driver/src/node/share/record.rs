@@ -30,7 +30,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     async fn record(&self, volume: &str, writable: bool) -> Result<(), Status> {
-        let request: RecordMountRequest = RecordMountRequest {
+        let request = RecordMountRequest {
             name: volume.to_owned(),
             node: self.node.clone(),
             writable,

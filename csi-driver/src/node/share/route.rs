@@ -60,7 +60,7 @@ struct Candidates {
 
 impl Route {
     pub(super) fn new(peers: Arc<Peers>, spec: Spec, generation: u64, file: PathBuf) -> Self {
-        let mut known: Known = Known::default();
+        let mut known = Known::default();
         known.candidates.preferred = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
         Self {
             peers,

@@ -116,7 +116,7 @@ impl Servers {
     }
 
     /// Why the volume's server has given up, if it has.
-    pub(super) fn given_up(&self, volume: &str) -> Option<String> {
+    pub(super) fn fault(&self, volume: &str) -> Option<String> {
         match &*self.running().get(volume)?.borrow() {
             State::GaveUp(reason) => Some(reason.clone()),
             State::Starting | State::Serving(_) | State::Stopped(_) => None,
@@ -135,7 +135,7 @@ impl Servers {
         let (node, path, id): (NodeService, PathBuf, String) =
             (self.backing.clone(), self.staging(&name), name.clone());
         let expand = async move { volume::expand(&node.devices, &node.engines, &name, &path).await };
-        self.backing.busy.run(&id, expand).await
+        self.backing.locks.run(&id, expand).await
     }
 
     async fn run(self: Arc<Self>, spec: Spec, refusing: Vec<Peer>, state: watch::Sender<State>) {
@@ -209,7 +209,7 @@ impl Servers {
     }
 
     async fn stage(&self, spec: Spec) -> Result<(), Status> {
-        let wanted: Use = Use {
+        let wanted = Use {
             access: spec.access()?,
             is_read_only: false,
             is_exclusive: false,
@@ -228,7 +228,7 @@ impl Servers {
             )
             .await
         };
-        self.backing.busy.run(&id, stage).await
+        self.backing.locks.run(&id, stage).await
     }
 
     async fn start(&self, volume: &str, nodes: &[Peer], fences: &[MountFence]) -> io::Result<(Child, Arc<Service>)> {
@@ -247,14 +247,14 @@ impl Servers {
             tokio::fs::remove_dir_all(record).await?;
         }
         let network: Network = Network::create().await?;
-        let settings: FileServer = FileServer {
+        let settings = FileServer {
             ganesha: self.ganesha.clone(),
             scratch: self.dir.join("root"),
             volume: self.staging(volume),
             epoch,
         };
         let child: Child = ganesha::start(&settings, &network).await?;
-        let service: Service = Service {
+        let service = Service {
             network,
             lease: Lease::new(lease),
             admissions: Admissions::default(),
@@ -310,16 +310,16 @@ impl Servers {
         let (node, id): (NodeService, String) = (self.backing.clone(), volume.to_owned());
         let close = async move { node.devices.close(&id).await };
         // Without an engine only the detachment fails, and that is repeated.
-        let _ = self.backing.busy.run(volume, close).await;
+        let _ = self.backing.locks.run(volume, close).await;
     }
 
     async fn release(self: Arc<Self>, name: String) {
-        let start: Instant = Instant::now();
+        let start = Instant::now();
         loop {
             let (node, path, id): (NodeService, PathBuf, String) =
                 (self.backing.clone(), self.staging(&name), name.clone());
             let unstage = async move { volume::unstage(&node.devices, &id, &path).await };
-            match self.backing.busy.run(&name, unstage).await {
+            match self.backing.locks.run(&name, unstage).await {
                 Ok(()) => break,
                 Err(status) => tracing::info!(
                     volume = name,

@@ -82,7 +82,7 @@ impl Spec {
             let is_client: bool = TUNING.contains(&key) || (options::is_generic(option) && !key.ends_with("time"));
             if is_client { &mut client } else { &mut server }.push(option.to_owned());
         }
-        let spec: Self = Self {
+        let spec = Self {
             volume: volume.to_owned(),
             filesystem: filesystem.name().to_owned(),
             flags: server,

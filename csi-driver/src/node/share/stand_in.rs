@@ -60,7 +60,7 @@ fn wait_for_end(mut connection: &UnixStream) {
 fn spawn(dir: &Path) -> io::Result<(Child, UnixStream)> {
     let (listener, log): (UnixListener, File) = (keeper::listen(dir)?, crate::log_file::open(&dir.join("log"))?);
     let connection: UnixStream = keeper::connect(dir)?;
-    let mut command: Command = Command::new("/proc/self/exe");
+    let mut command = Command::new("/proc/self/exe");
     command
         .arg0("cairn-csi")
         .arg(STAND_IN)
@@ -84,7 +84,7 @@ pub(crate) fn run(settings: &settings::Node) -> anyhow::Result<()> {
     if fs::read_dir(&clients)?.next().is_none() {
         return Ok(());
     }
-    isolate::stand_firm();
+    isolate::survive_memory_pressure();
     if let Err(error) = leave_image(settings, &plugin_dir.join(DIR).join(STAND_IN).join("root")) {
         tracing::warn!(%error, "the stand-in still depends on its container's files");
     }
@@ -96,7 +96,7 @@ pub(crate) fn run(settings: &settings::Node) -> anyhow::Result<()> {
         .enable_all()
         .build()?
         .block_on(async {
-            let engines: Engines = Engines::new(&settings.engines, crate::TIMEOUT);
+            let engines = Engines::new(&settings.engines, crate::TIMEOUT);
             let clients: Clients =
                 Clients::resume(clients, Peers::new(&settings.name, engines, &settings.sharing)).await?;
             tracing::info!("the node plugin has ended; forwarding until the next one runs");

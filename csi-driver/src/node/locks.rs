@@ -18,24 +18,24 @@ type Housekeeping = Option<watch::Receiver<()>>;
 
 /// The volumes on which something is being done.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Busy(Arc<Mutex<BTreeMap<String, Housekeeping>>>);
+pub(super) struct VolumeLocks(Arc<Mutex<BTreeMap<String, Housekeeping>>>);
 
 /// The right to do something with a volume.
 #[derive(Debug)]
-struct Turn {
-    busy: Busy,
+struct Guard {
+    locks: VolumeLocks,
     volume: String,
     _ended: watch::Sender<()>,
 }
 
-impl Drop for Turn {
+impl Drop for Guard {
     fn drop(&mut self) {
-        let mut volumes = self.busy.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut volumes = self.locks.0.lock().unwrap_or_else(PoisonError::into_inner);
         volumes.remove(&self.volume);
     }
 }
 
-impl Busy {
+impl VolumeLocks {
     /// Runs `work` under the volume's lock, after waiting up to 30 s ([`WAIT_MAX`]) for
     /// housekeeping. Once started, it completes even if the caller cancels, so that no partial work
     /// has to be undone.
@@ -51,13 +51,13 @@ impl Busy {
         let waiting = async {
             loop {
                 match self.take(volume, false) {
-                    Ok(turn) => return Some(turn),
+                    Ok(guard) => return Some(guard),
                     Err(housekeeping) => _ = housekeeping?.changed().await,
                 }
             }
         };
-        let turn: Option<Turn> = tokio::time::timeout(WAIT_MAX, waiting).await.unwrap_or(None);
-        finish(turn, volume, work).await
+        let guard: Option<Guard> = tokio::time::timeout(WAIT_MAX, waiting).await.unwrap_or(None);
+        finish(guard, volume, work).await
     }
 
     /// The same for work that nobody has asked for.
@@ -72,15 +72,15 @@ impl Busy {
         finish(self.take(volume, true).ok(), volume, work).await
     }
 
-    fn take(&self, volume: &str, is_housekeeping: bool) -> Result<Turn, Housekeeping> {
+    fn take(&self, volume: &str, is_housekeeping: bool) -> Result<Guard, Housekeeping> {
         let mut volumes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(holder) = volumes.get(volume) {
             return Err(holder.clone());
         }
         let (sender, receiver): (watch::Sender<()>, watch::Receiver<()>) = watch::channel(());
         volumes.insert(volume.to_owned(), is_housekeeping.then_some(receiver));
-        Ok(Turn {
-            busy: self.clone(),
+        Ok(Guard {
+            locks: self.clone(),
             volume: volume.to_owned(),
             _ended: sender,
         })
@@ -88,14 +88,14 @@ impl Busy {
 }
 
 async fn finish<T: Send + 'static>(
-    turn: Option<Turn>,
+    guard: Option<Guard>,
     volume: &str,
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
-    let turn: Turn =
-        turn.ok_or_else(|| Status::aborted(format!("an operation on volume {volume} is already in progress")))?;
+    let guard: Guard =
+        guard.ok_or_else(|| Status::aborted(format!("an operation on volume {volume} is already in progress")))?;
     let worker = async move {
-        let _turn = turn;
+        let _guard = guard;
         work.await
     };
     let worker = tokio::spawn(worker.in_current_span());
@@ -109,9 +109,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_waits_for_housekeeping_and_not_the_other_way_round() {
-        let busy: Busy = Busy::default();
-        let housekeeping: Turn = busy.take("a", true).unwrap();
-        let mut request = std::pin::pin!(busy.run("a", async { Ok(7) }));
+        let locks = VolumeLocks::default();
+        let housekeeping: Guard = locks.take("a", true).unwrap();
+        let mut request = std::pin::pin!(locks.run("a", async { Ok(7) }));
         assert!(
             tokio::time::timeout(Duration::from_millis(20), &mut request)
                 .await
@@ -120,25 +120,28 @@ mod tests {
         drop(housekeeping);
         assert_eq!(request.await.unwrap(), 7);
 
-        let _request: Turn = busy.take("a", false).unwrap();
-        let refusal: Status = busy.run_housekeeping("a", async { Ok(()) }).await.unwrap_err();
+        let _request: Guard = locks.take("a", false).unwrap();
+        let refusal: Status = locks.run_housekeeping("a", async { Ok(()) }).await.unwrap_err();
         assert_eq!(refusal.code(), Code::Aborted);
     }
 
     #[tokio::test]
     async fn work_goes_on_without_its_caller_and_alone() {
-        let busy = Busy::default();
+        let locks = VolumeLocks::default();
         let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
         let work = async move {
             let _ = receiver.await;
             Ok(())
         };
-        let impatient = tokio::time::timeout(Duration::from_millis(20), busy.run("a", work)).await;
+        let impatient = tokio::time::timeout(Duration::from_millis(20), locks.run("a", work)).await;
         assert!(impatient.is_err());
-        assert_eq!(busy.run("a", async { Ok(()) }).await.unwrap_err().code(), Code::Aborted);
-        busy.run("b", async { Ok(()) }).await.unwrap();
+        assert_eq!(
+            locks.run("a", async { Ok(()) }).await.unwrap_err().code(),
+            Code::Aborted
+        );
+        locks.run("b", async { Ok(()) }).await.unwrap();
         sender.send(()).unwrap();
-        while busy.run("a", async { Ok(()) }).await.is_err() {
+        while locks.run("a", async { Ok(()) }).await.is_err() {
             tokio::task::yield_now().await;
         }
     }

@@ -30,7 +30,7 @@ pub(crate) async fn before_pod(
     let Some(pod) = publish.volume_context.get(POD_UID).filter(|_| !only_reads) else {
         return Ok(());
     };
-    let request: CreatePointRequest = CreatePointRequest {
+    let request = CreatePointRequest {
         volume: publish.volume_id.clone(),
         pod: pod.clone(),
     };

@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn a_loss_is_told_while_the_volume_itself_has_it() {
         let told = |volume_bytes: u64| {
-            let volume: api::Volume = api::Volume {
+            let volume = api::Volume {
                 health: "corrupt".to_owned(),
                 lost: Some(api::LostBlocks {
                     volume_bytes,

@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 
 impl NodeService {
     /// Looks at all filesystems of this node, for ever.
-    pub(crate) async fn watch_room(self) {
+    pub(crate) async fn watch_free_space(self) {
         let mut unlabelled: BTreeSet<String> = BTreeSet::new();
         loop {
             tokio::time::sleep(PAUSE).await;
@@ -36,7 +36,10 @@ impl NodeService {
                 else {
                     continue;
                 };
-                match self.report_room(&name, &device, &path, before.contains(&name)).await {
+                match self
+                    .report_free_space(&name, &device, &path, before.contains(&name))
+                    .await
+                {
                     Ok(true) => {}
                     Ok(false) => _ = unlabelled.insert(name),
                     Err(status) => tracing::info!(
@@ -50,7 +53,13 @@ impl NodeService {
     }
 
     /// Brings the label up to date, and returns whether the filesystem is nearly full.
-    async fn report_room(&self, name: &str, device: &Path, path: &Path, is_unlabelled: bool) -> Result<bool, Status> {
+    async fn report_free_space(
+        &self,
+        name: &str,
+        device: &Path,
+        path: &Path,
+        is_unlabelled: bool,
+    ) -> Result<bool, Status> {
         let mut is_full: bool = is_nearly_full(device, &volume::usage(path.to_owned()).await?);
         if !is_full && is_unlabelled {
             return Ok(false);
@@ -63,7 +72,7 @@ impl NodeService {
                 volume::expand(&devices, &engines, &id, &path).await?;
                 volume::usage(path).await
             };
-            is_full = is_nearly_full(device, &self.busy.run_housekeeping(name, grow).await?);
+            is_full = is_nearly_full(device, &self.locks.run_housekeeping(name, grow).await?);
         }
         let change: Option<Change> = NEARLY_FULL.update(&there.labels, is_full.then_some(&there.size_bytes));
         self.engines.label(&there.name, change).await?;
