@@ -12,15 +12,15 @@ use tonic::{Code, Status};
 use crate::capability::Role;
 use crate::engine::{Client, Engines};
 
-/// How often a volume is asked for again that a living holder has not let go.
+/// The pause between attempts to attach a volume that another live client still has attached.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A generation that is newer than all that clients count.
+/// An attachment generation above any that a client uses. Detaching with it fences all of a client's generations.
 const GENERATION_MAX: u64 = (1 << 61) - 1;
 
-/// The generation of those that only read. Clients count from 1.
+/// The attachment generation that marks a read-only client. Writers' generations start at 1.
 const READER: u64 = 0;
 
-/// A volume, and the node that wants it.
+/// A node's handle for attaching and detaching one volume.
 #[derive(Debug, Clone)]
 pub(crate) struct Claim {
     engines: Engines,
@@ -29,18 +29,17 @@ pub(crate) struct Claim {
     is_shared: bool,
 }
 
-/// A volume that this node may use: until somebody else is given it.
+/// This node's right to use a volume, which lasts until the volume is detached or attached to another client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Attachment {
     /// The NBD export to connect to.
     pub(crate) export: String,
-    /// The count of this client's connections: those of older generations have ended.
+    /// Increases whenever this client attaches again. The engine ends the connections of older generations.
     pub(crate) generation: u64,
     pub(crate) size_bytes: u64,
 }
 
 impl Attachment {
-    /// Whether it is one to read only.
     pub(crate) const fn is_reader(&self) -> bool {
         self.generation == READER
     }
@@ -55,7 +54,7 @@ impl Attachment {
 }
 
 impl Claim {
-    /// `client` is the node's name.
+    /// `client` is the name under which the engines know this node.
     pub(crate) fn new(engines: &Engines, volume: &str, client: &str) -> Self {
         Self {
             engines: engines.clone(),
@@ -65,7 +64,7 @@ impl Claim {
         }
     }
 
-    /// For a node in this role.
+    /// Makes the attachment a shared one if `role` is [`Role::Sharer`].
     pub(crate) fn with_role(self, role: Role) -> Self {
         Self {
             is_shared: role == Role::Sharer,
@@ -73,19 +72,16 @@ impl Claim {
         }
     }
 
-    /// Takes the volume, and ends all older connections of this client.
-    ///
-    /// # Errors
-    /// `FAILED_PRECONDITION` if a living client has it, who is named.
+    /// Attaches the volume, which ends all older connections of this client. Fails with `FAILED_PRECONDITION`, naming
+    /// the holder, if another live client has it attached.
     pub(crate) async fn take(&self) -> Result<Attachment, Status> {
         self.take_again(next_generation(0), 0).await
     }
 
-    /// Takes the volume under `generation` if this client has it still, under `instead_of`: to connect anew after a break. Who gets no
-    /// answer asks again for the same.
+    /// Attaches the volume under `generation`. To reconnect, pass the current generation as `instead_of`: the call then
+    /// succeeds only if this client still holds that attachment. After a lost reply, repeat the same arguments.
     ///
-    /// # Errors
-    /// `FAILED_PRECONDITION` if this client is fenced: it must not connect again.
+    /// After `FAILED_PRECONDITION` on a reconnection, this client is fenced and must not connect again.
     pub(crate) async fn take_again(&self, generation: u64, instead_of: u64) -> Result<Attachment, Status> {
         let request = api::AttachVolumeRequest {
             name: self.volume.clone(),
@@ -115,18 +111,13 @@ impl Claim {
         })
     }
 
-    /// Takes the volume, and waits for as long as `patience` says while a living client has not let go.
-    ///
-    /// # Errors
-    /// As [`Self::take`].
+    /// Like [`Self::take`], but waits up to `timeout` for another live client to detach the volume.
     pub(crate) async fn take_when_free(&self, timeout: Duration) -> Result<Attachment, Status> {
         self.when_free(timeout, || self.take()).await
     }
 
-    /// Keeps writers out until the volume is released, and waits for as long as `patience` says while there is one.
-    ///
-    /// # Errors
-    /// `FAILED_PRECONDITION` if a writer has the volume, who is named.
+    /// Attaches the volume read-only, which keeps writers out until it is released. Waits up to `timeout` for a current
+    /// writer to detach, and then fails with `FAILED_PRECONDITION`, naming that writer.
     pub(crate) async fn exclude_writers(&self, timeout: Duration) -> Result<(), Status> {
         self.when_free(timeout, || self.attach_reader()).await
     }
@@ -171,17 +162,15 @@ impl Claim {
         }
     }
 
-    /// Gives the volume back, if this client has it under this generation or an older one.
+    /// Detaches the volume, if this client has it attached under `generation` or an older one.
     pub(crate) async fn release(&self, generation: u64) -> Result<(), Status> {
         detach(&self.engines, &self.volume, &self.client, generation).await
     }
 }
 
-/// For one that only reads. It takes the volume from nobody, and without [`Claim::exclude_writers`] a writer may change what it sees.
-/// A revert, a copy's round or a salvage ends it.
-///
-/// # Errors
-/// `NOT_FOUND` if there is no such volume.
+/// Describes read-only access to a volume without attaching it. Unless [`Claim::exclude_writers`] is called too, a
+/// writer may change what the reader sees. A revert, a sync cycle of asynchronous replication or a salvage ends the
+/// access.
 pub(crate) async fn as_reader(engines: &Engines, volume: &str) -> Result<Attachment, Status> {
     let there = engines.volume(volume).await?;
     Ok(Attachment {
@@ -191,15 +180,13 @@ pub(crate) async fn as_reader(engines: &Engines, volume: &str) -> Result<Attachm
     })
 }
 
-/// The NBD export through which the volume is only read.
+/// The name of the volume's read-only NBD export.
 pub(crate) fn reader_export(volume: &str) -> String {
     format!("{volume},access=read")
 }
 
-/// Takes the volume from `node`, or from whoever has it if that is empty, alive or not. Nothing that it writes from then on lands.
-///
-/// # Errors
-/// `UNAVAILABLE` while there is no majority to say so.
+/// Forcibly detaches the volume from `node`, or from any holder if `node` is empty, so that no later write of that node
+/// is accepted. Fails with `UNAVAILABLE` while there is no quorum.
 pub(crate) async fn fence(engines: &Engines, volume: &str, node: &str) -> Result<(), Status> {
     detach(engines, volume, node, GENERATION_MAX).await
 }
@@ -214,7 +201,7 @@ async fn detach(engines: &Engines, volume: &str, client: &str, generation: u64) 
     engines.call(request, Client::detach_volume).await.map(|_| ())
 }
 
-/// The time in milliseconds, and more than the last one whatever the clock does.
+/// A new attachment generation: the Unix time in milliseconds, but above `last` even if the clock has gone back.
 pub(crate) fn next_generation(last: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(now.as_millis()).unwrap_or(0);

@@ -15,16 +15,17 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::{major, minor};
 
 const SUPERBLOCK_AT: u64 = 64 << 10;
-/// The checksum covers everything from here on.
+/// Where the filesystem's id is in the superblock. The superblock's checksum covers everything from there on.
 const ID: Range<usize> = 0x20..0x30;
 const METADATA_ID_AT: usize = 0x23b;
 /// The byte and bit of `metadata_uuid` in the incompatible features.
 const FEATURE: (usize, u8) = (0xbd, 1 << 2);
 
-/// It has a folder for each mounted filesystem, named by its id.
+/// The sysfs directory with an entry for each mounted btrfs, named by its id.
 const MOUNTED: &str = "/sys/fs/btrfs";
 
-/// The first is the usual one. The others are for when a container still has the volume mounted from a dead device.
+/// Candidate filesystem ids, derived from the volume's name. The first is normally used. The others are for when a
+/// container still has the volume mounted from a dead device.
 fn ids(volume: &str) -> impl Iterator<Item = [u8; 16]> {
     let mut hash: blake3::OutputReader = blake3::Hasher::new().update(volume.as_bytes()).finalize_xof();
     (0..64).map(move |_| {
@@ -43,8 +44,8 @@ fn is_mounted(id: &[u8; 16]) -> bool {
     entries(Path::new(MOUNTED)).any(|entry| entry.file_name().to_string_lossy().replace('-', "") == digits)
 }
 
-/// The bytes that metadata can still take, and those that it can take in all, if a btrfs of this size is mounted from the device.
-/// Free space in chunks for data is of no use to it, so it can run out while `df` shows plenty.
+/// The available and the total bytes for metadata, if a btrfs of `size_bytes` is mounted from the device. Metadata
+/// cannot use free space in data chunks, so it can run out while `df` shows plenty.
 pub(crate) fn metadata_space(device: &Path, size_bytes: i64) -> Option<(i64, i64)> {
     let number: u64 = fs::metadata(device).ok()?.rdev();
     let wanted: String = format!("{}:{}\n", major(number), minor(number));
@@ -64,7 +65,8 @@ pub(crate) fn metadata_space(device: &Path, size_bytes: i64) -> Option<(i64, i64
     Some((total - read("metadata/bytes_used")? - read("global_rsv_size")?, total))
 }
 
-/// Leaves a filesystem alone that is mounted somewhere, or whose checksum is wrong or not CRC32C. Fails if a read-only one needs a change.
+/// Gives the btrfs on `device` an id that is derived from `volume`. Skips a filesystem that is mounted, or whose
+/// checksum is wrong or not CRC32C. Fails if the id of a read-only one would have to change.
 pub(crate) fn ensure_id(device: &Path, volume: &str, is_read_only: bool) -> io::Result<()> {
     let file: File = match File::options()
         .read(true)
@@ -104,7 +106,7 @@ pub(crate) fn ensure_id(device: &Path, volume: &str, is_read_only: bool) -> io::
     file.sync_all()
 }
 
-/// The mount option to add, unless these decide on compression.
+/// The mount option that enables compression, unless `flags` already decide on compression.
 pub(crate) fn default_compression(flags: &[String]) -> Option<&'static str> {
     flags
         .iter()
@@ -112,7 +114,7 @@ pub(crate) fn default_compression(flags: &[String]) -> Option<&'static str> {
         .then_some("compress=zstd:1")
 }
 
-/// The block device of a line of the mount table, if that is of btrfs.
+/// The number of the block device in a line of `/proc/self/mountinfo`, if the line describes a btrfs mount.
 pub(crate) fn device_in(line: &str) -> Option<u64> {
     Some(
         fs::metadata(line.split_once(" - btrfs ")?.1.split(' ').next()?)
@@ -121,7 +123,7 @@ pub(crate) fn device_in(line: &str) -> Option<u64> {
     )
 }
 
-/// The same for an open file.
+/// The number of the block device under an open file, if the file is on a btrfs.
 pub(crate) fn device_of(file: &File) -> io::Result<Option<u64>> {
     let info: String = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
     let id: Option<&str> = info

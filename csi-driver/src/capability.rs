@@ -8,10 +8,10 @@ use crate::protocol::csi::VolumeCapability;
 use crate::protocol::csi::volume_capability::AccessType;
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 
-/// The key of what a node is told of options for `mkfs`.
+/// The StorageClass parameter, and the key in the volume context, with extra options for `mkfs`.
 pub(crate) const MKFS_OPTIONS: &str = "mkfsOptions";
 
-/// The key by which a node is told that it may only read, and what stands there then.
+/// The key and value in the publish context that restrict a node to reading.
 pub(crate) const ACCESS: &str = "access";
 pub(crate) const READ: &str = "read";
 
@@ -25,7 +25,6 @@ pub(crate) fn sharing_disabled() -> Status {
     )
 }
 
-/// A filesystem that volumes can have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Filesystem {
     Ext4,
@@ -36,7 +35,7 @@ pub(crate) enum Filesystem {
 impl Filesystem {
     const ALL: [Self; 3] = [Self::Ext4, Self::Xfs, Self::Btrfs];
 
-    /// Its name, as `mount -t` and `blkid` have it.
+    /// The filesystem's type, as `mount -t` and `blkid` spell it.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Ext4 => "ext4",
@@ -45,7 +44,6 @@ impl Filesystem {
         }
     }
 
-    /// The program that makes it.
     pub(crate) const fn mkfs(self) -> &'static str {
         match self {
             Self::Ext4 => "mkfs.ext4",
@@ -54,7 +52,7 @@ impl Filesystem {
         }
     }
 
-    /// The filesystem of that name; ext4 if none was asked for.
+    /// Parses a filesystem type. An empty name means ext4.
     pub(crate) fn named(name: &str) -> Option<Self> {
         if name.is_empty() {
             return Some(Self::Ext4);
@@ -62,7 +60,7 @@ impl Filesystem {
         Self::ALL.into_iter().find(|filesystem| filesystem.name() == name)
     }
 
-    /// The smallest device that it can be made on.
+    /// The size of the smallest device that `mkfs` accepts for this filesystem.
     const fn bytes_min(self) -> u64 {
         match self {
             Self::Ext4 => 1 << 20,
@@ -71,7 +69,7 @@ impl Filesystem {
         }
     }
 
-    /// Letters of the options that `mkfs` may be given: those that neither name another file nor change what is asked for.
+    /// The letters of the `mkfs` options that users may pass. None of them names another file or changes the action.
     const fn mkfs_letters(self) -> &'static str {
         match self {
             Self::Ext4 => "bCEgGiIJmNOT",
@@ -81,17 +79,15 @@ impl Filesystem {
     }
 }
 
-/// What a pod gets.
+/// The volume mode: whether a pod gets a raw block device or a mounted filesystem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// The device.
     Block,
-    /// A filesystem on it.
     Mount { filesystem: Filesystem, flags: Vec<String> },
 }
 
 impl Access {
-    /// The smallest volume that will do.
+    /// The minimum volume size for this volume mode.
     pub(crate) const fn bytes_min(&self) -> u64 {
         match self {
             Self::Block => 0,
@@ -99,11 +95,9 @@ impl Access {
         }
     }
 
-    /// The words of further options for `mkfs`; none for a device. They come from people who may make storage classes or volumes, and the
-    /// program runs with all rights: it is not to be led to other files.
-    ///
-    /// # Errors
-    /// `INVALID_ARGUMENT` for an option that is not allowed, with those that are.
+    /// Splits and validates extra `mkfs` options. A raw block volume has none. They come from whoever may create a
+    /// StorageClass or PersistentVolume, and `mkfs` runs as root, so none may lead it to another file. A forbidden
+    /// option gives `INVALID_ARGUMENT`, which lists the allowed ones.
     pub(crate) fn mkfs_options<'a>(&self, text: &'a str) -> Result<Vec<&'a str>, Status> {
         let Self::Mount { filesystem, .. } = self else {
             return Ok(Vec::new());
@@ -137,15 +131,15 @@ impl Access {
 pub(crate) enum Role {
     Reader,
     Writer,
-    /// One of at most two nodes, of which the later one takes over with its first write.
+    /// One of at most two nodes that attach a block volume. The later one takes over with its first write.
     Sharer,
 }
 
-/// A capability that this driver has.
+/// A validated CSI volume capability: the volume mode and the access mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Use {
     pub(crate) access: Access,
-    /// Who only reads takes the volume from nobody, and any number of nodes may.
+    /// Whether access is read-only, which any number of nodes may have at once.
     pub(crate) is_read_only: bool,
     /// Whether one pod at most may have the volume: ReadWriteOncePod.
     pub(crate) is_exclusive: bool,
@@ -162,15 +156,12 @@ impl Use {
         }
     }
 
-    /// Whether it is served over NFS, for a volume with this context.
+    /// Whether a volume with this volume context is mounted over NFS.
     pub(crate) fn is_shared_filesystem(&self, context: &HashMap<String, String>) -> bool {
         self.access != Access::Block && (self.is_shared || context.contains_key(SHARED_FILESYSTEM))
     }
 
-    /// Reads what is asked for.
-    ///
-    /// # Errors
-    /// `INVALID_ARGUMENT` if something is missing or cannot be had, and what can.
+    /// Validates a CSI volume capability. A missing or unsupported one gives `INVALID_ARGUMENT`.
     pub(crate) fn read(capability: Option<&VolumeCapability>) -> Result<Self, Status> {
         let capability = capability.ok_or_else(|| Status::invalid_argument("the volume capability is missing"))?;
         let access = match &capability.access_type {
@@ -211,10 +202,7 @@ impl Use {
         })
     }
 
-    /// Reads several, at least one.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
+    /// Validates a list of CSI volume capabilities, which must not be empty.
     pub(crate) fn read_all(capabilities: &[VolumeCapability]) -> Result<Vec<Self>, Status> {
         if capabilities.is_empty() {
             return Err(Status::invalid_argument("the volume capabilities are missing"));

@@ -3,7 +3,8 @@
 use cairn_api::features::is_unsupported;
 use tonic::Status;
 
-/// Has the sidecars ask again for what the engines can do once all are upgraded. Every release needs it.
+/// Turns an older engine's refusal of an unsupported call into `UNAVAILABLE`, so that the sidecars retry it until all
+/// engines are upgraded.
 pub(crate) fn after_upgrade(status: Status) -> Status {
     if !is_unsupported(status.code()) {
         return status;

@@ -1,11 +1,12 @@
 //! Crash points for fault injection, in debug builds only. A test can abort the driver between any two steps that change external state;
 //! the retried request must then reach the same result.
 
-/// The environment variable that names a place and a file, `PLACE:FILE`. The process ends there if it can remove the file: once.
+/// The environment variable that requests a crash, as `PLACE:FILE`. The process aborts at that crash point if it can
+/// remove the file, so only once.
 #[cfg(debug_assertions)]
 const ASKED: &str = "CAIRN_CSI_CRASH_AT";
 
-/// The file, if the driver is asked to end at `place`.
+/// The marker file, if a test has requested a crash at `place`.
 #[cfg(debug_assertions)]
 fn asked_at(place: &str) -> Option<String> {
     let asked: String = std::env::var(ASKED).ok()?;
@@ -13,7 +14,7 @@ fn asked_at(place: &str) -> Option<String> {
     (wanted == place).then(|| once.to_owned())
 }
 
-/// Such a place.
+/// A crash point: aborts the process if a test has requested a crash at `place`.
 #[cfg(debug_assertions)]
 pub(crate) fn point(place: &str) {
     if asked_at(place).is_some_and(|once| std::fs::remove_file(once).is_ok()) {
@@ -22,7 +23,7 @@ pub(crate) fn point(place: &str) {
     }
 }
 
-/// Lets a process that the driver has started be slow, if the driver is to end at `place`: the next driver then comes before it.
+/// Delays a child process of the driver if a crash at `place` is requested, so that the restarted driver overtakes it.
 #[cfg(debug_assertions)]
 pub(crate) fn linger(place: &str) {
     if asked_at(place).is_some() {
@@ -30,10 +31,10 @@ pub(crate) fn linger(place: &str) {
     }
 }
 
-/// Nothing, where no test can ask.
+/// Release builds have no crash points.
 #[cfg(not(debug_assertions))]
 pub(crate) const fn linger(_: &str) {}
 
-/// Nothing, where no test can ask.
+/// Release builds have no crash points.
 #[cfg(not(debug_assertions))]
 pub(crate) const fn point(_: &str) {}

@@ -38,28 +38,25 @@ use crate::programs;
 use crate::sector::SectorSize;
 use crate::{device_nodes, kernel_modules, openers, read_ahead};
 
-/// How long a volume is waited for that a living node has not let go. The kubelet asks for two minutes, and then again.
+/// How long staging waits for another live node to detach the volume. The kubelet waits two minutes, and then retries.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a keeper may take until its device can be used.
 const START_TIME_MAX: Duration = Duration::from_secs(25);
-/// How long one may take to end.
+/// How long a keeper process may take to exit.
 const END_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a device may stay open before its removal is refused. udev opens it briefly after each writer.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long the engine may take to say whether a volume is empty. The kubelet asks again.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(60);
-/// The pause between two looks.
+/// The pause between polls of a keeper that is starting or exiting.
 const PAUSE: Duration = Duration::from_millis(20);
-/// What a keeper says, in the volume's folder.
+/// The keeper's log file, in the volume's directory.
 const LOG: &str = "keeper.log";
-/// The file in a volume's folder that is there until the volume is staged, with the path where it is to be.
+/// The marker file in a volume's directory that exists until staging has finished. It contains the staging path.
 const UNFINISHED: &str = "unfinished";
 
 impl Kind {
-    /// Whether this kernel has it.
-    ///
-    /// # Errors
-    /// What is missing, and what would help.
+    /// Checks that the kernel supports this kind of device. The error says what is missing, and what would help.
     pub(crate) fn check(self) -> Result<(), String> {
         match self {
             Self::Nbd => keeper::kernel_has_nbd().map_err(|error| {
@@ -76,10 +73,8 @@ impl Kind {
         }
     }
 
-    /// The one that is asked for, or the best that there is. A ublk device that cannot grow is chosen by people only.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// The requested kind of device, or else the best that the kernel supports. ublk is chosen automatically only if
+    /// its devices can be resized.
     pub(crate) fn choose(asked: Option<Self>) -> Result<Self, String> {
         if asked.is_none_or(|kind| kind == Self::Nbd)
             && Self::Nbd.check().is_err()
@@ -106,30 +101,30 @@ impl Kind {
     }
 }
 
-/// A volume as a device.
+/// A volume's block device on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Device {
     pub(crate) path: PathBuf,
-    /// Whether the volume was given to somebody else, so that all I/O fails.
+    /// Whether this node has lost its attachment, so that all I/O fails.
     pub(crate) is_fenced: bool,
     pub(crate) role: Role,
 }
 
-/// All volumes of this node.
+/// The block devices of all volumes on this node.
 #[derive(Debug)]
 pub(crate) struct Devices {
-    /// A folder for each.
+    /// The directory with a subdirectory of state for each volume.
     dir: PathBuf,
     engines: Engines,
     nbd_socket: PathBuf,
-    /// This node.
+    /// The name under which the engines know this node.
     client: String,
     pub(crate) kind: Kind,
     holder_timeout: Duration,
 }
 
 impl Devices {
-    /// Keeps what it has to know of each volume below `dir`.
+    /// Keeps each volume's state in a subdirectory of `dir`.
     pub(crate) fn new(
         dir: PathBuf,
         engines: Engines,
@@ -148,7 +143,7 @@ impl Devices {
         })
     }
 
-    /// Fails at once for a volume that another client has.
+    /// Makes attaching fail at once, instead of waiting, if another client has the volume attached.
     pub(crate) fn without_waiting(self) -> Self {
         Self {
             holder_timeout: Duration::ZERO,
@@ -156,7 +151,7 @@ impl Devices {
         }
     }
 
-    /// This node's claim to the volume.
+    /// The handle with which this node attaches and detaches the volume.
     pub(crate) fn claim(&self, volume: &str) -> Claim {
         Claim::new(&self.engines, volume, &self.client)
     }
@@ -165,7 +160,7 @@ impl Devices {
         self.dir.join(volume)
     }
 
-    /// The volumes that this node has or had.
+    /// The volumes that have a state directory on this node, whether or not their devices still exist.
     pub(crate) fn volumes(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten();
         entries
@@ -173,15 +168,15 @@ impl Devices {
             .collect()
     }
 
-    /// Whether there may be anything of the volume here.
+    /// Whether the volume has a state directory on this node. In doubt, it has.
     pub(crate) fn is_known(&self, volume: &str) -> bool {
         !matches!(self.folder(volume).try_exists(), Ok(false))
     }
 
-    /// What was written down of the volume, if anything was.
+    /// The stored plan of the volume's keeper, if there is one. An unreadable plan is an error.
     fn plan(&self, volume: &str) -> Result<Option<Plan>, Status> {
         if !names::is_valid(volume) {
-            // No volume has such a name.
+            // An invalid name must not become a path, and no volume has one.
             return Ok(None);
         }
         let dir = self.folder(volume);
@@ -193,10 +188,8 @@ impl Devices {
         }
     }
 
-    /// What the volume's keeper says, if there is one.
-    ///
-    /// # Errors
-    /// `UNAVAILABLE` if there is one that does not answer, or not in words that this driver knows.
+    /// The status of the volume's keeper, or `None` if none runs. Fails with `UNAVAILABLE` if the keeper does not
+    /// answer, or its answer cannot be parsed.
     async fn status(&self, volume: &str) -> Result<Option<keeper::Status>, Status> {
         match ask(&self.folder(volume), Question::Status).await {
             Ok(status) => Ok(Some(status)),
@@ -205,10 +198,8 @@ impl Devices {
         }
     }
 
-    /// The volume's device; `None` if it has none, or a dead one: by the word of the kernel. A keeper that has ended is replaced first.
-    ///
-    /// # Errors
-    /// `UNAVAILABLE` while nobody knows.
+    /// The volume's device, or `None` if the kernel has no usable one. A keeper that has exited is replaced first.
+    /// Fails with `UNAVAILABLE` while the answer is unknown.
     pub(crate) async fn find(&self, volume: &str) -> Result<Option<Device>, Status> {
         let Some(plan) = self.plan(volume)? else {
             return Ok(None);
@@ -219,7 +210,7 @@ impl Devices {
             Some(status) => status,
         };
         if status.device.is_empty() {
-            // Of what an earlier keeper has left this one does not know yet whether it can go on with it.
+            // This keeper does not know yet whether it can take over the device that an earlier one has left.
             return match status.state != State::Fenced && has_orphan(&plan)? {
                 true => Err(Status::unavailable(format!(
                     "volume {volume} has a device that does not work yet: {}",
@@ -241,10 +232,8 @@ impl Devices {
         (status.state == State::Serving && self.unfinished(volume).is_none()).then(|| status.device.into())
     }
 
-    /// The offset of the volume's first data, if it has any.
-    ///
-    /// # Errors
-    /// `UNAVAILABLE` while its leader does not say.
+    /// The offset of the volume's first allocated data, or `None` if it is empty. Fails with `UNAVAILABLE` while the
+    /// volume's leader does not answer.
     pub(crate) async fn first_data(&self, volume: &str) -> Result<Option<u64>, Status> {
         let ask = async {
             let mut stream: UnixStream = UnixStream::connect(&self.nbd_socket).await?;
@@ -261,8 +250,8 @@ impl Devices {
         Some(self.status(volume).await.ok()??.state)
     }
 
-    /// Says that the volume is about to be staged at `staging`, until [`Self::finish`] or [`Self::close`]: whoever asked for it may never come
-    /// back. It is said before the volume is taken, so that none is taken of which nothing is known here.
+    /// Marks the volume as being staged at `staging`, until [`Self::finish`] or [`Self::close`], because the kubelet
+    /// may never retry. Call it before attaching, so that no attachment exists without a local record.
     pub(crate) fn begin(&self, volume: &str, staging: &Path) -> Result<(), Status> {
         let dir = self.folder(volume);
         let path = staging.as_os_str().as_encoded_bytes();
@@ -270,23 +259,20 @@ impl Devices {
         written.map_err(failed(&dir))
     }
 
-    /// Where the volume was to be staged, if that has not come to its end.
+    /// The staging path of a volume whose staging has begun and not finished.
     pub(crate) fn unfinished(&self, volume: &str) -> Option<PathBuf> {
         let path = fs::read(self.folder(volume).join(UNFINISHED)).ok()?;
         Some(OsString::from_vec(path).into())
     }
 
-    /// Says that the volume is staged: it stays until somebody asks for the way back.
+    /// Marks the volume as staged, so that it stays attached until the kubelet unstages it.
     pub(crate) fn finish(&self, volume: &str) -> Result<(), Status> {
         let file = self.folder(volume).join(UNFINISHED);
         ignore_missing(fs::remove_file(&file)).map_err(failed(&file))
     }
 
-    /// Takes the volume over in the engine, and makes it a device. One that is to be read only is taken from nobody. After a final error
-    /// nothing of it is left.
-    ///
-    /// # Errors
-    /// `FAILED_PRECONDITION` if another node has it still, which is named.
+    /// Attaches the volume, unless `role` is a reader's, and creates its block device. A final error leaves nothing
+    /// behind. Fails with `FAILED_PRECONDITION`, naming the node, if another one still has it attached.
     pub(crate) async fn open(
         &self,
         volume: &str,
@@ -364,7 +350,7 @@ impl Devices {
             }
             sleep(PAUSE).await;
         };
-        // Somebody has to take note of its end while this driver runs; afterwards the node's first process does.
+        // Reaps the keeper if it exits while this driver runs. Afterwards the node's PID 1 does.
         tokio::spawn(async move { child.wait().await });
         let role: Role = Plan::load(&dir).map_or(Role::Writer, |plan| plan.attachment.role());
         tracing::info!(volume, device, kind = %self.kind, ?role, "attached");
@@ -375,20 +361,16 @@ impl Devices {
         })
     }
 
-    /// Starts a new keeper for a device that the kernel has still.
-    ///
-    /// # Errors
-    /// `UNAVAILABLE` whatever went wrong: the device may be in use.
+    /// Starts a new keeper for a device that still exists in the kernel. Every failure is `UNAVAILABLE`, which is not
+    /// final, because the device may be in use.
     async fn replace_keeper(&self, volume: &str) -> Result<Device, Status> {
         tracing::warn!(volume, "its keeper has ended; starting another one");
         let started = self.start(volume).await;
         started.map_err(|error| Status::unavailable(error.message()))
     }
 
-    /// Starts a new keeper if the volume's has ended, and the kernel goes on with its device. Says whether there is a device.
-    ///
-    /// # Errors
-    /// `UNAVAILABLE` while nobody knows.
+    /// Starts a new keeper if the volume's has exited and the kernel still has its device. Returns whether there is a
+    /// device, or `UNAVAILABLE` while that is unknown.
     pub(crate) async fn ensure_keeper(&self, volume: &str) -> Result<bool, Status> {
         let Some(plan) = self.plan(volume)? else {
             return Ok(false);
@@ -399,13 +381,15 @@ impl Devices {
         match plan.kind {
             Kind::Nbd | Kind::Ublk if has_orphan(&plan)? => self.replace_keeper(volume).await.map(|_| true),
             Kind::Nbd | Kind::Ublk => Ok(false),
-            // It is dead, and somebody may have it still, who is told so by each request.
+            // A FUSE device dies with its keeper, but a process may still have its loop device open, and gets I/O
+            // errors.
             Kind::Fuse => Ok(!loops::on(&plan.file_name()).is_empty()),
         }
     }
 
-    /// Prepares a shared volume for a new pod. A virtual machine may return before the kubelet has unstaged its volume here, so this node
-    /// becomes the successor again, and forgets what it has cached.
+    /// Prepares a ReadWriteMany block volume for a new pod. A virtual machine may migrate back before the kubelet has
+    /// unstaged its volume here, so this node drops its page cache, and again becomes the one that takes over with its
+    /// next write.
     pub(crate) async fn rejoin(&self, volume: &str, device: &Path) -> Result<(), Status> {
         let Some(plan) = self.plan(volume)? else { return Ok(()) };
         let claim: Claim = self.claim(volume).with_role(Role::Sharer);
@@ -432,7 +416,7 @@ impl Devices {
         self.finish(volume).map(|()| device)
     }
 
-    /// Lets the device have the volume's new size.
+    /// Resizes the volume's block device to `bytes`.
     pub(crate) async fn grow(&self, volume: &str, bytes: u64) -> Result<Device, Status> {
         let not_there = || Status::not_found(format!("volume {volume} is not staged on this node"));
         let plan = self.plan(volume)?.ok_or_else(not_there)?;
@@ -455,7 +439,8 @@ impl Devices {
         })
     }
 
-    /// Lets the device go, and gives the volume back. Whatever is left of either is removed; nothing is fine, too.
+    /// Removes the device, detaches the volume, and deletes its state directory. Succeeds if any of them is already
+    /// gone.
     pub(crate) async fn close(&self, volume: &str) -> Result<(), Status> {
         let dir = self.folder(volume);
         if !self.is_known(volume) {
@@ -464,7 +449,7 @@ impl Devices {
         let generation: u64 = match self.plan(volume)? {
             Some(plan) if plan.attachment.is_reader() => self.end(&dir, &plan).await.map(next_generation)?,
             Some(plan) => self.end(&dir, &plan).await?,
-            // It may have been taken, and the driver ended before it could write that down.
+            // Without a plan, the volume may still be attached: the driver may have died before it stored one.
             None => next_generation(0),
         };
         crash::point("let-go");
@@ -474,7 +459,8 @@ impl Devices {
         ignore_missing(fs::remove_dir_all(&dir)).map_err(failed(&dir))
     }
 
-    /// A guest keeps a hotplugged disk open after the pod to which it was published has ended.
+    /// Fails while a process has the device open, unless this node is fenced. A virtual machine keeps a hotplugged disk
+    /// open after the pod to which it was published has ended.
     async fn require_closed(&self, plan: &Plan, status: &keeper::Status) -> Result<(), Status> {
         if status.state == State::Fenced || status.device.is_empty() {
             return Ok(());
@@ -489,7 +475,7 @@ impl Devices {
                 Some(_) => sleep(10 * PAUSE).await,
             }
         };
-        // An idle keeper has not heard of a fence.
+        // A keeper without I/O does not notice that it is fenced, so the engines are asked.
         let is_fenced: bool = match self.engines.volume(&plan.volume).await {
             Ok(found) => {
                 !plan.attachment.is_reader() && !found.leader.is_empty() && !found.is_attached_to(&self.client)
@@ -513,7 +499,7 @@ impl Devices {
         )))
     }
 
-    /// Ends the device and its keeper. Returns the newest generation that it may have.
+    /// Removes the device and stops its keeper. Returns the newest attachment generation that the keeper may have used.
     async fn end(&self, dir: &Path, plan: &Plan) -> Result<u64, Status> {
         let found = self.status(&plan.volume).await?;
         if let Some(status) = &found {
@@ -541,7 +527,8 @@ impl Devices {
         if loops::on(&plan.file_name()).is_empty() {
             tracing::debug!(volume = %plan.volume, "the volume's device is not in use");
         } else {
-            // A container that the kubelet has not ended yet: nothing that it writes lands any more.
+            // A container that the kubelet has not stopped yet has the device open. None of its writes is accepted any
+            // more.
             tracing::warn!(volume = %plan.volume, "the volume's device is still in use: all I/O on it fails from now on");
         }
         let newest = plan.asked_generation.max(plan.attachment.generation);
@@ -549,17 +536,16 @@ impl Devices {
     }
 }
 
-/// Why nothing is known of a volume.
 fn unresponsive(volume: &str, error: &io::Error) -> Status {
     Status::unavailable(format!("volume {volume}: its keeper does not answer: {error}"))
 }
 
-/// Whether the kernel has a device that a keeper has left, and another one can go on with.
+/// Whether the kernel still has the plan's device, so that a new keeper can take it over.
 fn has_orphan(plan: &Plan) -> Result<bool, Status> {
     keeper::has_orphan(plan).map_err(|error| Status::unavailable(format!("volume {}: {error}", plan.volume)))
 }
 
-/// Asks a keeper, on a thread that may wait.
+/// Sends a request to the keeper in `dir`, on a thread that may block.
 async fn ask(dir: &Path, question: Question) -> io::Result<keeper::Status> {
     let dir = dir.to_owned();
     tokio::task::spawn_blocking(move || keeper::ask(&dir, question))
@@ -567,11 +553,11 @@ async fn ask(dir: &Path, question: Question) -> io::Result<keeper::Status> {
         .map_err(io::Error::other)?
 }
 
-/// This very program as a keeper. It leaves this container by itself.
+/// Starts this executable as a keeper, which then moves itself out of the container.
 fn spawn(dir: &Path) -> io::Result<Child> {
     let log = crate::log_file::open(&dir.join(LOG))?;
     let mut command = Command::new("/proc/self/exe");
-    // Lists of processes show its name.
+    // Otherwise `ps` would show `/proc/self/exe`.
     command.arg0("cairn-csi").arg("keep").arg(dir).current_dir("/");
     command.stdin(OwnedFd::from(keeper::listen(dir)?));
     command.stdout(log.try_clone()?).stderr(log);

@@ -14,14 +14,14 @@ pub(crate) fn are_automatic() -> bool {
     mount.is_ok_and(|mount| mount.is_some_and(|mount| mount.filesystem == "devtmpfs"))
 }
 
-/// Sees to it that the block device at this path below `/dev` has its node. A failure shows when it is opened.
+/// Creates the node of the block device at `path` below `/dev`, if it is missing. A failure is only logged.
 pub(crate) fn provide(path: &Path) {
     if let Err(error) = create(Path::new("/sys/class/block"), path) {
         tracing::warn!(path = %path.display(), %error, "cannot create a device node");
     }
 }
 
-/// The same for the loop device that `losetup --find` is going to take.
+/// Creates the node of the loop device that `losetup --find` will take next.
 pub(crate) fn provide_free_loop() {
     let found: io::Result<std::process::Output> = Command::new("losetup").arg("--find").output();
     let said: String = found
@@ -33,7 +33,8 @@ pub(crate) fn provide_free_loop() {
     }
 }
 
-/// [`provide_free_loop`] where that is needed. If another process takes the device first, the kubelet's next attempt gets another.
+/// Runs [`provide_free_loop`] if `/dev` is static. If another process takes that device first, the kubelet's next
+/// attempt gets another.
 pub(crate) async fn prepare_loop() {
     drop(tokio::task::spawn_blocking(|| (!are_automatic()).then(provide_free_loop)).await);
 }

@@ -77,7 +77,7 @@ impl Engines {
         Ok(self.call(request, Client::get_cluster).await?.nodes)
     }
 
-    /// Changes one of a volume's labels, if there is a change.
+    /// Applies `change` to a volume's labels. Without a change, no engine is called.
     pub(crate) async fn label(&self, volume: &str, change: Option<Change>) -> Result<(), Status> {
         if change.is_none() {
             return Ok(());

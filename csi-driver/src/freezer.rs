@@ -18,7 +18,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::keeper::isolate;
 
-/// In the volume's directory.
+/// The file in the volume's directory that records which mount is frozen.
 const RECORD: &str = "frozen.json";
 /// A freeze blocks writers while it flushes, and cannot be interrupted. So it begins only after an ordinary flush was this quick.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
@@ -38,7 +38,8 @@ pub(crate) fn run(dir: &Path, mount: PathBuf, device: &Path) -> Result<()> {
     )?)
 }
 
-/// Never the filesystem below a mount that has gone, which is the node's own.
+/// Opens a mount point, unless it is no longer on the expected device: the filesystem below it is the node's own, and
+/// must never be frozen.
 fn open((path, device): &Mount) -> io::Result<File> {
     let root: File = File::open(path)?;
     if root.metadata()?.dev() != *device && crate::btrfs::device_of(&root)? != Some(*device) {
@@ -100,7 +101,7 @@ fn hold(mut engine: &UnixStream, dir: &Path, mount: &Mount) -> Result<()> {
 fn thaw_recorded(mut record: &File) -> io::Result<()> {
     let mut text: Vec<u8> = Vec::new();
     record.read_to_end(&mut text)?;
-    // No freeze has followed an incomplete record.
+    // An incomplete record means that the freezer died before it froze anything.
     if let Ok(mount) = serde_json::from_slice::<Mount>(&text) {
         match open(&mount).and_then(|root| cairn_fsfreeze::thaw(&root)) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidInput) => {}

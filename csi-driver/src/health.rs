@@ -17,11 +17,8 @@ use crate::metrics::Calls;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Answers for ever. `/healthz` says that this process works, whatever the engines do: to restart it would help none of them.
-/// `/readyz` says that an engine serves.
-///
-/// # Errors
-/// If the address cannot be had.
+/// Serves the HTTP endpoints. `/healthz` succeeds while this process runs, because restarting it would not help an
+/// engine. `/readyz` succeeds while an engine is ready.
 pub(crate) async fn serve(address: SocketAddr, engines: Engines, calls: Calls) -> Result<()> {
     let is_ready = move || {
         let engines = engines.clone();
@@ -43,7 +40,7 @@ pub(crate) async fn serve(address: SocketAddr, engines: Engines, calls: Calls) -
     Ok(())
 }
 
-/// Connections that wait to be taken.
+/// The listen backlog: how many connections may wait to be accepted.
 const BACKLOG: u32 = 128;
 
 /// Listens on `address`. `[::]` takes IPv4 as well, whatever the machine's default is, and stands for `0.0.0.0` where the kernel has no IPv6.

@@ -11,28 +11,24 @@ use crate::protocol::csi::{
     PluginCapability, ProbeRequest, ProbeResponse,
 };
 
-/// The driver's name: in storage classes, and of its folder at the kubelet.
+/// The driver's name, as in a StorageClass's `provisioner` and in the kubelet's plugin directory.
 pub(crate) const NAME: &str = "csi.cairn.storage";
 
-/// The service that both modes offer.
+/// The CSI identity service, which both the controller and the node plugin serve.
 #[derive(Debug)]
 pub(crate) struct IdentityService {
     engines: Engines,
 }
 
 impl IdentityService {
-    /// A driver that works through `engines`.
     pub(crate) fn new(engines: &Engines) -> Self {
-        // A probe is asked again by whoever asked.
+        // A probe should fail fast, since its caller repeats it.
         let engines = engines.without_retries();
         Self { engines }
     }
 }
 
-/// Whether an engine answers that it serves.
-///
-/// # Errors
-/// Why not, for people.
+/// Checks that an engine is reachable and ready. The error is a message for users.
 pub(crate) async fn ready(engines: &Engines) -> Result<(), String> {
     let asked = engines.call(GetNodeRequest {}, Client::get_node);
     let node = asked.await.map_err(|status| status.message().to_owned())?;

@@ -7,7 +7,8 @@ use anyhow::{Result, anyhow, ensure};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{chdir, chroot};
 
-/// It runs the program that the kernel itself would, and so honours the node's blacklist. Systems that forbid this name none.
+/// Loads `module` with the helper that the kernel itself would run, and so honours the node's blacklist. Systems that
+/// forbid loading modules configure no helper.
 pub(crate) fn load(module: &'static str) -> Result<()> {
     let helper: String = fs::read_to_string("/proc/sys/kernel/modprobe")?;
     ensure!(!helper.trim().is_empty(), "the kernel has no module helper");

@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 use crate::errors::ignore_missing;
 use crate::identity::NAME;
 
-/// Where kubelets have their folders: usually, and in distributions that differ.
+/// The kubelet's root directory: the default, and those of distributions that differ.
 const FOLDERS: [&str; 4] = [
     "/var/lib/kubelet",
     "/var/snap/microk8s/common/var/lib/kubelet",
@@ -16,8 +16,8 @@ const FOLDERS: [&str; 4] = [
     "/var/lib/rancher/k3s/agent/kubelet",
 ];
 
-/// Whether the kubelet takes an answer for the end of what it has asked for. It then believes that nothing was done, and never asks for that to be
-/// undone. After any other error it asks again, or for the way back.
+/// Whether the kubelet considers an error final. It then assumes that the call had no effect, and never asks to undo
+/// it. After any other error it retries, or asks to undo the call.
 pub(crate) fn is_final(answer: &Status) -> bool {
     !matches!(
         answer.code(),
@@ -25,7 +25,7 @@ pub(crate) fn is_final(answer: &Status) -> bool {
     )
 }
 
-/// The folder in which a driver keeps its socket and all that has to outlive it.
+/// The plugin's directory, for its socket and all state that has to outlive the process.
 pub(crate) fn plugin_dir(kubelet: &Path) -> PathBuf {
     kubelet.join("plugins").join(NAME)
 }
@@ -35,17 +35,15 @@ pub(crate) fn registration_socket(kubelet: &Path) -> PathBuf {
     kubelet.join("plugins_registry").join(format!("{NAME}-reg.sock"))
 }
 
-/// Checks that the kubelet of this node works in `kubelet`.
-///
-/// # Errors
-/// Where it seems to be instead, and how to say so.
+/// Checks that `kubelet` is the root directory of this node's kubelet. The error names the likely one, and the setting
+/// to correct.
 pub(crate) fn check(kubelet: &Path) -> Result<(), String> {
     check_below(Path::new("/proc/1/root"), kubelet)
 }
 
 fn check_below(root: &Path, kubelet: &Path) -> Result<(), String> {
     let on_node = |folder: &Path| root.join(folder.strip_prefix("/").unwrap_or(folder));
-    // Only a kubelet that runs, or ran, has made this one.
+    // Only a kubelet that runs or has run creates the directory `pods`.
     let is_used = |folder: &Path| on_node(folder).join("pods").is_dir();
     if is_used(kubelet) {
         return Ok(());
@@ -100,7 +98,7 @@ fn root_of(path: &Path) -> Option<&Path> {
     })
 }
 
-/// Removes a socket that a driver has left which was killed, and makes the folder for a new one.
+/// Creates a socket's parent directory, and removes the socket file that a killed driver may have left.
 pub(crate) fn prepare_socket_path(socket: &Path) -> std::io::Result<()> {
     if let Some(parent) = socket.parent() {
         fs::create_dir_all(parent)?;

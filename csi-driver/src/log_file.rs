@@ -8,17 +8,17 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-/// A node has a log for each of hundreds of volumes.
+/// The size at which a log is shortened. It is small because a node may have logs for hundreds of volumes.
 const BYTES_MAX: u64 = 1 << 20;
-/// What stays of a log that has reached the limit.
+/// How much of its end a log keeps when it is shortened.
 const KEPT_BYTES: usize = 1 << 19;
 
-/// Opens a log for another process.
+/// Opens a log file to become a child process's standard error.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     File::options().create(true).read(true).append(true).open(path)
 }
 
-/// Leaves space for another line in standard error.
+/// Shortens the log file that is standard error, if it has reached its limit. Called before each line.
 pub(crate) fn bound() {
     let locked: StderrLock<'_> = io::stderr().lock();
     // A failure has nowhere to be logged.

@@ -78,15 +78,16 @@ use protocol::csi::node_server::NodeServer;
 use protocol::csi::snapshot_metadata_server::SnapshotMetadataServer;
 use settings::{Arguments, Mode};
 
-/// For so long engines that cannot answer are asked again: shorter than the sidecars' time-outs of 10 s and more, so that users are
-/// told a reason.
+/// How long unavailable engines are retried. It is shorter than the sidecars' timeouts of 10 s and more, so that users
+/// are told a reason.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-/// SIGHUP asks a daemon to read its files anew, which these programs do by themselves. Above all, it must not end who keeps a volume.
+/// Blocks SIGHUP, which must not kill a keeper. It conventionally asks for a reload, but files are reloaded
+/// automatically.
 fn outlive_hangups() {
     let mut hangup = SigSet::empty();
     hangup.add(Signal::SIGHUP);
-    // Threads inherit it; other programs that are started from here do not.
+    // Threads inherit the signal mask. Programs that this one starts do not.
     if let Err(error) = hangup.thread_block() {
         eprintln!("SIGHUP ends this program: {error}");
     }
@@ -96,7 +97,7 @@ fn main() -> ExitCode {
     cairn_tls::private::forbid_core_dumps();
     outlive_hangups();
     let mode = Arguments::parse().mode;
-    // A keeper answers nobody's calls, and must not have threads yet.
+    // Only the plugins export traces: helper processes serve no CSI calls, and a keeper must not have threads yet.
     let traces = match mode {
         Mode::Controller(_) | Mode::Node(_) => Traces::begin("cairn-csi"),
         _ => Ok(None),
@@ -122,7 +123,7 @@ fn main() -> ExitCode {
         Mode::Controller(settings) => run(run_controller(settings)),
         Mode::Node(settings) => run(run_node(settings)),
         Mode::Abort { volume, kubelet_dir } => node::share::abort(&kubelet::plugin_dir(&kubelet_dir), &volume),
-        // Before there are threads: it leaves the container.
+        // A keeper starts without a runtime, because it must leave the container before it has threads.
         Mode::Keep { dir } => keeper::run(&dir),
         Mode::Freeze { dir, mount, device } => freezer::run(&dir, mount, &device),
         Mode::Flush { mount } => node::share::flush(&mount).context("cannot flush"),
@@ -190,7 +191,8 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     }
     let engines = Engines::new(&settings.engines, TIMEOUT);
     let dir = kubelet::plugin_dir(&settings.kubelet_dir);
-    // The sockets in it take any call, and inline and shared volumes are mounted below it.
+    // Only root may enter the directory: its sockets accept any call, and inline and shared volumes are mounted below
+    // it.
     cairn_tls::private::directory(&dir).with_context(|| format!("cannot restrict {}", dir.display()))?;
     let devices = |dir: &Path, client: &str| {
         Devices::new(
@@ -248,7 +250,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     served
 }
 
-/// Serves on a unix socket until the program is told to end.
+/// Serves gRPC on a Unix socket until SIGTERM.
 async fn serve(socket: &Path, router: Router) -> Result<()> {
     kubelet::prepare_socket_path(socket)
         .with_context(|| format!("cannot prepare the socket path {}", socket.display()))?;
@@ -260,7 +262,7 @@ async fn serve(socket: &Path, router: Router) -> Result<()> {
     router
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), ended)
         .await?;
-    // The kubelet is not to find a socket on which nobody answers.
+    // The kubelet should not find a socket on which nothing listens.
     let _ = std::fs::remove_file(socket);
     Ok(())
 }

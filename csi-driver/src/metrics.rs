@@ -16,7 +16,7 @@ use tonic::server::NamedService;
 use tonic::{Code, Status};
 use tracing::Instrument as _;
 
-/// Seconds. The sidecars lose patience after 10 and more.
+/// The latency histogram's buckets, in seconds. The sidecars' timeouts are 10 s or more.
 const BUCKETS: [f64; 12] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.5, 1.0, 2.5, 5.0, 10.0, 60.0];
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -25,7 +25,7 @@ struct Labels {
     code: String,
 }
 
-/// All calls so far.
+/// Latency histograms of all CSI calls since the start, by method and status code.
 #[derive(Clone, Debug)]
 pub(crate) struct Calls {
     took: Family<Labels, Histogram, fn() -> Histogram>,
@@ -40,7 +40,7 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// Counts the calls of a service.
+    /// Wraps a gRPC service so that its calls are counted and timed.
     pub(crate) fn of<S>(&self, service: S) -> Counted<S> {
         Counted {
             service,
@@ -58,19 +58,19 @@ impl Calls {
         tracing::debug!(method, ?code, ?took, "answered");
     }
 
-    /// As Prometheus reads them.
+    /// Renders the histograms in the OpenMetrics text format.
     pub(crate) fn text(&self) -> String {
         let mut registry = Registry::with_prefix("cairn_csi");
         let help = "Latency of CSI calls, by method and gRPC status";
         registry.register_with_unit("call_duration", help, Unit::Seconds, self.took.clone());
         let mut text = String::new();
-        // A string takes everything.
+        // Writing to a `String` cannot fail.
         let _ = encode(&mut text, &registry);
         text
     }
 }
 
-/// See [`Calls::of`].
+/// A gRPC service whose calls are recorded in [`Calls`].
 #[derive(Clone, Debug)]
 pub(crate) struct Counted<S> {
     service: S,
@@ -81,7 +81,7 @@ impl<S: NamedService> NamedService for Counted<S> {
     const NAME: &'static str = S::NAME;
 }
 
-/// Notes a call, also one whose asker has left.
+/// Records a call when it is dropped, so that calls that the client cancels are counted too.
 struct Pending {
     calls: Calls,
     method: String,
@@ -119,10 +119,11 @@ where
         let answer = span.in_scope(|| self.service.call(request));
         let told = span.clone();
         let work = async move {
-            // All of it, so that it is noted when this ends, or is given up.
+            // Captures the whole guard, not one field, so that the call is recorded when this future ends or is
+            // dropped.
             let pending = &mut pending;
             let answer = answer.await?;
-            // A refusal is in the head; what is answered has been done.
+            // gRPC sends an error's status in the headers. A response without one there has succeeded.
             pending.code = Status::from_header_map(answer.headers()).map_or(Code::Ok, |status| status.code());
             cairn_telemetry::answered(&told, pending.code);
             Ok(answer)

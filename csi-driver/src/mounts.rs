@@ -16,14 +16,14 @@ use nix::sys::stat::{major, minor};
 pub(crate) struct Mount {
     /// The filesystem's device: major and minor number.
     pub(crate) device: (u64, u64),
-    /// What of the filesystem is shown.
+    /// The path within the filesystem that is the root of this mount.
     root: PathBuf,
-    /// Where.
+    /// The mount point.
     point: PathBuf,
-    /// Of this mount, not of the filesystem.
+    /// The per-mount options, as opposed to the filesystem's.
     pub(crate) options: Vec<String>,
     pub(crate) filesystem: String,
-    /// Of the filesystem, wherever it is mounted.
+    /// The superblock's options, which all mounts of the filesystem share.
     pub(crate) filesystem_options: Vec<String>,
 }
 
@@ -32,19 +32,20 @@ impl Mount {
         self.options.iter().any(|option| option == "ro")
     }
 
-    /// Whether it was mounted for writing, and its filesystem has turned read-only. Recent kernels keep `rw` for such an ext4.
+    /// Whether this is a read-write mount whose filesystem has turned read-only. Recent kernels keep `rw` for such an
+    /// ext4, and add `emergency_ro`.
     pub(crate) fn has_turned_read_only(&self) -> bool {
         let is_sign = |option: &String| ["ro", "emergency_ro"].contains(&option.as_str());
         !self.is_read_only() && self.filesystem_options.iter().any(is_sign)
     }
 }
 
-/// What is mounted at `path`, on top.
+/// The topmost mount at `path`.
 pub(crate) fn at(path: &Path) -> io::Result<Option<Mount>> {
     Ok(all()?.into_iter().rev().find(|mount| mount.point == path))
 }
 
-/// Where the device is to be seen: its filesystem, or its file.
+/// The mount points of a device: mounts of its filesystem, and bind mounts of its device node.
 pub(crate) fn of_device(numbers: (u64, u64), device: &Path) -> io::Result<Vec<PathBuf>> {
     let is_file = |mount: &Mount| {
         ["devtmpfs", "tmpfs"].contains(&mount.filesystem.as_str()) && mount.root.file_name() == device.file_name()
@@ -63,7 +64,7 @@ pub(crate) fn first<'a>(table: &'a [Mount], device: &Path) -> Option<&'a Mount> 
         .find(|mount| mount.device == numbers && mount.root == Path::new("/"))
 }
 
-/// Where that is, if it can be written.
+/// The first mount point of a device's whole filesystem, if it is writable.
 pub(crate) fn writable(table: &[Mount], device: &Path) -> Option<PathBuf> {
     let mount: &Mount = first(table, device)?;
     (!mount.is_read_only() && !mount.has_turned_read_only()).then(|| mount.point.clone())
@@ -98,7 +99,7 @@ pub(crate) fn parse(table: &str) -> Vec<Mount> {
     table.lines().filter_map(mount).collect()
 }
 
-/// Blanks and the like are written as a backslash and three octal digits.
+/// Decodes a field of the mount table, in which white space is written as a backslash and three octal digits.
 fn unescape(field: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(field.len());
     let mut rest = field.as_bytes();
@@ -119,7 +120,7 @@ fn unescape(field: &str) -> Vec<u8> {
     bytes
 }
 
-/// The numbers of a device's file.
+/// The major and minor number of the device node at `path`.
 pub(crate) fn device_numbers(path: &Path) -> io::Result<(u64, u64)> {
     Ok(numbers_of(fs::metadata(path)?.rdev()))
 }
@@ -128,12 +129,12 @@ const fn numbers_of(device: u64) -> (u64, u64) {
     (major(device), minor(device))
 }
 
-/// Shows `source`, a folder or a file, at `target`, too.
+/// Bind-mounts `source`, a directory or a file, at `target`.
 pub(crate) fn bind(source: &Path, target: &Path, is_read_only: bool) -> io::Result<()> {
     let none: Option<&str> = None;
     mount(Some(source), target, none, MsFlags::MS_BIND, none)?;
     if is_read_only && let Some(mounted) = at(target)? {
-        // What the mount has already is repeated, or it is lost.
+        // A remount clears the flags that it does not repeat.
         let kept = mounted.options.iter().filter_map(|option| flag(option));
         let flags = kept.fold(
             MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY,
@@ -156,14 +157,14 @@ fn flag(option: &str) -> Option<MsFlags> {
     })
 }
 
-/// Unmounts all that is at `path`. Nothing is fine, too.
+/// Unmounts everything at `path`. Succeeds if nothing is mounted there.
 pub(crate) fn unmount(path: &Path) -> io::Result<()> {
     while at(path)?.is_some() {
         match umount2(path, MntFlags::UMOUNT_NOFOLLOW) {
-            // Somebody else was faster.
+            // `EINVAL` and `ENOENT` mean that another process has unmounted it first.
             Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
             Err(Errno::EBUSY) => return Err(io::Error::other(format!("{} is in use", path.display()))),
-            // A filesystem whose device is dead: it is let go all the same.
+            // A filesystem whose device is dead is unmounted lazily.
             Err(_) => umount2(path, MntFlags::MNT_DETACH)?,
         }
     }

@@ -4,7 +4,7 @@
 pub(crate) use cairn_api::names::is_portable as is_valid;
 use cairn_api::names::is_valid_new;
 
-/// The volume's name for what an orchestrator calls it. Kubernetes' `pvc-<uid>` stays as it is.
+/// The engine's volume name for a CSI name. Kubernetes' `pvc-<uid>` stays as it is.
 pub(crate) fn volume(name: &str) -> String {
     if is_valid_new(name) {
         name.to_owned()
@@ -13,8 +13,8 @@ pub(crate) fn volume(name: &str) -> String {
     }
 }
 
-/// FNV-1a of 128 bits: the same in every version, on every machine. Not against people who look for collisions; names are given by
-/// the sidecar, which makes them from unique ids.
+/// The 128-bit FNV-1a hash, which is the same in every release and on every machine. It need not resist deliberate
+/// collisions, because the sidecar derives names from unique ids.
 pub(crate) fn fnv1a(bytes: &[u8]) -> u128 {
     const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;

@@ -8,10 +8,7 @@ use std::process::Output;
 use tokio::process::Command;
 use tonic::Status;
 
-/// Runs a program to its end, whatever that is.
-///
-/// # Errors
-/// If it cannot be started.
+/// Runs a program, and returns its output whatever its exit status. Fails only if it cannot be started.
 pub(crate) async fn output(program: &str, args: &[&str]) -> Result<Output, Status> {
     let mut command = Command::new(program);
     command.args(args).env("LC_ALL", "C").kill_on_drop(true);
@@ -19,10 +16,7 @@ pub(crate) async fn output(program: &str, args: &[&str]) -> Result<Output, Statu
     ran.map_err(|error| Status::internal(format!("cannot run {program}: {error}")))
 }
 
-/// Runs a program that has to succeed.
-///
-/// # Errors
-/// `INTERNAL` with what it said.
+/// Runs a program, and returns its standard output. A failure gives `INTERNAL` with the program's message.
 pub(crate) async fn run(program: &str, args: &[&str]) -> Result<String, Status> {
     let ran = output(program, args).await?;
     if !ran.status.success() {
@@ -35,7 +29,7 @@ pub(crate) async fn run(program: &str, args: &[&str]) -> Result<String, Status> 
     Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
 }
 
-/// What a program said, on one line.
+/// A program's standard error, or else its standard output, joined into one line.
 pub(crate) fn said(ran: &Output) -> String {
     let bytes = if ran.stderr.is_empty() {
         &ran.stdout

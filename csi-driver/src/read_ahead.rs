@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Covers a round trip of 2 ms at 1 GiB/s. More would cost page faults in mapped files, each of which reads this much.
 const READ_AHEAD_KIB: &str = "2048";
 
-/// Sets it for a new device. A volume works without, so a failure is only logged.
+/// Sets a new device's read-ahead. A volume works without that, so a failure is only logged.
 pub(crate) fn set(device: &Path) {
     let file: PathBuf = Path::new("/sys/block")
         .join(device.file_name().unwrap_or_default())

@@ -1,4 +1,4 @@
-//! The recovery point before a pod's start, from which `kubectl cairn undo` takes a rollout back.
+//! Takes a recovery point before a pod starts, to which `kubectl cairn undo` can revert after a rollout.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use crate::engine::{Client, Engines};
 use crate::protocol::csi::NodePublishVolumeRequest;
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 
-/// The class parameter, and the key in a volume's context.
+/// The StorageClass parameter, and the key in the volume context, that enables recovery points.
 pub(crate) const RECOVERY_POINTS: &str = "recoveryPoints";
 const POD_UID: &str = "csi.storage.k8s.io/pod.uid";
-/// For a volume that was created without points. Only the engine knows whether it has them now.
+/// The timeout for a volume that was created without recovery points. Only the engine knows whether they were enabled
+/// since.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn before_pod(
@@ -42,7 +43,8 @@ pub(crate) async fn before_pod(
     Ok(())
 }
 
-/// The NFS client of a shared filesystem has not attached the volume, so a node with a certificate of its own can never take its point.
+/// Lets a shared filesystem's pod start without a recovery point if permission was denied. An NFS client has not
+/// attached the volume, so a node with its own certificate can never take one.
 fn excuse(status: Status, is_share: bool) -> Result<(), Status> {
     if is_share && status.code() == Code::PermissionDenied {
         tracing::warn!(reason = status.message(), "a pod starts without a recovery point");

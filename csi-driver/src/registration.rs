@@ -26,29 +26,28 @@ use crate::protocol::registration::{PluginInfo, RegistrationStatus};
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Types of frames.
+/// The types of HTTP/2 frames.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
-/// Their flags; the first one has two meanings.
+/// The flags of HTTP/2 frames. Bit 0 is ACK or END_STREAM, depending on the frame's type.
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// The longest frame, in bytes, unless a longer one is allowed.
+/// HTTP/2's default maximum frame size, in bytes.
 const FRAME_BYTES_MAX: usize = 1 << 14;
 /// What gRPC puts before a message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
-/// `:status: 200`, and `content-type: application/grpc` (RFC 7541, appendix A: entries 8 and 31).
+/// The response headers in HPACK: `:status: 200` and `content-type: application/grpc` (RFC 7541, appendix A: entries 8
+/// and 31).
 const HEAD: &[u8] = b"\x88\x0f\x10\x10application/grpc";
-/// `grpc-status: 0`.
+/// The response trailer `grpc-status: 0` in HPACK.
 const TRAILER: &[u8] = b"\x00\x0bgrpc-status\x010";
 
-/// Tells the kubelet, for ever, that this driver listens on `endpoint`.
-///
-/// # Errors
-/// If the socket cannot be made.
+/// Serves the registration `socket`, which tells the kubelet that this driver listens on `endpoint`. Returns only after
+/// an error.
 pub(crate) async fn serve(socket: &Path, endpoint: &Path) -> Result<()> {
     let info = PluginInfo {
         r#type: "CSIPlugin".to_owned(),

@@ -14,10 +14,10 @@ use cairn_api::spec::VolumeSpec;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
-/// The class parameter, and the key in a volume's context.
+/// The StorageClass parameter, and the key in the volume context, that sets the sector size.
 pub(crate) const SECTOR_SIZE: &str = "sectorSize";
 
-/// Ordered by size.
+/// A block device's logical sector size: 512 or 4096 bytes. The variants are ordered by size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub(crate) enum SectorSize {
     Small,
@@ -43,12 +43,13 @@ impl SectorSize {
         spec.sector_size.and_then(Self::of_bytes).unwrap_or_default()
     }
 
-    /// Of a volume in a class of this size, whose source has that one.
+    /// The sector size of a clone or restore whose class has this size. A raw one keeps its source's, and a filesystem
+    /// gets the smaller of the two.
     pub(crate) fn for_copy_of(self, source: Option<Self>, is_raw: bool) -> Self {
         source.map_or(self, |source| if is_raw { source } else { self.min(source) })
     }
 
-    /// For a context, which leaves the default out.
+    /// The value for the volume context, which is empty for the default size.
     pub(crate) fn unless_default(self) -> String {
         match self {
             Self::Small => self.bytes().to_string(),
@@ -56,8 +57,8 @@ impl SectorSize {
         }
     }
 
-    /// # Errors
-    /// `INVALID_ARGUMENT` for another size, as a hand-written PersistentVolume may have.
+    /// Reads the sector size from a volume context. An unsupported one, as in a hand-written PersistentVolume, gives
+    /// `INVALID_ARGUMENT`.
     pub(crate) fn of_context(context: &HashMap<String, String>) -> Result<Option<Self>, Status> {
         let parse = |text: &String| {
             text.parse().ok().and_then(Self::of_bytes).ok_or_else(|| {

@@ -8,31 +8,31 @@ use tonic::Status;
 use crate::engine::{Client, Engines};
 use crate::protocol::csi::{Topology, TopologyRequirement};
 
-/// The key of a node's segment; a label of it in Kubernetes.
+/// The topology key whose value is a node's name. It is also a label of the Kubernetes Node.
 const KEY: &str = "csi.cairn.storage/node";
-/// Reported only with `--zone-topology`.
+/// The topology key of a node's zone, which is reported only with `--zone-topology`.
 pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// The segment of a node.
+/// The CSI topology that consists of one node.
 pub(crate) fn of(node: &str) -> Topology {
     Topology {
         segments: [(KEY.to_owned(), node.to_owned())].into(),
     }
 }
 
-/// The node of a segment.
+/// The node that a CSI topology names, if any.
 pub(crate) fn node(segment: &Topology) -> Option<&String> {
     segment.segments.get(KEY)
 }
 
-/// Why a node with so many volumes gets no more.
+/// The error for a node that has reached its limit of attached volumes.
 pub(crate) fn full(node: &str, count: usize) -> Status {
     Status::resource_exhausted(format!(
         "node {node} has {count} volumes, the most that the chart's csi.volumesPerNode allows"
     ))
 }
 
-/// The nodes that a request names, the best first.
+/// The nodes in a topology requirement, the preferred ones first.
 pub(crate) fn nodes(requirement: Option<&TopologyRequirement>) -> Vec<String> {
     let mut nodes: Vec<String> = Vec::new();
     let segments = requirement
@@ -51,7 +51,8 @@ pub(crate) fn with_data(volume: &Volume) -> impl Iterator<Item = &String> {
     volume.data_replicas().map(|replica| &replica.node)
 }
 
-/// Keeps the zones that a class's `allowedTopologies` names, sorted. Without those, the provisioner lists nodes, which promises nothing.
+/// Restricts `zones` to those that the StorageClass's `allowedTopologies` names, and sorts them. Without that field the
+/// provisioner lists nodes, which restrict nothing.
 pub(crate) fn narrow_zones(zones: &mut Vec<String>, requirement: Option<&TopologyRequirement>) -> Result<(), Status> {
     let requisite: &[Topology] = requirement.map_or(&[], |wanted| &wanted.requisite);
     let allowed: Option<Vec<String>> = requisite
@@ -84,7 +85,8 @@ async fn zoned_nodes(engines: &Engines) -> Result<impl Iterator<Item = (String, 
         .map(|own| (own.name, own.zone)))
 }
 
-/// With zones in `allowedTopologies`, the provisioner names only the pod's zone. These are its nodes, in another order for each volume.
+/// The nodes of the preferred zone, in a different order for each volume. With zones in `allowedTopologies`, the
+/// provisioner names only the pod's zone, not its node.
 pub(crate) async fn in_preferred_zone(
     engines: &Engines,
     requirement: Option<&TopologyRequirement>,

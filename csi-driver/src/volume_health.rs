@@ -7,7 +7,6 @@ use cairn_api::status::VolumeHealth as Health;
 use crate::protocol::csi::volume_health::VolumeHealthEntry;
 use crate::protocol::csi::{VolumeHealth, VolumeHealthErrorType};
 
-/// Of one volume.
 pub(crate) fn of(volume: &api::Volume) -> VolumeHealth {
     VolumeHealth {
         volume_id: volume.name.clone(),
@@ -15,7 +14,7 @@ pub(crate) fn of(volume: &api::Volume) -> VolumeHealth {
     }
 }
 
-/// Only the volume's node knows of this.
+/// A problem that only the node plugin with the volume's mount can detect.
 pub(crate) fn unexpanded(why: &str) -> VolumeHealthEntry {
     VolumeHealthEntry {
         status: VolumeHealthErrorType::Degraded.into(),
@@ -24,7 +23,7 @@ pub(crate) fn unexpanded(why: &str) -> VolumeHealthEntry {
     }
 }
 
-/// Only the volume's node knows of this.
+/// A problem that only the node plugin with the volume's mount can detect.
 pub(crate) fn turned_read_only() -> VolumeHealthEntry {
     VolumeHealthEntry {
         status: VolumeHealthErrorType::Degraded.into(),
@@ -33,7 +32,7 @@ pub(crate) fn turned_read_only() -> VolumeHealthEntry {
     }
 }
 
-/// What only a snapshot has lost is nothing to a pod.
+/// Reports blocks that are corrupt on every replica. Losses that affect only snapshots do not concern a pod.
 fn loss(volume: &api::Volume) -> Option<VolumeHealthEntry> {
     let lost: &api::LostBlocks = volume.lost.as_ref()?;
     (lost.volume_bytes > 0 || lost.truncated).then(|| VolumeHealthEntry {

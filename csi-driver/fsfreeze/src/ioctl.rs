@@ -1,4 +1,4 @@
-//! The system calls.
+//! Safe wrappers of the ioctls that freeze and thaw a filesystem, and that rewrite its label.
 
 use std::fs::File;
 use std::io;
@@ -15,20 +15,15 @@ pub fn freeze(file: &File) -> io::Result<()> {
     call(file, 119)
 }
 
-/// Lets them continue.
-///
-/// # Errors
-/// `EINVAL` if it is not frozen.
+/// Thaws the filesystem of `file`, so that its writers continue. Fails with `EINVAL` if it is not frozen.
 pub fn thaw(file: &File) -> io::Result<()> {
     call(file, 120)
 }
 
-/// Sets the label of the filesystem of `file` to what it is, which makes XFS write its superblock.
-///
-/// # Errors
+/// Sets the label of the filesystem of `file` to its current value, which makes XFS write its superblock. Fails with
 /// `ENOTTY` if the filesystem has no label that can be set while it is mounted.
 pub fn rewrite_label(file: &File) -> io::Result<()> {
-    /// `FSLABEL_MAX`.
+    /// The size of the label buffer: the kernel's `FSLABEL_MAX`.
     const BYTES: usize = 256;
     let mut label: [u8; BYTES] = [0; BYTES];
     // `FS_IOC_GETFSLABEL` and `FS_IOC_SETFSLABEL`.

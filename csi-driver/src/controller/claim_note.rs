@@ -1,4 +1,5 @@
-//! Notes a new volume's PVC, so that it can be undeleted even if the operator never sees it. The operator's own note replaces this one.
+//! Records a new volume's PVC in the engines, so that the PVC can be undeleted even if the operator never sees it. The
+//! operator later replaces this note with its own.
 
 use std::collections::HashMap;
 
@@ -19,7 +20,7 @@ const fn access_mode(wanted: &Use) -> &'static str {
     }
 }
 
-/// What CSI tells of a PVC, in the form of the operator's note. `None` if the provisioner names no PVC.
+/// What the request reveals of the PVC, as JSON in the operator's format. `None` if the provisioner names no PVC.
 pub(super) fn of(
     parameters: &HashMap<String, String>,
     uses: &[Use],
@@ -40,7 +41,7 @@ pub(super) fn of(
     Some(note.to_string())
 }
 
-/// The volume serves without the note, so a failure does not fail its creation.
+/// Stores the PVC note unless the volume has one. The volume works without it, so a failure is only logged.
 pub(super) async fn store(engines: &Engines, volume: &api::Volume, note: Option<String>) {
     if note.is_none() || !volume.claim_manifest.is_empty() {
         return;

@@ -16,34 +16,30 @@ use crate::protocol::csi::volume_content_source::Type;
 use crate::sector::SectorSize;
 use crate::topology;
 
-/// What a volume is made of.
+/// The volume, snapshot or backup from which a new volume gets its content.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Source {
     pub(super) volume: String,
-    /// Empty for the volume as it is now.
+    /// The source snapshot's name. Empty when cloning the volume's current state, or restoring a backup.
     pub(super) snapshot: String,
-    /// `VOLUME` or `VOLUME@SNAPSHOT`, as the engines call it.
+    /// The source as the engines name it: `VOLUME`, `VOLUME@SNAPSHOT`, or a backup's path.
     pub(super) name: String,
-    /// So much is in it.
     pub(super) size_bytes: u64,
-    /// The nodes that have its data.
+    /// The nodes that have a replica of the source's data.
     pub(super) nodes: Vec<String>,
-    /// What is restored, if it is no clone.
+    /// The backup to restore. `None` for a clone.
     pub(super) backup: Option<(BackupPath, BackupId)>,
-    /// Whether the volume of that backup was encrypted: then this one is, as a clone would be.
+    /// Whether the backed-up volume was encrypted. If so, the new volume is too, as a clone would be.
     pub(super) was_encrypted: bool,
-    /// The master key of that volume, which this one gets unless its class names another.
+    /// The master key of the backed-up volume, which the new one gets unless its class names another.
     pub(super) key_name: Option<String>,
-    /// What its content was written for, if that is known.
+    /// The sector size with which the source's content was written, if that is known.
     pub(super) sector_size: Option<SectorSize>,
-    /// Whether it was a raw block volume, if its volume mode must not change.
+    /// Whether the source was a raw block volume. `None` if the new volume may have either volume mode.
     pub(super) stays_block: Option<bool>,
 }
 
-/// Refuses a volume that nobody could ever put anything into, and a forbidden change of the volume mode.
-///
-/// # Errors
-/// `INVALID_ARGUMENT` with what to ask for.
+/// Refuses a read-only volume without a source, which would stay empty, and a forbidden change of the volume mode.
 pub(super) fn check(source: Option<&Source>, uses: &[Use]) -> Result<(), Status> {
     if source.is_none() && uses.iter().all(|wanted| wanted.is_read_only) {
         let reason = "a read-only volume needs a source: ask for ReadWriteOnce, or name a dataSource";
@@ -61,7 +57,7 @@ pub(super) fn check(source: Option<&Source>, uses: &[Use]) -> Result<(), Status>
     Ok(())
 }
 
-/// Refuses a backup of another namespace than the one that its id demands.
+/// Refuses a backup whose PVC was not in the namespace that the snapshot id demands.
 fn check_namespace(id: &str, manifest: &Manifest) -> Result<(), Status> {
     match id.split_once(OF_NAMESPACE) {
         Some((_, wanted))
@@ -74,10 +70,7 @@ fn check_namespace(id: &str, manifest: &Manifest) -> Result<(), Status> {
 }
 
 impl Source {
-    /// Looks it up. `None` for a volume that begins empty.
-    ///
-    /// # Errors
-    /// `NOT_FOUND` if it is not there, `INVALID_ARGUMENT` if it is neither a volume nor a snapshot.
+    /// Looks up a request's content source. `None` for a volume that begins empty.
     pub(super) async fn find(
         service: &ControllerService,
         source: Option<&VolumeContentSource>,
@@ -105,7 +98,7 @@ impl Source {
                 let snapshot = service.snapshot(&id).await?;
                 let sector_size: Option<SectorSize> = match SectorSize::of_bytes(snapshot.sector_size) {
                     Some(size) => Some(size),
-                    // Engines of 0.1.0 tell it only with a volume that is not deleted.
+                    // Engines of 0.1.0 report the sector size only with the volume, which may have been deleted.
                     None => match service.engines.volume(&id.volume).await {
                         Err(status) if status.code() == Code::NotFound => None,
                         volume => Some(SectorSize::of_spec(&(&volume?).into())),
@@ -141,10 +134,7 @@ impl Source {
         }
     }
 
-    /// The size of a volume with this in it.
-    ///
-    /// # Errors
-    /// `OUT_OF_RANGE` if it would have to be smaller than what it is made of.
+    /// The size of a new volume with this content. Fails with `OUT_OF_RANGE` if `range` is too small for the source.
     pub(super) fn size(&self, range: &Range) -> Result<u64, Status> {
         let wanted = range.smallest()?.max(self.size_bytes);
         if range.has(wanted) {
@@ -157,7 +147,7 @@ impl Source {
         )))
     }
 
-    /// Whether a volume was made of this.
+    /// Whether `volume` was created from this source.
     pub(super) fn is_of(&self, volume: &api::Volume) -> bool {
         let origin = volume.origin.as_ref();
         origin.is_some_and(|origin| origin.name == self.name)

@@ -15,7 +15,7 @@ impl ControllerService {
         else {
             return Ok(());
         };
-        // That one goes last, so that the rest of a group never passes for the whole.
+        // The unfrozen snapshot is deleted last, so that after an interruption the rest cannot pass for a frozen group.
         for snapshot in taken.iter().filter(|other| *other != unfrozen).chain([unfrozen]) {
             let request = DeleteSnapshotRequest {
                 volume: snapshot.volume.clone(),

@@ -17,7 +17,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::group_controller_server::GroupController;
 use crate::protocol::csi::group_controller_service_capability::{Rpc, Type, rpc};
 
-/// The group that these snapshots are.
+/// Builds the CSI group snapshot `id` from its member snapshots.
 fn group(id: &str, members: impl IntoIterator<Item = csi::Snapshot>) -> csi::VolumeGroupSnapshot {
     let join = |member: csi::Snapshot| csi::Snapshot {
         group_snapshot_id: id.to_owned(),
@@ -32,7 +32,8 @@ fn group(id: &str, members: impl IntoIterator<Item = csi::Snapshot>) -> csi::Vol
     }
 }
 
-/// The members that a request names, if it is about a group backup. Unrelated backups may have the same name, so none is searched for.
+/// The backups that a request lists, if `id` is that of a group backup. Unrelated backups may have the same name, so
+/// members are never searched for.
 fn backups_of(id: &str, named: &[String]) -> Result<Option<Vec<BackupPath>>, Status> {
     let Some((target, name)) = id.split_once('@') else {
         return Ok(None);
@@ -78,7 +79,7 @@ impl ControllerService {
         };
         let there = self.group(&id).await?;
         let known: BTreeSet<&String> = there.iter().map(|snapshot| &snapshot.volume).collect();
-        // The list may be stale: only the meta leader's reply says that a whole group was not frozen.
+        // The list may be stale, so a required freeze is checked on the meta leader's reply to the repeated creation.
         if known == volumes && freeze != api::Freeze::Required {
             return Ok(group(&id, there.iter().map(to_csi)));
         }
@@ -109,7 +110,8 @@ impl ControllerService {
     }
 }
 
-/// Refuses snapshots that are not of the group, and returns whether all are still there. A salvage may have lost some.
+/// Refuses ids in `named` that are not of group `id`, and returns whether all of them still exist. A salvage may have
+/// lost some.
 fn check(id: &str, there: &[api::Snapshot], named: &[String]) -> Result<bool, Status> {
     let known: BTreeSet<String> = there.iter().map(|snapshot| to_csi(snapshot).snapshot_id).collect();
     let mut absent = named.iter().filter(|own| !known.contains(*own));

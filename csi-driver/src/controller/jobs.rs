@@ -17,9 +17,9 @@ type Outcome = Option<Result<(), Status>>;
 
 #[derive(Debug)]
 pub(super) struct Jobs {
-    /// By the paths of the backups that each job makes.
+    /// Each job's outcome, by the paths of the backups that it makes.
     outcomes: Mutex<BTreeMap<Vec<String>, watch::Receiver<Outcome>>>,
-    /// By namespace.
+    /// A lock for each namespace, which lets only one of its jobs run at a time.
     turns: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     places: Arc<Semaphore>,
 }
@@ -35,7 +35,8 @@ impl Default for Jobs {
 }
 
 impl Jobs {
-    /// Begins the job for these backups unless it is begun, and says whether it is done. A failure is told once; the next call tries again.
+    /// Starts the job for these backups unless it is running, waits briefly, and returns whether it is done. A failure
+    /// is returned once, and the next call starts the job again.
     pub(super) async fn pursue(
         &self,
         namespace: &str,
@@ -51,7 +52,7 @@ impl Jobs {
             let ((sender, receiver), places) = (watch::channel::<Outcome>(None), Arc::clone(&self.places));
             tokio::spawn(async move {
                 let turn = (turn.lock_owned().await, places.acquire_owned().await);
-                // Not a thread of the runtime, for which the end of the program would wait.
+                // Not `spawn_blocking`: the runtime would wait for such a thread when the program exits.
                 std::thread::spawn(move || {
                     sender.send_replace(Some(work()));
                     drop(turn);
@@ -60,7 +61,8 @@ impl Jobs {
             receiver
         };
         let mut outcomes = self.outcomes.lock().await;
-        // Who asks for these again finds their result in the cluster or the repository.
+        // Other jobs that have succeeded are forgotten: a later call finds their result in the cluster or the
+        // repository.
         outcomes.retain(|other, outcome| other == paths || !matches!(*outcome.borrow(), Some(Ok(()))));
         let mut outcome: watch::Receiver<Outcome> = outcomes.entry(paths.to_vec()).or_insert_with(begin).clone();
         drop(outcomes);

@@ -1,4 +1,5 @@
-//! Lists of the cluster's volumes and nodes. For a list an engine asks all others, so what would take many comes from memory.
+//! Lists the cluster's volumes and nodes. A listing makes one engine query all others, so frequent or multi-page
+//! listings are served from caches.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,17 +13,16 @@ use tonic::Status;
 use super::pages;
 use crate::engine::{Client, Engines};
 
-/// Without a meta leader there is no watch, but a list.
+/// How long to wait for the volume watch, which needs a meta leader, before falling back to a listing.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Volumes in one answer. A sidecar accepts 4 MiB.
+/// The most volumes in one page. A sidecar accepts responses of up to 4 MiB.
 const PAGE_VOLUMES_MAX: i32 = 2000;
-/// For so long a node that was listed is taken to exist.
+/// How long the cached list of nodes is trusted to show that a node exists.
 const NODES_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Volumes, and the token of the next page.
 type Page = (Vec<api::Volume>, String);
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Listing {
     engines: Engines,
@@ -39,7 +39,7 @@ impl Listing {
         }
     }
 
-    /// Only the engines can say that there is no such node.
+    /// Whether the cluster has this node. Only a positive answer comes from the cache.
     pub(super) async fn has_node(&self, name: &str) -> Result<bool, Status> {
         if matches!(&*self.nodes.lock().await, (listed, names) if listed.elapsed() < NODES_AGE_MAX && names.contains(name))
         {
@@ -52,7 +52,7 @@ impl Listing {
         Ok(exists)
     }
 
-    /// What `ListVolumes` asks for.
+    /// The page of volumes that answers a `ListVolumes` request.
     pub(super) async fn requested(&self, token: &str, entries_max: i32) -> Result<Page, Status> {
         match entries_max {
             0 if token.is_empty() => Ok((self.volumes().await?, String::new())),
@@ -69,7 +69,8 @@ impl Listing {
         }
     }
 
-    /// All volumes as of about a second ago, at the cost of those that have changed. They are listed if the engines cannot tell.
+    /// All volumes as of about a second ago, fetching only those that have changed. Falls back to a full listing if the
+    /// watch is unavailable.
     pub(super) async fn watched(&self) -> Result<Vec<api::Volume>, Status> {
         if let Some(watch) = self.update().await {
             return Ok(watch.volumes());
@@ -83,7 +84,8 @@ impl Listing {
         Ok(all)
     }
 
-    /// Pages after the first come from the watch. So if there are any, the first takes until the watch has caught up.
+    /// A page of the maximum size. Pages after the first come from the watch, so if there are any, the first is delayed
+    /// until the watch has caught up.
     async fn full_page(&self, token: &str) -> Result<Page, Status> {
         let after: &str = pages::after(token)?;
         if !after.is_empty()

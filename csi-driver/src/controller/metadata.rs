@@ -16,16 +16,16 @@ use crate::protocol::csi;
 use crate::protocol::csi::snapshot_metadata_server::SnapshotMetadata;
 use crate::protocol::csi::{BlockMetadata, BlockMetadataType};
 
-/// Answers that wait for who asked.
+/// How many streamed responses are buffered for a slow client.
 const ANSWERS_AHEAD: usize = 4;
 
-/// What somebody wants to know.
+/// A validated request for a snapshot's allocated or changed blocks.
 struct Question {
-    /// The earlier snapshot; empty for all that the later one holds.
+    /// The base snapshot's name. Empty to list all allocated blocks of `to`.
     from: String,
     to: SnapshotId,
     begin: u64,
-    /// Entries of an answer.
+    /// The most block ranges in one response.
     entries_max: usize,
 }
 
@@ -54,7 +54,7 @@ impl Question {
         })
     }
 
-    /// Answers with `T`, made of the volume's size and a list of blocks.
+    /// Streams the responses, each built by `answer` from the volume's size and a list of block ranges.
     async fn ask<T: Send + 'static>(
         self,
         service: &ControllerService,
@@ -74,7 +74,7 @@ impl Question {
         let mut replies = service.engines.call(request, Client::diff_snapshots).await?;
         let (sender, answers) = mpsc::channel(ANSWERS_AHEAD);
         tokio::spawn(async move {
-            // A stream that breaks off ends with the reason: who asks begins again behind the last block that he has.
+            // A broken stream ends with its error. The client then resumes after the last block that it has received.
             while let Some(reply) = replies.next().await {
                 for told in self.told(reply) {
                     if sender
@@ -90,13 +90,13 @@ impl Question {
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
-    /// An engine's reply, in pieces as long as was asked for.
+    /// Splits an engine's reply into responses of at most `entries_max` block ranges.
     fn told(&self, reply: Result<api::DiffSnapshotsReply, Status>) -> Vec<Result<(i64, Vec<BlockMetadata>), Status>> {
         let reply = match reply {
             Ok(reply) => reply,
             Err(status) => return vec![Err(status)],
         };
-        // Of all that a snapshot holds, what reads as zeros is nothing; between two it is a change.
+        // An extent of zeros is not allocated, but between two snapshots it is a change.
         let is_told = |extent: &&api::ChangedExtent| !self.from.is_empty() || !extent.zero;
         let blocks: Vec<BlockMetadata> = reply
             .extents

@@ -54,14 +54,13 @@ use parameters::Parameters;
 use readers::Readers;
 use size::{Range, signed};
 
-/// Attachments to one node that the watch may not show yet.
+/// The margin for recent attachments to one node that the cached volume watch may not show yet.
 const UNSEEN_ATTACHMENTS_MAX: usize = 32;
 
-/// The service.
 #[derive(Debug, Clone)]
 pub(crate) struct ControllerService {
     engines: Engines,
-    /// How many volumes a node may have at a time; 0 for any number.
+    /// The most volumes that may be attached to one node, or 0 for no limit.
     volumes_max: u32,
     readers: Readers,
     listing: std::sync::Arc<Listing>,
@@ -70,7 +69,6 @@ pub(crate) struct ControllerService {
 }
 
 impl ControllerService {
-    /// A controller of the cluster to which `engines` belong. A node gets at most `volumes_max` volumes, or any number if that is 0.
     pub(crate) fn new(
         engines: Engines,
         volumes_max: u32,
@@ -161,7 +159,7 @@ impl ControllerService {
         })
     }
 
-    /// Makes it, or finds that it is there.
+    /// Creates the volume, or returns an existing one of that name that matches the request.
     async fn make_volume(
         &self,
         wanted: api::CreateVolumeRequest,
@@ -172,7 +170,7 @@ impl ControllerService {
         let name: String = wanted.name.clone();
         let made = self.engines.call(wanted, Client::create_volume).await;
         Ok(match made {
-            // One of another size will do if it is within the range: it may have grown since.
+            // An existing volume of another size matches if that is within the range: it may have been expanded since.
             Err(status) if status.code() == Code::AlreadyExists => {
                 let there = self.engines.volume(&name).await?;
                 let is_of = match source {
@@ -184,7 +182,8 @@ impl ControllerService {
                 }
                 there
             }
-            // The provisioner may then try another node; its other final codes say that the request is wrong.
+            // After `RESOURCE_EXHAUSTED` the provisioner may try another node. Its other final codes mean a wrong
+            // request.
             Err(status) if status.code() == Code::FailedPrecondition && source.is_none() => {
                 return Err(Status::resource_exhausted(status.message()));
             }
@@ -209,7 +208,7 @@ impl ControllerService {
         })
     }
 
-    /// Gives the volume to a node, and returns what that has to know.
+    /// Attaches the volume to a node, and returns the publish context for that node's plugin.
     async fn publish(&self, request: &csi::ControllerPublishVolumeRequest) -> Result<HashMap<String, String>, Status> {
         let id = required("volume id", &request.volume_id)?;
         let node = required("node id", &request.node_id)?;
@@ -221,7 +220,7 @@ impl ControllerService {
             return Err(Status::not_found(format!("the cluster has no node '{node}'")));
         }
         if is_shared {
-            // Only the file server attaches it.
+            // A shared filesystem's volume is attached by its file server, not by the nodes that mount it.
             self.readers.add(id, node);
             return Ok(is_reader
                 .then(|| (ACCESS.to_owned(), READ.to_owned()))
@@ -251,7 +250,7 @@ impl ControllerService {
         Ok(HashMap::new())
     }
 
-    /// Refuses one more volume on a node that has as many as it may.
+    /// Refuses another attachment to a node that has reached `volumes_max`.
     async fn check_volume_limit(&self, node: &str) -> Result<(), Status> {
         let limit: usize = usize::try_from(self.volumes_max).unwrap_or(usize::MAX);
         let attached = |volumes: Vec<api::Volume>| volumes.iter().filter(|volume| volume.is_attached_to(node)).count();
@@ -288,14 +287,14 @@ impl ControllerService {
             size_bytes: wanted,
             ..Default::default()
         };
-        // The limits come first: a quota may refuse either step, and only they can be taken back.
+        // The QoS limits are changed first: a quota may refuse either step, and only that one can be undone.
         let expanded = async {
             self.follow_size(&there, wanted).await?;
             self.engines.call(request, Client::resize_volume).await
         };
         match expanded.await {
             Ok(volume) => Ok(volume.size_bytes),
-            // Final to the resizer, which shows it to the user, who may then ask for less.
+            // The resizer takes `OUT_OF_RANGE` as final and shows it to the user, who may then request less.
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::ResourceExhausted) => {
                 if let Err(error) = self.follow_size(&there, there.size_bytes).await {
                     tracing::info!(volume = id, %error, "its limits may be those of the refused size");
@@ -307,7 +306,7 @@ impl ControllerService {
     }
 }
 
-/// What the node has to know of a volume when it is staged, and the operator when it fills up.
+/// The volume context: what the node plugin needs to stage the volume, and the operator to expand it automatically.
 fn context(parameters: &Parameters, is_shared: bool) -> HashMap<String, String> {
     let options = (MKFS_OPTIONS.to_owned(), parameters.mkfs_options.clone());
     let growth = parameters
@@ -325,7 +324,6 @@ fn context(parameters: &Parameters, is_shared: bool) -> HashMap<String, String> 
     .collect()
 }
 
-/// As CSI tells of it.
 fn to_csi(volume: api::Volume) -> csi::Volume {
     csi::Volume {
         capacity_bytes: signed(volume.size_bytes),
@@ -334,7 +332,7 @@ fn to_csi(volume: api::Volume) -> csi::Volume {
     }
 }
 
-/// Whether a volume that is there is what the class asks for, its size aside.
+/// Whether an existing volume has the settings in `spec`, apart from its size.
 fn is_same(there: &api::Volume, spec: &VolumeSpec) -> bool {
     let differences: VolumeSpec = spec.changes_from(&there.into());
     differences.replicas.is_none()
@@ -346,10 +344,7 @@ fn is_same(there: &api::Volume, spec: &VolumeSpec) -> bool {
         && differences.key_name.is_none_or(|name| name.is_empty())
 }
 
-/// A field that must be there.
-///
-/// # Errors
-/// `INVALID_ARGUMENT` if it is empty.
+/// Returns the value of a mandatory request field, or `INVALID_ARGUMENT` if it is empty.
 pub(crate) fn required<'a>(what: &str, value: &'a str) -> Result<&'a str, Status> {
     if value.is_empty() {
         return Err(Status::invalid_argument(format!("the {what} is missing")));
@@ -374,12 +369,12 @@ impl Controller for ControllerService {
         let name = required("volume id", &request.get_ref().volume_id)?.to_owned();
         let request = api::DeleteVolumeRequest {
             name: name.clone(),
-            // Whoever restores from one has often deleted the claim.
+            // Snapshots outlive the volume, because users often delete a PVC before they restore its snapshot.
             keep_snapshots: true,
             skip_loss_check: true,
             ..api::DeleteVolumeRequest::default()
         };
-        // No volume has a name that none can have.
+        // A volume with an invalid name cannot exist, so deleting it succeeds.
         if names::is_valid(&name) {
             ignore_not_found(self.engines.call(request, Client::delete_volume).await)?;
             ignore_not_found(self.drop_snapshots_of_backups(&name).await)?;
@@ -397,7 +392,8 @@ impl Controller for ControllerService {
         Ok(Response::new(csi::ControllerPublishVolumeResponse { publish_context }))
     }
 
-    /// Answers once the node can write no more: Kubernetes may believe that it has let go when it has not.
+    /// Returns only after the node is fenced: Kubernetes may wrongly believe that the node has stopped using the
+    /// volume.
     async fn controller_unpublish_volume(
         &self,
         request: Request<csi::ControllerUnpublishVolumeRequest>,
@@ -483,7 +479,7 @@ impl Controller for ControllerService {
         }))
     }
 
-    /// Of the volumes with which something is wrong.
+    /// Lists only the volumes that have a problem.
     async fn controller_list_volume_health(
         &self,
         request: Request<csi::ControllerListVolumeHealthRequest>,
@@ -558,7 +554,7 @@ impl Controller for ControllerService {
         let bytes = self.expand(request.get_ref()).await?;
         Ok(Response::new(csi::ControllerExpandVolumeResponse {
             capacity_bytes: signed(bytes),
-            // A raw device has to learn its size, too.
+            // Even without a filesystem, the node's block device has to be resized.
             node_expansion_required: true,
         }))
     }

@@ -16,9 +16,9 @@ use crate::protocol::csi;
 const WAIT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How far a volume is from this count and pool, unless it has them.
+/// Describes what a volume still lacks of this replica count and pool. `None` once it has both.
 fn progress(volume: &api::Volume, replicas: Option<u32>, pool: Option<&str>) -> Option<String> {
-    // Its data is in a backup, and no replica gets any until it wakes.
+    // An archived volume's data is in a backup, and no replica gets any until it is recalled.
     if volume.asleep {
         return None;
     }
@@ -43,7 +43,8 @@ fn progress(volume: &api::Volume, replicas: Option<u32>, pool: Option<&str>) -> 
 }
 
 impl ControllerService {
-    /// Applies an attributes class. What it does not name stays. The count and the pool move data, and are steps of their own.
+    /// Applies a VolumeAttributesClass, and leaves the settings that it does not name. The replica count and the pool
+    /// move data, so each is a separate step.
     pub(super) async fn modify(&self, request: &csi::ControllerModifyVolumeRequest) -> Result<(), Status> {
         let there: api::Volume = self.engines.volume(required("volume id", &request.volume_id)?).await?;
         let changed: VolumeSpec = attributes(&request.mutable_parameters)?;
@@ -55,7 +56,7 @@ impl ControllerService {
             };
             self.engines.call(request, Client::set_replicas).await
         };
-        // First, since the moves are placed by the new spread, and a refusal must not leave fewer replicas.
+        // These settings change first: moves are placed by the new spread, and a refusal must not leave fewer replicas.
         self.update(
             &there,
             &changed.only(|setting| setting.mutability == Mutability::InPlace),
@@ -72,7 +73,8 @@ impl ControllerService {
                 {
                     count(fewer).await?;
                     if let Err(refusal) = self.move_to(&there, pool).await {
-                        // Its zones or its quota allow not even that, and the user may withdraw the class.
+                        // The zones or the quota forbid even that. The old count is restored, as the user may withdraw
+                        // the class.
                         return count(there.replica_count()).await.and(Err(refusal));
                     }
                 }
@@ -86,7 +88,7 @@ impl ControllerService {
             .await
     }
 
-    /// Fails until the volume has this count and pool.
+    /// Waits briefly for the volume to reach this replica count and pool, and fails if it has not.
     ///
     /// The resizer keeps the PVC `InProgress` and retries after every code but `InvalidArgument`. After `Aborted`, `Unavailable` and
     /// the like it also ignores a change of the PVC's class, so a move that is stuck could not be taken back.
@@ -134,13 +136,13 @@ impl ControllerService {
             .await
             .map(drop)
             .map_err(|status| match status.code() {
-                // It is the pool that is missing. In CSI, that code says that the volume is.
+                // The pool does not exist. In CSI, `NOT_FOUND` would mean that the volume does not.
                 Code::NotFound => Status::invalid_argument(status.message()),
                 _ => after_upgrade(status),
             })
     }
 
-    /// Sets the limits for each GiB for this size, and returns the size.
+    /// Scales the volume's per-GiB IOPS and bandwidth limits to `size_bytes`, and returns that size.
     pub(super) async fn follow_size(&self, volume: &api::Volume, size_bytes: u64) -> Result<u64, Status> {
         self.update(volume, &scaled_limits(&volume.into(), size_bytes)).await?;
         Ok(size_bytes)

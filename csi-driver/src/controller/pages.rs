@@ -2,10 +2,8 @@
 
 use tonic::Status;
 
-/// The entries of a page, which begins behind `token`, and the token of the next one.
-///
-/// # Errors
-/// `ABORTED` for a token that is none, as the specification wants it, and `INVALID_ARGUMENT` for a negative length.
+/// Returns the page of `entries` that follows `token`, and the next page's token. An invalid token gives `ABORTED`, as
+/// the CSI specification requires.
 pub(super) fn page<T>(
     mut entries: Vec<T>,
     id: impl Fn(&T) -> &str,
@@ -25,18 +23,15 @@ pub(super) fn page<T>(
     Ok((entries, next.unwrap_or_default()))
 }
 
-/// What a token begins with.
+/// The prefix of every page token.
 const MARK: &str = "after:";
 
-/// The token of the page behind an entry.
+/// The token of the page that follows the entry with the id `last`.
 pub(super) fn token(last: &str) -> String {
     format!("{MARK}{last}")
 }
 
-/// The entry behind which a page begins; empty for the first one.
-///
-/// # Errors
-/// As [`page`].
+/// The id of the entry after which a token's page begins. Empty for the first page.
 pub(super) fn after(token: &str) -> Result<&str, Status> {
     if token.is_empty() {
         return Ok("");

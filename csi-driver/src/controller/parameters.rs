@@ -1,4 +1,4 @@
-//! The StorageClass parameters: a volume's settings by their table, and the driver's own.
+//! Parses StorageClass parameters: the volume settings in [`SETTINGS`], and the driver's own.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -13,25 +13,24 @@ use tonic::Status;
 use crate::capability::MKFS_OPTIONS;
 use crate::sector::SectorSize;
 
-/// Keys of the sidecars' own, which they pass on: names of the claim and the volume, and what they have handled themselves.
+/// The prefix of the parameters that belong to the sidecars, such as the names of the PVC and the PersistentVolume.
 pub(super) const SIDECARS: &str = "csi.storage.k8s.io/";
-/// Also the key in a volume's context, where the operator finds it.
+/// The parameter that bounds automatic expansion. It is also a key of the volume context, for the operator.
 pub(super) const GROW_UP_TO: &str = "growUpTo";
 
-/// What a class asks for.
+/// The parsed parameters of a StorageClass.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Parameters {
-    /// The volume's settings. A class decides all that it has a parameter for, also those of a clone.
+    /// The volume's settings. The class decides every setting that has a parameter, even for a clone.
     pub(crate) spec: VolumeSpec,
-    /// Further options of `mkfs`.
     pub(crate) mkfs_options: String,
     /// Whether pods run only where the volume's data is.
     pub(crate) is_local: bool,
-    /// Up to where its claim is enlarged when its filesystem is nearly full.
+    /// The size up to which the PVC is expanded automatically when its filesystem is nearly full.
     pub(crate) grow_bytes_max: Option<u64>,
 }
 
-/// All but those of the sidecars.
+/// A class's parameters, without those that belong to the sidecars.
 pub(super) fn own(given: &HashMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
     let all = given.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     all.filter(|(name, _)| !name.starts_with(SIDECARS))
@@ -46,10 +45,8 @@ const fn is_mutable(setting: &Setting) -> bool {
     matches!(setting.parameter, Parameter::Mutable(_))
 }
 
-/// The settings that an attributes class names. A limit that it names follows the size no more.
-///
-/// # Errors
-/// `INVALID_ARGUMENT` for a parameter that cannot change, and for an invalid value.
+/// Parses a VolumeAttributesClass. An IOPS or bandwidth limit that it sets stops scaling with the volume's size. An
+/// immutable parameter or an invalid value gives `INVALID_ARGUMENT`.
 pub(super) fn attributes(given: &HashMap<String, String>) -> Result<VolumeSpec, Status> {
     let mut named = Parameters::default();
     // No sidecar acts on the keys of an attributes class, whatever their prefix. The resizer may add these.
@@ -74,7 +71,7 @@ pub(super) fn attributes(given: &HashMap<String, String>) -> Result<VolumeSpec, 
     Ok(named.spec.with_fixed_limits())
 }
 
-/// The limits that follow a volume's size, at this size.
+/// The IOPS and bandwidth limits that the per-GiB rates in `spec` give a volume of this size.
 pub(super) fn scaled_limits(spec: &VolumeSpec, size_bytes: u64) -> VolumeSpec {
     let scale = |rate: Option<Option<PerGib>>, range: RangeInclusive<u64>| {
         let PerGib { each, most } = rate.flatten()?;
@@ -91,10 +88,8 @@ pub(super) fn scaled_limits(spec: &VolumeSpec, size_bytes: u64) -> VolumeSpec {
 }
 
 impl Parameters {
-    /// Reads a class's parameters.
-    ///
-    /// # Errors
-    /// `INVALID_ARGUMENT` for one that does not exist, with those that do, and for a value that is none, with what it may be.
+    /// Parses a StorageClass's parameters. An unknown name or an invalid value gives `INVALID_ARGUMENT`, with what is
+    /// allowed.
     pub(crate) fn read(given: &HashMap<String, String>) -> Result<Self, Status> {
         let mut parameters = Self {
             spec: VolumeSpec::defaults().only(|setting| setting.parameter != Parameter::Absent),
@@ -107,7 +102,7 @@ impl Parameters {
             .iter()
             .find_map(|key| given.get(&format!("{SIDECARS}{key}")));
         spec.tenant = namespace.cloned();
-        // CSI passes no class when a volume grows, so a rate keeps the class's limit.
+        // CSI passes no class when a volume is expanded, so each per-GiB rate stores the class's limit as its cap.
         for (rate, limit) in [
             (&mut spec.iops_per_gib, spec.iops),
             (&mut spec.bandwidth_per_gib, spec.bandwidth),
@@ -141,7 +136,7 @@ impl Parameters {
                 (setting.set)(&mut self.spec, value).map_err(|_| "write preferred, follow or strict".to_owned())
             }
             (_, "", Some(_)) => Err("give it a value, or leave it out".to_owned()),
-            // As in 1,000, which would be read as a rate of 1 with a limit of 0.
+            // A thousands separator is refused: "1,000" would be parsed as a rate of 1 with a cap of 0.
             ("iopsPerGiB" | "bandwidthPerGiB", ..) if value.contains(',') => Err("write one amount".to_owned()),
             (_, _, Some(setting)) => (setting.set)(&mut self.spec, value),
             (_, _, None) => {
@@ -187,7 +182,7 @@ impl Parameters {
         self.spec.key_name.as_ref().is_some_and(|name| !name.is_empty())
     }
 
-    /// Whether it has zones, a replica that follows its pod, or a policy for cold data.
+    /// Whether the class sets zones, a replica that follows its pod, or a policy for cold data.
     pub(crate) fn has_policies(&self) -> bool {
         let terms = api::VolumeTerms {
             tenant: String::new(),

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control::Snapshot;
 
-/// The sidecar retries every five minutes, unless the API server is down.
+/// When an entry without retries expires. The sidecar retries every five minutes, unless the API server is down.
 const IDLE_MAX: Duration = Duration::from_secs(86_400);
 
-/// By the backup's path, each with the time of its last call.
+/// The snapshot of each unfinished backup, by the backup's path, with the time of the sidecar's last call.
 #[derive(Debug, Default)]
 pub(super) struct PendingSnapshots(BTreeMap<String, (Snapshot, Instant)>);
 
 impl PendingSnapshots {
-    /// The snapshot of an earlier call. Its entry is renewed.
+    /// Returns the snapshot that an earlier call took for this backup, and postpones its expiry.
     pub(super) fn renew(&mut self, path: &str, now: Instant) -> Option<Snapshot> {
         let (snapshot, used): &mut (Snapshot, Instant) = self.0.get_mut(path)?;
         *used = now;

@@ -11,13 +11,11 @@ use crate::engine::Client;
 use crate::protocol::csi;
 use crate::topology;
 
-/// The nodes near which a new volume is to be, the best first.
+/// The nodes on which a new volume should have a replica, the best first.
 ///
-/// A class that only prefers a node means the one on which the pod will run, and no other instead of it. A strict one takes any that may be
-/// asked for: the pod then goes where the volume is.
-///
-/// # Errors
-/// `RESOURCE_EXHAUSTED` for a copy that would have to be where its source has no data: the provisioner may then choose another node.
+/// Without strict locality, that is only the node on which the pod will run. With it, any node of the topology
+/// requirement will do, and the pod follows the volume. A strict clone whose source has no data on those nodes gives
+/// `RESOURCE_EXHAUSTED`, so that the provisioner may choose another node.
 pub(super) fn near(
     requirement: Option<&csi::TopologyRequirement>,
     is_local: bool,
@@ -42,7 +40,8 @@ pub(super) fn near(
     Ok(nodes)
 }
 
-/// From where a volume can be used: only a strict class says so. Of the nodes with the data those count that the class allows, if any does.
+/// The volume's accessible topology, which only strict locality restricts: the nodes with its data that the requirement
+/// allows, or all with its data if it allows none of them.
 pub(super) fn accessible(
     volume: &api::Volume,
     is_local: bool,
@@ -61,11 +60,11 @@ pub(super) fn accessible(
 }
 
 impl ControllerService {
-    /// Of a strict class what a node can take; of any other what the pool can, whichever node is asked about: all of them can use any volume,
-    /// whether they have a disk or not.
+    /// Answers `GetCapacity`. With strict locality, it reports the requested node's free space. Otherwise it reports
+    /// the pool's, because every node can use any volume, even one without disks.
     pub(super) async fn capacity(&self, request: &csi::GetCapacityRequest) -> Result<csi::GetCapacityResponse, Status> {
         let parameters = Parameters::read(&request.parameters)?;
-        // Of a volume that cannot be had there is no room.
+        // The capacity for unsupported capabilities is zero.
         let can = request
             .volume_capabilities
             .iter()

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Names of nodes by the volume that they read.
 type Nodes = BTreeMap<String, BTreeSet<String>>;
 
-/// See the module.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Readers(Arc<Mutex<Nodes>>);
 
@@ -18,13 +17,13 @@ impl Readers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A node was given the volume.
+    /// Records that the volume was published to a node.
     pub(super) fn add(&self, volume: &str, node: &str) {
         let mut nodes = self.nodes();
         nodes.entry(volume.to_owned()).or_default().insert(node.to_owned());
     }
 
-    /// The volume was taken from a node, or from all if `node` is empty.
+    /// Records that the volume was unpublished from `node`, or from all nodes if that is empty.
     pub(super) fn remove(&self, volume: &str, node: &str) {
         let mut nodes = self.nodes();
         let Some(readers) = nodes.get_mut(volume) else {
@@ -36,7 +35,7 @@ impl Readers {
         }
     }
 
-    /// The nodes that have the volume: those that may write, and those that read.
+    /// All nodes to which the volume is published: its recorded readers and `writers`.
     pub(super) fn and_writers(&self, volume: &str, writers: &[String]) -> Vec<String> {
         let mut all = self.nodes().get(volume).cloned().unwrap_or_default();
         all.extend(writers.iter().cloned());

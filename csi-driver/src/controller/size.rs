@@ -5,22 +5,20 @@ use tonic::Status;
 
 use crate::protocol::csi::CapacityRange;
 
-/// The size of a volume for which none is asked, in bytes.
+/// The size in bytes of a volume whose request specifies none.
 const DEFAULT: u64 = 1 << 30;
 
-/// The sizes that are wanted.
+/// A validated CSI capacity range, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Range {
     least: u64,
-    /// `None` for any.
+    /// The upper limit, if there is one.
     most: Option<u64>,
 }
 
 impl Range {
-    /// Reads a request's range.
-    ///
-    /// # Errors
-    /// `INVALID_ARGUMENT` for what is none, `OUT_OF_RANGE` if no volume can have such a size.
+    /// Validates a request's capacity range. A malformed one gives `INVALID_ARGUMENT`, and one that contains no
+    /// possible volume size `OUT_OF_RANGE`.
     pub(crate) fn read(range: Option<&CapacityRange>) -> Result<Self, Status> {
         let range = range.copied().unwrap_or_default();
         let bytes = |value: i64| {
@@ -39,10 +37,8 @@ impl Range {
         range.smallest().map(|_| range)
     }
 
-    /// The same, but at least so large.
-    ///
-    /// # Errors
-    /// `OUT_OF_RANGE` if that is more than is wanted.
+    /// Raises the range's lower bound to `bytes`, a filesystem's minimum. Fails with `OUT_OF_RANGE` above the upper
+    /// limit.
     pub(crate) fn at_least(self, bytes: u64) -> Result<Self, Status> {
         if self.most.is_some_and(|most| most < bytes) {
             let (needed, most) = (ByteSize(bytes), ByteSize(self.most.unwrap_or_default()));
@@ -57,10 +53,8 @@ impl Range {
         Ok(Self { least, ..self })
     }
 
-    /// The size of a new volume: the smallest that will do, in whole blocks.
-    ///
-    /// # Errors
-    /// `OUT_OF_RANGE` if there is none.
+    /// The size of a new volume: the smallest multiple of the block size in the range, or the default if there is no
+    /// lower bound.
     pub(crate) fn smallest(&self) -> Result<u64, Status> {
         let wanted = match (self.least, self.most) {
             (0, Some(most)) => most.min(DEFAULT) / BLOCK_BYTES * BLOCK_BYTES,
@@ -77,13 +71,13 @@ impl Range {
         Ok(wanted)
     }
 
-    /// Whether a volume of this size will do.
+    /// Whether a volume of this size is within the range.
     pub(crate) fn has(&self, bytes: u64) -> bool {
         bytes >= self.least && self.most.is_none_or(|most| bytes <= most)
     }
 }
 
-/// Bytes as CSI counts them.
+/// Converts to the signed integers that CSI uses, saturating.
 pub(crate) fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

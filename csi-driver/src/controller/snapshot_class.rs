@@ -13,7 +13,7 @@ const TARGET: &str = "target";
 const RATE: &str = "mibPerSecond";
 pub(super) const ALLOW_LOST: &str = "allowLostBlocks";
 
-/// What a class asks for.
+/// A parsed snapshot class: either a snapshot within the cluster, or a backup.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SnapshotClass {
     Local(Freeze),
@@ -23,16 +23,16 @@ pub(super) enum SnapshotClass {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BackupClass {
     pub(super) target: String,
-    /// Of the object that asks, if the sidecar has added it.
+    /// The namespace of the VolumeSnapshot or VolumeGroupSnapshot. Empty if the sidecar does not pass it.
     pub(super) namespace: String,
-    /// The read rate. Without one, a backup gives way to clients.
+    /// The backup's read rate. Without one, the backup yields to client I/O.
     pub(super) bytes_per_s: Option<u64>,
     /// Whether a backup that lacks lost blocks becomes ready.
     pub(super) allows_lost_blocks: bool,
 }
 
 impl SnapshotClass {
-    /// Refuses any parameter that would have no effect.
+    /// Parses a snapshot class's parameters, and refuses any that would have no effect.
     pub(super) fn read(given: &HashMap<String, String>) -> Result<Self, Status> {
         let target: Option<&String> = given.get(TARGET);
         let (mut freeze, mut bytes_per_s): (Freeze, Option<u64>) = (Freeze::Unspecified, None);

@@ -19,10 +19,10 @@ use crate::errors::ignore_not_found;
 use crate::names;
 use crate::protocol::csi;
 
-/// Between a volume's name and its snapshot's, in neither of which it can be.
+/// Separates the volume's name from the snapshot's in an id. Neither name can contain it.
 const MARK: char = '@';
 
-/// Which snapshot: `VOLUME@NAME`.
+/// A CSI snapshot id: `VOLUME@NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SnapshotId {
     pub(super) volume: String,
@@ -49,7 +49,6 @@ impl FromStr for SnapshotId {
     }
 }
 
-/// As CSI tells of it.
 pub(super) fn to_csi(snapshot: &api::Snapshot) -> csi::Snapshot {
     let id = SnapshotId {
         volume: snapshot.volume.clone(),
@@ -61,8 +60,8 @@ pub(super) fn to_csi(snapshot: &api::Snapshot) -> csi::Snapshot {
         source_volume_id: id.volume,
         creation_time: Some(timestamp(snapshot.created_unix_s)),
         ready_to_use: snapshot.state() == SnapshotState::Ready,
-        // All that were made together have the name of their group. Kubernetes imports no snapshot of a group
-        // that it does not know, so those that the operator imports have none.
+        // Members of a group snapshot are named after their group. Kubernetes imports no snapshot of a group that it
+        // does not know, so those that the operator imports report none.
         group_snapshot_id: if snapshot.together_id == 0
             || [BRANCH_PREFIX, SCHEDULE_PREFIX]
                 .iter()
@@ -83,7 +82,8 @@ pub(super) fn timestamp(unix_s: u64) -> prost_types::Timestamp {
     }
 }
 
-/// To the snapshotter a lack of space or quota is "may be going on", and the snapshot could not be deleted.
+/// Makes a lack of space or quota a final error. The snapshotter takes `RESOURCE_EXHAUSTED` for an operation that may
+/// be in progress, and would not let the VolumeSnapshot be deleted.
 pub(super) fn as_final(status: Status) -> Status {
     match status.code() {
         Code::ResourceExhausted => Status::failed_precondition(status.message()),
@@ -100,7 +100,7 @@ impl ControllerService {
         self.engines.call(request, Client::get_snapshot).await
     }
 
-    /// Those of one volume, of one name, or all.
+    /// Lists snapshots, filtered by `volume` and by `name` unless these are empty.
     pub(super) async fn snapshots(&self, volume: &str, name: &str) -> Result<Vec<api::Snapshot>, Status> {
         let request = api::ListSnapshotsRequest {
             volume: volume.to_owned(),
@@ -146,7 +146,8 @@ impl ControllerService {
         Ok(to_csi(&made))
     }
 
-    /// They are kept for a next backup only, and would keep a deleted volume's space for ever.
+    /// Deletes the snapshots that Cairn itself keeps for backups and reverts. They would hold a deleted volume's space
+    /// for ever.
     pub(super) async fn drop_snapshots_of_backups(&self, volume: &str) -> Result<(), Status> {
         for snapshot in self.snapshots(volume, "").await? {
             if Owner::of(&snapshot.name).is_worker() || snapshot.of_revert {
@@ -160,7 +161,7 @@ impl ControllerService {
         if let Some(path) = backups::path(id) {
             return self.backups.delete(&path).await;
         }
-        // None has a name that none can have.
+        // A snapshot with an invalid id cannot exist, so deleting it succeeds.
         let Ok(id) = required("snapshot id", id)?.parse::<SnapshotId>() else {
             return Ok(());
         };
@@ -195,7 +196,7 @@ impl ControllerService {
                 Err(status) => Err(status),
             },
         };
-        // What is not there is not in the list.
+        // An unknown snapshot or volume gives an empty list, not an error.
         let found = match found {
             Err(status) if status.code() == Code::NotFound => Vec::new(),
             found => found?,

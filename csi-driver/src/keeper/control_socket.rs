@@ -13,53 +13,53 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The socket, in the volume's folder.
+/// The name of the keeper's socket in the volume's directory.
 const SOCKET: &str = "keeper.sock";
 /// How long either side waits for the other. Both are on the same machine, and no question waits for an engine.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a keeper is asked.
+/// A request from the driver to a keeper.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// How it is.
+    /// Report the keeper's status.
     Status,
-    /// To let the device have as many bytes.
+    /// Resize the device to this many bytes.
     Grow(u64),
-    /// To let the device go, and end.
+    /// Remove the device, and exit.
     End,
 }
 
-/// How a volume's connection to the engines is.
+/// The state of a keeper's connection to the engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum State {
-    /// There is none yet, or none any more: I/O waits.
+    /// The keeper has no connection, and I/O waits.
     Connecting,
     Serving,
-    /// The volume was given to somebody else: all I/O fails.
+    /// This node has lost its attachment, and all I/O fails.
     Fenced,
 }
 
-/// How a keeper is. It may be of another release than the driver, so that either side does without what the other does not know.
+/// A keeper's reply. The keeper may be of another release than the driver, so both tolerate unknown and missing fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) pid: u32,
-    /// The block device; empty while there is none.
+    /// The block device's path. Empty while there is none.
     pub(crate) device: String,
     pub(crate) size_bytes: u64,
     pub(crate) state: State,
-    /// Of the attachment that it has.
+    /// The generation of the keeper's current attachment.
     pub(crate) generation: u64,
-    /// What went wrong, if anything did.
+    /// Why the request or the connection has failed. Empty if nothing has.
     pub(crate) problem: String,
-    /// Whether that passes by itself: who asks again later may get it.
+    /// Whether `problem` is transient, so that a retry may succeed.
     #[serde(default)]
     pub(crate) is_passing: bool,
 }
 
-/// Makes the socket in `dir`.
+/// Binds the keeper's socket in `dir`.
 pub(crate) fn listen(dir: &Path) -> io::Result<UnixListener> {
     let (_open, path) = short(dir)?;
-    // One that a keeper has left which was killed.
+    // A killed keeper may have left its socket file.
     let _ = std::fs::remove_file(&path);
     UnixListener::bind(path)
 }
@@ -76,10 +76,10 @@ pub(crate) fn inherited() -> io::Result<UnixListener> {
     listener.local_addr().map(|_| listener)
 }
 
-/// Answers questions, until it has told that the device is gone.
+/// Answers the driver's requests, until it has confirmed a [`Question::End`].
 pub(super) fn serve(listener: &UnixListener, answer: impl Fn(Question) -> Status) {
     for stream in listener.incoming().flatten() {
-        // Whoever asks wrongly, or does not wait, gets no answer.
+        // A malformed or incomplete request gets no reply.
         let Ok(question) = receive::<Question>(&stream) else {
             continue;
         };
@@ -98,16 +98,13 @@ fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<T> {
     Ok(serde_json::from_str(&line)?)
 }
 
-/// Whether an error of [`ask`] says that there is no keeper. Any other one says nothing: a keeper may be slow, stopped, or of a release that
-/// answers in other words.
+/// Whether an error of [`ask`] proves that no keeper runs. Other errors prove nothing: the keeper may be slow, stopped,
+/// or of a release whose reply cannot be parsed.
 pub(crate) fn has_ended(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
 }
 
-/// Asks the keeper of the volume whose folder is `dir`.
-///
-/// # Errors
-/// See [`has_ended`].
+/// Sends a request to the keeper of the volume whose directory is `dir`. [`has_ended`] interprets its errors.
 pub(crate) fn ask(dir: &Path, question: Question) -> io::Result<Status> {
     let stream: UnixStream = connect(dir)?;
     send(&stream, &question)?;
@@ -120,7 +117,8 @@ fn send(mut stream: &UnixStream, value: &impl Serialize) -> io::Result<()> {
     stream.write_all(&line)
 }
 
-/// The socket's path by way of the open folder: a socket's path has at most 107 bytes, and the kubelet's folder may have more.
+/// A short path of the socket, through the returned descriptor of `dir`. A socket's path has at most 107 bytes, and the
+/// kubelet's directory may have more.
 fn short(dir: &Path) -> io::Result<(File, PathBuf)> {
     let open = File::open(dir)?;
     let path = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", open.as_raw_fd()));

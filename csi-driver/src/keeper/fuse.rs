@@ -16,18 +16,18 @@ use fuser::{
 
 use super::link::{EngineRequest, Link};
 
-/// The file's inode; that of the folder is the protocol's own.
+/// The inode of the volume's file. FUSE reserves inode 1 for the root directory.
 const FILE: INodeNo = INodeNo(2);
-/// Nothing is remembered by the kernel: the file grows.
+/// The kernel must not cache the file's attributes, because its size changes when the volume is expanded.
 const CACHE_TIME: Duration = Duration::ZERO;
 /// The longest write, in bytes. Loop devices make none that are longer.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
-/// Requests that the kernel has under way at a time: as deep as a loop device's queue.
+/// The FUSE queue depth, which matches that of a loop device.
 const IN_FLIGHT_MAX: u16 = 128;
 /// The units of `stat`'s count of blocks.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// The filesystem.
+/// A FUSE filesystem whose only file is the volume.
 pub(super) struct VolumeFile {
     pub(super) link: Arc<Link>,
     pub(super) name: OsString,
@@ -76,7 +76,7 @@ impl Filesystem for VolumeFile {
             .set_max_write(WRITE_BYTES_MAX)
             .map_err(|_| refused("writes of 1 MiB"))?;
         config.set_max_background(IN_FLIGHT_MAX).map_err(|_| refused("queue"))?;
-        // Without it one request after the other is made.
+        // Without asynchronous direct I/O, the kernel sends one request at a time.
         config
             .add_capabilities(InitFlags::FUSE_ASYNC_DIO)
             .map_err(|_| refused("asynchronous direct I/O"))
@@ -100,12 +100,13 @@ impl Filesystem for VolumeFile {
     }
 
     fn statx(&self, _: &Request, _: INodeNo, _: Option<FileHandle>, _: StatxMask, reply: ReplyStatx) {
-        // The kernel asks for the attributes instead.
+        // After `ENOSYS` the kernel falls back to `getattr`.
         reply.error(Errno::ENOSYS);
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        // The page cache is the business of what is on the loop device; a second copy would only cost memory.
+        // Direct I/O: the filesystem on the loop device has its own page cache, and a second copy would only cost
+        // memory.
         let flags = FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES;
         reply.opened(FileHandle(0), flags);
     }
@@ -121,7 +122,7 @@ impl Filesystem for VolumeFile {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        // A file ends where it ends; the engine refuses what lies beyond.
+        // Reads are cut at the end of the file, since the engine refuses any beyond the volume's size.
         let left = self.size_bytes.load(Ordering::Acquire).saturating_sub(offset);
         let length = size.min(u32::try_from(left).unwrap_or(u32::MAX));
         if length == 0 {
@@ -167,7 +168,7 @@ impl Filesystem for VolumeFile {
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        // This is about `close`, and nothing is cached here.
+        // FUSE sends `flush` on `close`, not for durability, and nothing is cached here.
         reply.ok();
     }
 
@@ -182,11 +183,11 @@ impl Filesystem for VolumeFile {
     }
 
     fn getxattr(&self, _: &Request, _: INodeNo, _: &OsStr, _: u32, reply: ReplyXattr) {
-        // The kernel asks once, and never again.
+        // After `ENOSYS` the kernel stops asking for extended attributes.
         reply.error(Errno::ENOSYS);
     }
 
-    /// What a loop device makes of a trim, and of zeros.
+    /// A loop device turns discards and write-zeroes requests into `fallocate` calls.
     fn fallocate(
         &self,
         _: &Request,
@@ -203,7 +204,7 @@ impl Filesystem for VolumeFile {
             return reply.error(Errno::EOPNOTSUPP);
         };
         let asked = EngineRequest {
-            // Both read as zeros afterwards, which a trim of part of a block would not.
+            // Not a trim: both modes must read as zeros afterwards, which a trim of part of a block would not.
             command: command::WRITE_ZEROES,
             flags: if punches { 0 } else { command_flag::NO_HOLE },
             offset,

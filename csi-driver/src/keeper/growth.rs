@@ -32,17 +32,17 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use super::handshake::Export;
 use super::link::lock;
 
-/// How long whoever asks waits: less than the driver waits for the keeper.
+/// How long a resize request waits for its result. It is less than the driver waits for the keeper.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(6);
-/// What is read of the device: a block, at an address that direct I/O can take.
+/// The size and alignment of the probe read, which uses direct I/O.
 const READ_BYTES: usize = 4096;
 
-/// A size that a device is to have, on its way to the thread that talks to the kernel.
+/// Passes resize requests to the thread that manages the device's connections.
 pub(super) struct Growth {
     wanted: Mutex<Option<Wanted>>,
-    /// A byte in it wakes that thread.
+    /// A socket pair. A byte written to it wakes the connection thread from `poll`.
     wakeup: (UnixStream, UnixStream),
-    /// Whether a read waits for its answer still.
+    /// Whether a probe read of the device is still in flight.
     is_reading: Arc<AtomicBool>,
 }
 
@@ -51,18 +51,18 @@ struct Wanted {
     answer: SyncSender<io::Result<()>>,
 }
 
-/// Why a wait has ended.
+/// Why [`Growth::wait`] has returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Woken {
     /// A connection is dead.
     Ended,
-    /// The device is to grow.
+    /// A resize was requested.
     Asked,
-    /// Nothing has happened.
+    /// The wait timed out.
     Late,
 }
 
-/// A refusal that passes by itself.
+/// A transient error, after which the caller should retry.
 pub(super) fn later(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::WouldBlock, reason)
 }
@@ -79,35 +79,32 @@ impl Growth {
         })
     }
 
-    /// Has the device made larger by the thread that waits in [`Self::wait`].
-    ///
-    /// # Errors
-    /// `WouldBlock` if it cannot be now.
+    /// Asks the thread in [`Self::wait`] to resize the device. Fails with `WouldBlock` if that is not safe now.
     pub(super) fn ask(&self, bytes: u64) -> io::Result<()> {
         let (answer, answered) = sync_channel(1);
         *lock(&self.wanted) = Some(Wanted { bytes, answer });
-        // A bell that is full rings already.
+        // If the socket is full, a wakeup is already pending.
         let _ = (&self.wakeup.0).write_all(&[0]);
         let told = answered.recv_timeout(ANSWER_TIME_MAX);
-        // Nobody waits for the answer to what is left.
+        // Withdraws the request if it timed out before the other thread took it.
         *lock(&self.wanted) = None;
         told.unwrap_or_else(|_| Err(later("there is no connection to the engine now")))
     }
 
-    /// Does what was asked for, if anything was.
+    /// Runs `grow` for the pending resize request, if there is one, and sends its result.
     pub(super) fn answer(&self, grow: impl FnOnce(u64) -> io::Result<()>) {
         let wanted = lock(&self.wanted).take();
         if let Some(Wanted { bytes, answer }) = wanted {
-            // Who asked may have lost patience, and asks again.
+            // The requester may have timed out, and then retries.
             let _ = answer.send(grow(bytes));
         }
     }
 
-    /// Waits until a connection ends, somebody asks, or `limit` has passed.
+    /// Waits until a connection ends, a resize is requested, or `limit` has passed.
     pub(super) fn wait(&self, exports: &[Export], limit: Duration) -> io::Result<Woken> {
         let limit = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);
         let mut watched = vec![PollFd::new(self.wakeup.1.as_fd(), PollFlags::POLLIN)];
-        // An end is told though nothing is asked for; what there is to read is the kernel's.
+        // `poll` reports a hangup even with no events requested. Incoming data is for the kernel to read.
         watched.extend(
             exports
                 .iter()
@@ -122,20 +119,17 @@ impl Growth {
             return Ok(Woken::Ended);
         }
         if watched.first().is_some_and(is_awake) {
-            // The bell is silent again when all is read.
+            // Drains the wakeup socket.
             let _ = (&self.wakeup.1).read(&mut [0; 64]);
             return Ok(Woken::Asked);
         }
         Ok(Woken::Late)
     }
 
-    /// Checks that the engine answers the device's requests.
-    ///
-    /// # Errors
-    /// `WouldBlock` if it does not within `limit`.
+    /// Checks with a read that the engine answers the device's requests. Fails with `WouldBlock` after `limit`.
     pub(super) fn check(&self, device: &Path, limit: Duration) -> io::Result<()> {
         let silent = || later("the engine does not answer now");
-        // A read that has no answer cannot be ended: there is one at most.
+        // A read that hangs cannot be cancelled, so at most one is in flight.
         if self.is_reading.swap(true, Ordering::AcqRel) {
             return Err(silent());
         }
@@ -144,17 +138,15 @@ impl Growth {
         thread::spawn(move || {
             let read = read_block(&path);
             is_reading.store(false, Ordering::Release);
-            // Nobody may wait any more.
+            // The caller may have timed out.
             let _ = answer.send(read);
         });
         answered.recv_timeout(limit).unwrap_or_else(|_| Err(silent()))
     }
 }
 
-/// Checks that a device's writes complete: none is in flight, or as many complete as were. A busy device may never be seen empty.
-///
-/// # Errors
-/// `WouldBlock` if they do not within `limit`.
+/// Checks that a device's writes make progress: none is in flight, or as many complete as were in flight, since a busy
+/// device may never be idle. Fails with `WouldBlock` after `limit`.
 pub(super) fn check_writes(sysfs: &Path, limit: Duration) -> io::Result<()> {
     let field = |file: &str, place: usize| -> io::Result<u64> {
         let text: String = fs::read_to_string(sysfs.join(file))?;
@@ -172,7 +164,7 @@ pub(super) fn check_writes(sysfs: &Path, limit: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads a device's first block, past the kernel's memory of it.
+/// Reads a device's first block, bypassing the page cache.
 fn read_block(device: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let file = options.read(true).custom_flags(nix::libc::O_DIRECT).open(device)?;

@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use cairn_nbd::wire::{GREETING_MAGIC, OPTION_MAGIC, OPTION_REPLY_MAGIC, client_flag, info, option_code, reply_code};
 
-/// How long the server may take for each of its answers; one that takes longer is stopped.
+/// The timeout of each handshake reply. An engine that takes longer is assumed to be stopped.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
-/// The longest answer to an option, in bytes. Those of our engine are texts of a line.
+/// The longest option reply that is accepted, in bytes. The engine's are at most a line of text.
 const ANSWER_BYTES_MAX: u32 = 64 << 10;
 
-/// A connection that is ready for requests, with simple replies.
+/// An NBD connection in the transmission phase, with simple replies.
 #[derive(Debug)]
 pub(super) struct Export {
     pub(super) stream: UnixStream,
     pub(super) size_bytes: u64,
-    /// The transmission flags.
+    /// The NBD transmission flags that the engine has sent.
     pub(super) flags: u16,
-    /// Its canonical name.
+    /// The export's canonical name, as the engine reports it.
     pub(super) name: String,
 }
 
@@ -56,7 +56,7 @@ pub(super) fn connect(socket: &Path, name: &str) -> io::Result<Export> {
             kind => return Err(broken(&format!("an answer of type {kind}"))),
         }
     }
-    // From here on a reply may take as long as it takes.
+    // I/O requests have no read timeout.
     stream.set_read_timeout(None)?;
     Ok(Export {
         stream,
@@ -94,14 +94,14 @@ fn answer(stream: &mut UnixStream) -> io::Result<(u32, Vec<u8>)> {
     Ok((kind, data))
 }
 
-/// The next bytes.
+/// Reads exactly `N` bytes.
 pub(super) fn take<const N: usize>(stream: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     stream.read_exact(&mut bytes)?;
     Ok(bytes)
 }
 
-/// What breaks the protocol.
+/// The error for a violation of the NBD protocol.
 pub(super) fn broken(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }

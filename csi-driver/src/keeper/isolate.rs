@@ -13,14 +13,15 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::unistd::{pivot_root, setsid};
 
-/// The node's control groups.
+/// The node's cgroup hierarchy, as its PID 1 sees it.
 const GROUPS: &str = "/proc/1/root/sys/fs/cgroup";
-/// Where the old folders are until they are let go, within the new ones.
+/// The directory in the new root at which `pivot_root` puts the old root until it is unmounted.
 const OLD: &str = "old";
 
-/// Leaves the container's control groups and session. What a kernel does not have is left out.
+/// Moves this process out of the container's session and into the cgroups of the node's PID 1. A cgroup that cannot be
+/// joined is skipped.
 pub(crate) fn leave_container() {
-    // It may lead a session already.
+    // This fails harmlessly if the process already leads a session.
     let _ = setsid();
     let groups = |process: &str| fs::read_to_string(format!("/proc/{process}/cgroup")).unwrap_or_default();
     let is_own = |line: &str| groups("self").lines().any(|own| own == line);
@@ -31,19 +32,20 @@ pub(crate) fn leave_container() {
     }
 }
 
-/// Moves this process into the group that a line of `/proc/1/cgroup` names, below `root`, and says whether it `is_member` then. What a file is
-/// called does not say that it is one of a control group: where there are hierarchies of both versions the folder above them is an ordinary one.
+/// Moves this process into the cgroup that a line of `/proc/1/cgroup` names below `root`, and returns whether
+/// `is_member` confirms it. A successful write proves nothing: where cgroup v1 and v2 are both mounted, the directory
+/// above them is an ordinary one.
 fn join(root: &Path, line: &str, is_member: impl Fn() -> bool) -> bool {
     let enter = |file: &PathBuf| {
         let mut options = OpenOptions::new();
-        // It must not be made where there is none.
+        // Outside a cgroup filesystem, this must not create an ordinary `cgroup.procs`.
         let opened = options.write(true).create(false).open(file);
         opened.and_then(|mut file| file.write_all(b"0")).is_ok() && is_member()
     };
     group_files(root, line).iter().any(enter)
 }
 
-/// The files that may move whoever writes to them into the group that a line of `/proc/1/cgroup` names.
+/// The possible paths of `cgroup.procs` for the cgroup that a line of `/proc/1/cgroup` names.
 fn group_files(root: &Path, line: &str) -> Vec<PathBuf> {
     let mut fields = line.splitn(3, ':');
     let (Some(_), Some(controllers), Some(path)) = (fields.next(), fields.next(), fields.next()) else {
@@ -62,9 +64,9 @@ fn group_files(root: &Path, line: &str) -> Vec<PathBuf> {
     folders.into_iter().map(file).collect()
 }
 
-/// Sees to it that I/O can go on when memory is short: whoever frees memory may wait for this process to write.
+/// Protects this process from the OOM killer, reclaim and paging, because memory reclaim may wait for it to write.
 pub(crate) fn survive_memory_pressure() {
-    // Each of these makes a rare standstill rarer still, and none is worth a volume that cannot be used.
+    // Each setting only makes a rare deadlock rarer, so a failure is no reason to refuse the volume.
     let tried = [
         ("oom_score_adj", fs::write("/proc/self/oom_score_adj", "-1000")),
         (
@@ -80,8 +82,8 @@ pub(crate) fn survive_memory_pressure() {
     }
 }
 
-/// Folders of its own for this process, which nobody else sees, with `kept` at their usual places. Must be called before there are
-/// threads. Until [`Root::enter`] everything else is there, too.
+/// Enters a private mount namespace, and prepares a new root at `at` with the directories in `kept` at their usual
+/// paths. Must be called before there are threads. The old root stays visible until [`Root::enter`].
 pub(crate) fn new_root(at: &Path, kept: &[&Path]) -> io::Result<Root> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none: Option<&str> = None;
@@ -104,19 +106,19 @@ pub(crate) fn new_root(at: &Path, kept: &[&Path]) -> io::Result<Root> {
     Ok(Root(at.to_owned()))
 }
 
-/// Folders that are ready.
+/// A prepared root directory that the process has not switched to yet.
 #[derive(Debug)]
 pub(crate) struct Root(PathBuf);
 
 impl Root {
-    /// Makes a folder, and says where it is before [`Self::enter`].
+    /// Creates a directory in the new root, and returns the path that it has until [`Self::enter`].
     pub(crate) fn folder(&self, name: impl AsRef<Path>) -> io::Result<PathBuf> {
         let path = self.0.join(name);
         fs::create_dir_all(&path)?;
         Ok(path)
     }
 
-    /// Lets go of everything else, for all threads.
+    /// Switches all threads to the new root, and unmounts the old one.
     pub(crate) fn enter(&self) -> io::Result<()> {
         pivot_root(&self.0, &self.0.join(OLD))?;
         std::env::set_current_dir("/")?;

@@ -15,10 +15,10 @@ use cairn_nbd::wire::{Dialect, ErrorCode, Request, SIMPLE_REPLY_MAGIC, command};
 use super::Keeper;
 use super::handshake::{broken, take};
 
-/// Takes the answer: the data of a read, or an error's number.
+/// A request's completion callback. It gets the data of a read, or an errno.
 pub(super) type Done = Box<dyn FnOnce(Result<Vec<u8>, i32>) + Send>;
 
-/// What is asked of the engine.
+/// An NBD request without its cookie and payload.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EngineRequest {
     /// One of [`command`].
@@ -31,21 +31,22 @@ pub(super) struct EngineRequest {
 struct Waiting {
     /// The request as it is sent, payload included.
     message: Arc<BytesMut>,
-    /// How many bytes its answer brings.
+    /// The length of the data that follows a successful reply.
     reads: usize,
     done: Done,
 }
 
-/// Whoever holds this sends. Nobody waits for it who must read replies: the engine may want some read before it takes more.
+/// The sending half of the connection. The thread that reads replies must never wait for its lock, because the engine
+/// may accept no more requests until some replies are read.
 #[derive(Default)]
 struct Sending {
     stream: Option<UnixStream>,
     last_cookie: u64,
-    /// Requests are refused instead of kept.
+    /// Whether requests fail at once instead of waiting for a connection.
     refuses: bool,
 }
 
-/// The requests of one device.
+/// One device's requests in flight, and its current NBD connection.
 #[derive(Default)]
 pub(super) struct Link {
     sending: Mutex<Sending>,
@@ -87,12 +88,12 @@ impl Link {
         if let Some(stream) = &mut sending.stream
             && stream.write_all(&message).is_err()
         {
-            // Whoever reads from it learns of the end, and connects anew.
+            // The shutdown wakes the thread that reads replies, which leads to a reconnection.
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
-    /// Serves all requests, over one connection after the other, until the volume is somebody else's. Then they fail.
+    /// Serves all requests, reconnecting as needed, until this node is fenced. From then on they fail.
     pub(super) fn serve(&self, keeper: &Keeper) {
         let mut is_first = true;
         while let Some(exports) = keeper.connect(is_first, 1, || self.refuse()) {
@@ -105,7 +106,7 @@ impl Link {
         self.refuse();
     }
 
-    /// Serves all requests over `stream` until that breaks, those first that an earlier one left. Returns why.
+    /// Resends the unanswered requests over `stream`, and serves new ones until it breaks. Returns the reason.
     pub(super) fn carry(&self, stream: &UnixStream) -> io::Error {
         thread::scope(|scope| {
             let reader = scope.spawn(|| self.receive(stream));
@@ -113,7 +114,7 @@ impl Link {
                 let _ = stream.shutdown(Shutdown::Both);
             }
             let ended = reader.join().unwrap_or_else(|_| Err(broken("the reader failed")));
-            // This also ends the wait of a thread that sends, and holds the lock.
+            // The shutdown also unblocks a thread that holds the lock while it writes.
             let _ = stream.shutdown(Shutdown::Both);
             lock(&self.sending).stream = None;
             ended.err().unwrap_or_else(|| broken("the connection ended"))
@@ -144,7 +145,7 @@ impl Link {
             let error = u32::from_be_bytes(take(&mut stream)?);
             let cookie = u64::from_be_bytes(take(&mut stream)?);
             if [ErrorCode::Shutdown.number(), ErrorCode::NotPermitted.number()].contains(&error) {
-                // The engine stops, or somebody else was given the volume: connecting anew shows which. The request waits.
+                // The engine is stopping, or this node is fenced: reconnecting shows which. The request stays queued.
                 return Err(io::Error::other("the engine serves this connection no more"));
             }
             let reads = lock(&self.waiting).get(&cookie).map(|waiting| waiting.reads);
@@ -158,7 +159,8 @@ impl Link {
         }
     }
 
-    /// Fails what waits and what comes, until there is a connection again. I/O that hangs cannot even be killed.
+    /// Fails pending and new requests with `EIO` until there is a connection again. A process whose I/O hangs cannot
+    /// even be killed.
     pub(super) fn refuse(&self) {
         lock(&self.sending).refuses = true;
         let waiting = std::mem::take(&mut *lock(&self.waiting));
@@ -176,7 +178,7 @@ fn errno(error: u32) -> i32 {
     }
 }
 
-/// A lock that another thread's panic does not break: each change of what it guards is whole.
+/// Locks a mutex and ignores poisoning: no change of the guarded data can be left half done.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

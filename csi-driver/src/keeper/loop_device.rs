@@ -1,4 +1,4 @@
-//! A loop device on the volume's file.
+//! A loop device on the FUSE file that exposes the volume.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,26 +16,26 @@ use super::plan::Plan;
 use super::{Device, Keeper};
 use crate::device_nodes;
 
-/// Of getting a loop device where `/dev` is a static copy.
+/// How often `losetup` is tried where `/dev` is a static copy.
 const ATTEMPTS_MAX: u32 = 8;
-/// The folder in which the file is.
+/// The FUSE mount point, in the keeper's private root.
 const FOLDER: &str = "volume";
 
-/// The device and the file behind it.
+/// A loop device and the FUSE file behind it.
 pub(super) struct LoopDevice {
     link: Arc<Link>,
     size_bytes: Arc<AtomicU64>,
-    /// The file, as it is seen before and after this process has entered its own folders.
+    /// The file's path before the keeper switches to its private root. `path` is that afterwards.
     early_path: PathBuf,
     path: PathBuf,
     is_read_only: bool,
     sector_bytes: u32,
-    /// The threads that serve the file.
+    /// The FUSE session, whose threads serve the file until it is dropped.
     _session: BackgroundSession,
 }
 
 impl LoopDevice {
-    /// Makes the file. Reading it waits until there is a connection.
+    /// Mounts the FUSE file. Its I/O waits until there is a connection to the engine.
     pub(super) fn open(plan: &Plan, root: &Root) -> Result<Self> {
         let link = Arc::new(Link::default());
         let size_bytes = Arc::new(AtomicU64::new(plan.attachment.size_bytes));
@@ -68,10 +68,11 @@ impl Device for LoopDevice {
         self.link.serve(keeper);
     }
 
-    /// The kernel flushes the file and looks for partitions in it before it says that there is a device.
+    /// Attaches a loop device to the file. This needs the connection: the kernel flushes the file and scans it for
+    /// partitions first.
     fn make(&self, keeper: &Keeper) -> Result<()> {
         let mut command = Command::new("losetup");
-        // Without a second copy in memory.
+        // Direct I/O avoids a second copy in the page cache.
         command.args(["--find", "--show", "--direct-io=on"]);
         command.arg(format!("--sector-size={}", self.sector_bytes));
         if self.is_read_only {
@@ -99,7 +100,7 @@ impl Device for LoopDevice {
 
     fn grow(&self, bytes: u64) -> Result<()> {
         self.size_bytes.fetch_max(bytes, Ordering::AcqRel);
-        // The kernel learns a file's size when somebody asks for it. The driver then has the loop device look.
+        // A `stat` makes the kernel fetch the file's new size. The driver then has the loop device reread it.
         let size = fs::metadata(&self.path)?.len();
         if size < bytes {
             bail!("the file has {size} bytes");
@@ -108,7 +109,7 @@ impl Device for LoopDevice {
     }
 
     fn end(&self) -> Result<()> {
-        // The driver has detached the loop device. If somebody uses it still, he is not to hang.
+        // The driver has detached the loop device. I/O of a process that still has it open must fail, not hang.
         self.link.refuse();
         Ok(())
     }

@@ -41,10 +41,7 @@ use plan::Plan;
 
 pub(crate) use nbd::is_there as kernel_has_nbd;
 
-/// Whether the kernel has a device for this use of a volume that outlives its keeper.
-///
-/// # Errors
-/// If the kernel does not say.
+/// Whether the kernel still has this plan's device. NBD and ublk devices outlive their keeper.
 pub(crate) fn has_orphan(plan: &Plan) -> io::Result<bool> {
     match plan.kind {
         Kind::Nbd => nbd::of_plan(plan).map(|found| found.is_some()),
@@ -53,7 +50,7 @@ pub(crate) fn has_orphan(plan: &Plan) -> io::Result<bool> {
     }
 }
 
-/// Lets go what a keeper has left that is no more.
+/// Removes the kernel device that a dead keeper has left.
 pub(crate) fn remove_orphan(plan: &Plan) -> Result<()> {
     match plan.kind {
         Kind::Nbd => nbd::remove_orphan(plan),
@@ -62,13 +59,13 @@ pub(crate) fn remove_orphan(plan: &Plan) -> Result<()> {
     }
 }
 
-/// For so long I/O waits for an engine; then it fails, until there is one again. Longer than any restart or upgrade takes, and not for
-/// ever: a process that waits for I/O cannot be killed.
+/// How long I/O waits for an engine before it fails. That is longer than any restart or upgrade takes, but finite,
+/// because a process that waits for I/O cannot be killed.
 const DEAD_TIME_MAX: Duration = Duration::from_secs(600);
-/// The pause between two tries to reach the engine. One that starts needs a second or more.
+/// The pause between attempts to reach the engine, which needs a second or more to start.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// What both kinds of devices share.
+/// The keeper's state that is independent of the kind of device: its attachment, and the status that it reports.
 struct Keeper {
     dir: PathBuf,
     engines: Engines,
@@ -78,22 +75,20 @@ struct Keeper {
     status: Mutex<Status>,
 }
 
-/// A block device, whose volume a keeper keeps.
+/// A kind of block device (NBD, ublk or FUSE) through which a keeper exposes its volume.
 trait Device: Send + Sync {
-    /// Connects, and connects anew, until the volume is given to somebody else.
+    /// Connects to the engine, and reconnects after each break, until this node is fenced.
     fn run(&self, keeper: &Keeper);
-    /// Makes the device, if it does not come with the connection. [`Self::run`] runs already.
+    /// Creates the device, unless the first connection does that. Called while [`Self::run`] is running.
     fn make(&self, keeper: &Keeper) -> Result<()>;
-    /// Lets the device have as many bytes. The volume has them already.
+    /// Resizes the device to `bytes`. The volume has been expanded already.
     fn grow(&self, bytes: u64) -> Result<()>;
-    /// Lets the device go. I/O that is under way fails.
+    /// Removes the device. I/O that is in flight fails.
     fn end(&self) -> Result<()>;
 }
 
-/// Keeps the volume whose folder is `dir`, until the driver says to end.
-///
-/// # Errors
-/// If there cannot be a device.
+/// The keeper's main function: serves the device of the volume whose directory is `dir`, until the driver tells it to
+/// exit.
 pub(crate) fn run(dir: &Path) -> Result<()> {
     isolate::leave_container();
     isolate::survive_memory_pressure();
@@ -106,7 +101,7 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     let sockets = plan.engines.iter().filter_map(|address| address.strip_prefix("unix:"));
     kept.extend(sockets.filter_map(|path| Path::new(path).parent()));
     if plan.kind == Kind::Nbd {
-        // It reads from its device before that grows, and looks at its counters.
+        // Before a resize, the keeper reads from the NBD device and checks its I/O counters in sysfs.
         kept.extend(["/dev", "/sys"].map(Path::new));
     }
     kept.sort();
@@ -125,7 +120,7 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     device.make(&keeper)?;
     root.enter().context("cannot enter its folders")?;
     control_socket::serve(&listener, |question| keeper.answer(&*device, question));
-    // The device's threads never end by themselves.
+    // Exits explicitly, because the device's threads never return.
     std::process::exit(0)
 }
 
@@ -140,7 +135,7 @@ impl Keeper {
             problem: String::new(),
             is_passing: false,
         };
-        // Each request is asked again from here, with a look at what has changed.
+        // The keeper's own loop retries each call, and checks in between what has changed.
         let engines = Engines::new(&plan.engines, Duration::ZERO);
         Ok(Self {
             dir: dir.to_owned(),
@@ -166,7 +161,7 @@ impl Keeper {
         let cause = done.as_ref().err().and_then(|error| error.downcast_ref::<io::Error>());
         told.is_passing = cause.is_some_and(|cause| cause.kind() == io::ErrorKind::WouldBlock);
         if question != Question::Status {
-            // How the connection is was not asked.
+            // The reply reports this request's error instead of the connection's.
             told.problem = done
                 .as_ref()
                 .err()
@@ -179,7 +174,7 @@ impl Keeper {
         told
     }
 
-    /// Says how it is, once a change.
+    /// Updates the connection's status, and logs it if it has changed.
     fn set_state(&self, state: State, problem: &str) {
         let mut status = lock(&self.status);
         if status.state != state || status.problem != problem {
@@ -193,24 +188,26 @@ impl Keeper {
         path.clone_into(&mut lock(&self.status).device);
     }
 
-    /// Whether no engine says that the volume is somebody else's.
+    /// Whether this node may still hold the attachment: false only if an engine says otherwise.
     fn may_have_the_volume(&self) -> bool {
         let plan = lock(&self.plan).clone();
         let found = self.runtime.block_on(self.engines.volume(&plan.volume));
-        // What is silent says nothing.
+        // An unreachable engine is no evidence of a fence.
         plan.attachment.is_reader() || found.map_or(true, |volume| volume.is_attached_to(&plan.client))
     }
 
-    /// Connects, after a break with the engine's word that the volume is this node's still. Asks until an engine answers, and calls
-    /// `give_up_waiting` if none has for long. `None` once somebody else has the volume: who connected again would write beside him.
-    /// For a reader, once the volume's content was replaced.
+    /// Connects to the engine, retrying until one answers. After a break it first renews the attachment. Calls
+    /// `fail_io` once if no engine has answered for [`DEAD_TIME_MAX`].
+    ///
+    /// Returns `None` if this node is fenced, since it would write beside the new holder. For a reader, it does so once
+    /// the volume is deleted or its content replaced.
     fn connect(&self, is_first: bool, connections: usize, fail_io: impl Fn()) -> Option<Vec<Export>> {
         let start = Instant::now();
         let mut is_over = false;
         let planned = lock(&self.plan).attachment.clone();
         let mut attachment = is_first.then(|| planned.clone());
         loop {
-            // Who only reads holds nothing that could have been taken away.
+            // A reader needs no attachment renewed: it holds nothing that could have been revoked.
             if planned.is_reader() {
                 attachment = Some(lock(&self.plan).attachment.clone());
             }
@@ -251,7 +248,8 @@ impl Keeper {
         let mut name: String = attachment.export.clone();
         let mut connect = || -> io::Result<Export> {
             let export: Export = handshake::connect(&socket, &name)?;
-            // A reader's canonical name adds the history that it has begun to cache. Under that name it gets no other.
+            // The canonical name identifies the history of the content that the reader has begun to cache. Reconnecting
+            // under that name fails if the content was replaced.
             if attachment.is_reader() && export.name.starts_with(&format!("{name},")) {
                 name.clone_from(&export.name);
                 let mut plan = lock(&self.plan);
@@ -263,7 +261,8 @@ impl Keeper {
         (0..connections).map(|_| connect()).collect()
     }
 
-    /// Asks for the volume again. What was asked for is written down first: an answer can be lost, and the same request repeated.
+    /// Renews the attachment under a new generation, or returns `None` if this node is fenced. The generation is stored
+    /// first, so that the same request can be repeated if its reply is lost.
     fn take_again(&self) -> io::Result<Option<Attachment>> {
         let plan = {
             let mut plan = lock(&self.plan);
@@ -279,7 +278,8 @@ impl Keeper {
         };
         let mut answer = ask();
         if answer.as_ref().is_err_and(is_refusal) {
-            // An engine that starts refuses what it does not know yet. Only the word of one that serves ends a volume's use.
+            // A starting engine refuses volumes that it does not know yet, so only a ready engine's refusal counts as a
+            // fence.
             self.runtime.block_on(ready(&self.engines)).map_err(io::Error::other)?;
             answer = ask();
         }

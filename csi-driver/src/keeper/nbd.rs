@@ -29,14 +29,14 @@ use super::{DEAD_TIME_MAX, Device, Keeper, RETRY_PAUSE, State};
 const FAMILY: &str = "nbd";
 const FAMILY_VERSION: u8 = 1;
 
-/// Commands (`NBD_CMD_...`).
+/// The netlink commands of the kernel's NBD client (`NBD_CMD_...`).
 mod cmd {
     pub(super) const CONNECT: u8 = 1;
     pub(super) const DISCONNECT: u8 = 2;
     pub(super) const RECONFIGURE: u8 = 3;
 }
 
-/// Attributes (`NBD_ATTR_...`), and those of sockets.
+/// The netlink attributes of a device (`NBD_ATTR_...`) and of its sockets (`NBD_SOCK_...`).
 mod attr {
     pub(super) const INDEX: u16 = 1;
     pub(super) const SIZE_BYTES: u16 = 2;
@@ -51,70 +51,71 @@ mod attr {
     pub(super) const SOCK_FD: u16 = 1;
 }
 
-/// Connections of a device. The kernel reads replies with a task for each connection that never ends, and where a thread for it is late (10 ms,
-/// when memory is short or many devices start) it gives all tasks of a device to one thread: replies on the second connection then wait for the
-/// end of the first, and each request on it for [`TIMEOUT_S`].
+/// A device has only one connection. The kernel reads each connection's replies in a work item that never ends. If a
+/// worker thread is 10 ms late, as under memory pressure or when many devices start, one thread gets all of a device's
+/// items. A second connection's replies would then never be read, and each of its requests would wait for
+/// [`TIMEOUT_S`].
 const CONNECTIONS: usize = 1;
-/// Seconds until a request of a dead connection is sent again, and one without an answer tries another connection. More than the 6.5 s
-/// in which another engine takes a volume over.
+/// The kernel's request timeout in seconds, after which it resends a request on another connection. It exceeds the 6.5
+/// s in which another engine takes a volume over.
 const TIMEOUT_S: u64 = 10;
-/// For so long after a reconnect there may be requests that the last connection has left: the kernel looks at their time once a second.
+/// How long after a reconnection requests of the previous connection may still be pending. The kernel checks their
+/// timeouts once a second.
 const SETTLING_TIME: Duration = Duration::from_secs(TIMEOUT_S + 5);
-/// The pauses after which connections are handed over again, each twice as long as the last one.
+/// The bounds of the exponential backoff with which a new connection is offered to the kernel again.
 const AGAIN_PAUSE_MIN: Duration = Duration::from_millis(20);
 const AGAIN_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// How long the engine may take to answer a read before the device grows.
+/// How long the engine may take to answer the probe read that precedes a resize.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
-/// The pause between two looks at a connection of which this process has no part.
+/// The pause between probe reads over a connection that an earlier keeper has made.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
-/// The pause between two tries to end the device.
+/// The pause between attempts to disconnect the device.
 const END_PAUSE: Duration = Duration::from_secs(5);
 /// `EINVAL`, by which the kernel says that it has no device of that number and identifier.
 const GONE: i32 = nix::libc::EINVAL;
 
-/// A device of the kernel's client.
+/// A `/dev/nbdN` device of the kernel's NBD client.
 pub(super) struct KernelDevice {
     family: Mutex<Family>,
-    /// Repeated in each command, or the kernel refuses it; it also tells whose device one is.
+    /// The device's backend identifier, which shows whose device it is. The kernel refuses a reconfiguration without
+    /// it.
     identifier: String,
-    /// Repeated with each new size, which would reset it otherwise.
+    /// The logical block size. It is sent with each resize, which would reset it otherwise.
     sector_bytes: u64,
     index: Mutex<Index>,
     growth: Growth,
 }
 
-/// The number of the device.
+/// The `N` of `/dev/nbdN`, once the device exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Index {
     None,
     Is(u32),
-    /// There was one, and there must be no other.
+    /// The device was removed, and this keeper must not create another.
     Ended,
 }
 
-/// Whether this kernel has the client.
-///
-/// # Errors
-/// Why it cannot be used.
+/// Checks that the kernel's NBD client is available.
 pub(crate) fn is_there() -> io::Result<()> {
     in_first_network(|| Family::find(FAMILY, FAMILY_VERSION).map(|_| ()))
 }
 
-/// Runs `work` in the network namespace of the node's first process: the client can be reached from the machine's own one only.
+/// Runs `work` in the network namespace of the node's PID 1, the only one from which the kernel's NBD client can be
+/// reached.
 fn in_first_network<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let moved = || {
-        // Without the right to do so this may be the one already.
+        // A failure is ignored: a process without the privilege may be in that namespace already.
         if let Ok(namespace) = File::open("/proc/1/ns/net") {
             let _ = setns(namespace, CloneFlags::CLONE_NEWNET);
         }
         work()
     };
-    // A thread of its own, as the others stay where they are.
+    // A separate thread, so that the others stay in their network namespace.
     thread::scope(|scope| scope.spawn(moved).join()).unwrap_or_else(|_| Err(io::Error::other("a thread failed")))
 }
 
 impl KernelDevice {
-    /// Finds the client, and the device that an earlier keeper of this use of the volume has left.
+    /// Opens the kernel's NBD client, and finds the plan's device if an earlier keeper has left it.
     pub(super) fn open(plan: &Plan) -> Result<Self> {
         let family = in_first_network(|| Family::find(FAMILY, FAMILY_VERSION)).context("the kernel's NBD client")?;
         let index = of_plan(plan)?.map_or(Index::None, Index::Is);
@@ -131,7 +132,8 @@ impl KernelDevice {
         lock(&self.family).call(command, attributes)
     }
 
-    /// Gives the connections to the kernel: to a new device, or in place of the dead ones of the one that there is.
+    /// Passes the connections to the kernel, for a new device or to replace the dead ones of the existing device.
+    /// Returns the device's index.
     fn hand_over(&self, exports: &[Export]) -> io::Result<u32> {
         let sockets = exports.iter().fold(Attributes::default(), |sockets, export| {
             let number = u32::try_from(export.stream.as_raw_fd()).unwrap_or(u32::MAX);
@@ -164,7 +166,7 @@ impl KernelDevice {
         Ok(made)
     }
 
-    /// Lets the kernel have the connections, until one of them ends.
+    /// Offers the connections to the kernel repeatedly, and performs resizes, until one of the connections ends.
     fn carry(&self, keeper: &Keeper, exports: &[Export], is_first: bool) -> io::Result<()> {
         let began = Instant::now();
         let mut pause = AGAIN_PAUSE_MIN;
@@ -181,9 +183,9 @@ impl KernelDevice {
         }
     }
 
-    /// Leaves the connection alone that an earlier keeper has made, for as long as it serves: to take the volume again would end it, with an error for
-    /// each request that is under way. This process does not have its socket, and so reads from the device. By the time it gives up, the kernel has
-    /// given the connection up itself.
+    /// Keeps using an earlier keeper's connection for as long as it works: renewing the attachment would end it, and
+    /// fail the requests in flight. This process does not have its socket, so it probes the device with reads. By the
+    /// time a probe times out, the kernel has dropped the connection too.
     fn keep_earlier_connection(&self, keeper: &Keeper, index: u32) {
         if !keeper.may_have_the_volume() {
             return;
@@ -229,15 +231,15 @@ impl KernelDevice {
             let attributes = Attributes::default().u32(attr::INDEX, number);
             self.call(cmd::DISCONNECT, &attributes)?;
         }
-        // The kernel gives the number to the next volume, which this keeper must not end.
+        // The kernel reuses the index for another volume, whose device this keeper must not disconnect.
         *index = Index::Ended;
         Ok(())
     }
 }
 
 impl Device for KernelDevice {
-    /// One connection after the other. Only the engine's word that the volume is somebody else's ends this, and the kernel's that it has no such
-    /// device: whatever else goes wrong may pass, and is tried again.
+    /// Reconnects after each break, and retries after any error, until the engine says that this node is fenced or the
+    /// kernel that the device is gone.
     fn run(&self, keeper: &Keeper) {
         let found = *lock(&self.index);
         if let Index::Is(index) = found {
@@ -248,7 +250,7 @@ impl Device for KernelDevice {
             let ended = self.carry(keeper, &exports, is_first);
             is_first = false;
             for export in &exports {
-                // Those of an engine that hangs are alive still. What is dead cannot be ended.
+                // Connections to an engine that hangs are still open. Shutting down a dead one fails harmlessly.
                 let _ = export.stream.shutdown(Shutdown::Both);
             }
             match ended {
@@ -264,7 +266,7 @@ impl Device for KernelDevice {
                 }
             }
         }
-        // I/O is to fail now, and not when the kernel has waited long enough.
+        // This node is fenced: disconnecting fails I/O at once, instead of after the kernel's timeout.
         while let Err(error) = self.disconnect() {
             tracing::error!(%error, "cannot end the device");
             thread::sleep(END_PAUSE);
@@ -284,7 +286,7 @@ impl Device for KernelDevice {
     }
 }
 
-/// Lets go what a keeper has left that is no more.
+/// Removes the NBD device that a dead keeper has left.
 pub(super) fn remove_orphan(plan: &Plan) -> Result<()> {
     match of_plan(plan)? {
         Some(_) => KernelDevice::open(plan)?.end(),
@@ -292,19 +294,19 @@ pub(super) fn remove_orphan(plan: &Plan) -> Result<()> {
     }
 }
 
-/// The number of the device that the kernel has for this use of a volume, kept or not.
+/// The index of the plan's NBD device, if the kernel has one, with or without a keeper.
 pub(super) fn of_plan(plan: &Plan) -> io::Result<Option<u32>> {
     find(Path::new("/sys/block"), &plan.file_name())
 }
 
-/// The number of the device with that identifier, below `/sys/block`.
+/// The index of the connected NBD device with this backend identifier. `blocks` is `/sys/block`.
 fn find(blocks: &Path, identifier: &str) -> io::Result<Option<u32>> {
     let mut names = fs::read_dir(blocks)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     Ok(names.find_map(|name| {
         let number = name.strip_prefix("nbd")?.parse().ok()?;
         let dir = blocks.join(&name);
         let backend = fs::read_to_string(dir.join("backend")).ok()?;
-        // `pid` is there while a device is attached.
+        // The file `pid` exists only while a device is connected.
         (backend.trim() == identifier && dir.join("pid").exists()).then_some(number)
     }))
 }

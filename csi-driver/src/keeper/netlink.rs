@@ -13,17 +13,17 @@ const NLMSG_ERROR: u16 = 2;
 const NLM_F_REQUEST: u16 = 1;
 const NLM_F_ACK: u16 = 4;
 const HEADER_BYTES: usize = 16;
-/// With the header of generic netlink: command, version, two reserved bytes.
+/// The size of the netlink header plus the generic netlink header: command, version and two reserved bytes.
 const GENERIC_BYTES: usize = HEADER_BYTES + 4;
-/// The controller, which knows the families.
+/// The id of the generic netlink controller, which resolves family names to ids.
 const CONTROLLER: u16 = 0x10;
 const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
 const FAMILY_NAME: u16 = 2;
-/// The kernel answers before a command's own system call ends: an answer that is not there by then never comes.
+/// The timeout of a reply. The kernel queues it before `send` returns, so one that is late never comes.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Attributes, each a type and a value, padded to four bytes.
+/// Encoded netlink attributes: each a length, a type and a value, padded to four bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Attributes(Vec<u8>);
 
@@ -54,7 +54,7 @@ impl Attributes {
         self.bytes(kind | NESTED, &inner.0)
     }
 
-    /// Each type and value, as far as they are whole.
+    /// Iterates over the attributes' types and values, up to the first truncated one.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u16, &[u8])> {
         let mut rest = self.0.as_slice();
         std::iter::from_fn(move || {
@@ -72,7 +72,7 @@ impl Attributes {
     }
 }
 
-/// A family of commands, over a socket of its own.
+/// A generic netlink family, with its own socket.
 pub(super) struct Family {
     socket: Socket,
     id: u16,
@@ -81,10 +81,8 @@ pub(super) struct Family {
 }
 
 impl Family {
-    /// Finds a family by its name.
-    ///
-    /// # Errors
-    /// `NotFound` if this kernel has none, or not for this network namespace.
+    /// Resolves a generic netlink family by name. Fails with `NotFound` if the kernel has none in this network
+    /// namespace.
     pub(super) fn find(name: &str, version: u8) -> io::Result<Self> {
         let socket: Socket = Socket::new(NETLINK_GENERIC)?;
         socket.bind_auto()?;
@@ -150,7 +148,7 @@ fn wait(socket: &Socket, limit: Duration) -> io::Result<bool> {
     }
 }
 
-/// A message as it was received.
+/// A received netlink message.
 struct Message<'a> {
     kind: u16,
     sequence: u32,

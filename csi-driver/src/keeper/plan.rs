@@ -12,13 +12,13 @@ use crate::sector::SectorSize;
 
 const FILE: &str = "plan.json";
 
-/// A volume that this node uses.
+/// All that a keeper needs to serve one volume on this node, also after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) volume: String,
-    /// This node, as engines know their clients.
+    /// The name under which the engines know this node.
     pub(crate) client: String,
-    /// Where the control API is.
+    /// The addresses of the engines' control API.
     pub(crate) engines: Vec<String>,
     /// Where the engine takes NBD connections.
     pub(crate) nbd_socket: PathBuf,
@@ -26,10 +26,12 @@ pub(crate) struct Plan {
     /// Plans that builds before 0.1.0 stored on a node have none.
     #[serde(default)]
     pub(crate) sector_size: SectorSize,
-    /// Tells this use of the volume from every other, in the names of what the kernel may keep.
+    /// A unique id of this staging of the volume. It is part of the names of kernel objects that may outlive the
+    /// keeper.
     pub(crate) instance: String,
     pub(crate) attachment: Attachment,
-    /// The generation that was asked for last. Above the attachment's if nobody knows what became of that.
+    /// The attachment generation that was requested last. It is above that of `attachment` while the request's outcome
+    /// is unknown.
     pub(crate) asked_generation: u64,
 }
 
@@ -39,7 +41,7 @@ impl Plan {
         Ok(serde_json::from_slice(&fs::read(dir.join(FILE))?)?)
     }
 
-    /// Writes the plan, whole or not at all.
+    /// Writes the plan atomically.
     pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
         let new = dir.join("plan.new");
         let mut file = File::create(&new)?;
@@ -48,7 +50,8 @@ impl Plan {
         fs::rename(new, dir.join(FILE))
     }
 
-    /// The name of the volume's file, if it is one.
+    /// The name that identifies the plan's device: its FUSE file, its NBD backend identifier, or the source of its ublk
+    /// tag.
     pub(crate) fn file_name(&self) -> String {
         format!("cairn-{}", self.instance)
     }

@@ -1,4 +1,4 @@
-//! A device of the kernel's ublk driver, whose requests become the engine's.
+//! A block device of the kernel's ublk driver, whose requests are forwarded to the engine over NBD.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,24 +13,24 @@ use super::plan::Plan;
 use super::{Device, Keeper};
 use crate::names;
 
-/// The device and what carries its requests.
+/// A ublk device and the NBD client that carries its requests.
 pub(super) struct UblkDevice {
     link: Arc<Link>,
     device: Mutex<cairn_ublk::Device>,
 }
 
-/// What tells the device of this use of a volume from every other one.
+/// The tag by which the plan's device is found among the kernel's ublk devices.
 fn tag(plan: &Plan) -> u64 {
     let hash = names::fnv1a(plan.file_name().as_bytes());
     u64::try_from(hash >> 64).unwrap_or_default()
 }
 
-/// Whether the kernel has a device for this use of a volume, kept or not.
+/// Whether the kernel has the plan's ublk device, with or without a keeper.
 pub(crate) fn is_there(plan: &Plan) -> io::Result<bool> {
     cairn_ublk::find(tag(plan)).map(|found| found.is_some())
 }
 
-/// Lets go what a keeper has left that is no more.
+/// Removes the ublk device that a dead keeper has left.
 pub(crate) fn remove_orphan(plan: &Plan) -> Result<()> {
     cairn_ublk::remove(tag(plan)).context("the kernel's ublk driver")
 }
@@ -70,7 +70,7 @@ fn ask(link: &Link, request: Request) {
     let asked = EngineRequest {
         command,
         flags,
-        // Of a flush both are reserved.
+        // NBD requires a flush's offset and length to be zero.
         offset: if is_flush { 0 } else { request.offset },
         length: if is_flush { 0 } else { request.length },
     };
@@ -84,7 +84,7 @@ impl Device for UblkDevice {
         self.link.serve(keeper);
     }
 
-    /// The kernel looks for partitions before it says that there is a device.
+    /// Starts the device. This needs the connection, because the kernel scans it for partitions first.
     fn make(&self, keeper: &Keeper) -> Result<()> {
         let path: PathBuf = lock(&self.device).start().context("the kernel's ublk driver")?;
         keeper.set_device(&path.to_string_lossy());

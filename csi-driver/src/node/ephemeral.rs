@@ -27,18 +27,18 @@ use crate::engine::{Client, Engines};
 use crate::errors::{failed, ignore_missing, ignore_not_found};
 use crate::names;
 
-/// By this the kubelet says that a volume is such a one.
+/// The key in the volume context by which the kubelet marks an inline ephemeral volume.
 const ASKED: &str = "csi.storage.k8s.io/ephemeral";
 /// The attribute with the volume's size.
 const SIZE: &str = "size";
 const SIZE_BYTES_DEFAULT: u64 = 1 << 30;
 
-/// Whether the volume is to live with its pod.
+/// Whether the volume context is that of an inline ephemeral volume.
 pub(super) fn is_asked_for(context: &HashMap<String, String>) -> bool {
     context.get(ASKED).is_some_and(|value| value == "true")
 }
 
-/// Such volumes on this node.
+/// This node's inline ephemeral volumes.
 #[derive(Debug, Clone)]
 pub(super) struct Inline {
     dir: PathBuf,
@@ -51,7 +51,7 @@ impl Inline {
         Self { dir, engines, devices }
     }
 
-    /// Makes the volume, and shows it to its pod.
+    /// Creates the volume, stages it, and publishes it at `target`.
     pub(super) async fn publish(
         &self,
         name: &str,
@@ -79,7 +79,7 @@ impl Inline {
         });
         noted.map_err(failed(&staging))?;
         self.engines.call(request, Client::create_volume).await?;
-        // A pod that may not write to it would never find anything in it: the filesystem is made all the same.
+        // Staging is read-write even for a read-only pod, because the filesystem has to be created.
         let written = Use {
             is_read_only: false,
             ..wanted.clone()
@@ -96,7 +96,7 @@ impl Inline {
         volume::publish(&self.devices, name, &staging, target, wanted).await
     }
 
-    /// Deletes the volume, if it is such a one. Its pod has it no more.
+    /// Unstages and deletes the volume, if it is an inline one. It must have been unpublished.
     pub(super) async fn end(&self, name: &str) -> Result<(), Status> {
         let staging = self.dir.join(name);
         if !names::is_valid(name) || !staging.is_dir() {
@@ -110,7 +110,7 @@ impl Inline {
         };
         ignore_not_found(self.engines.call(request, Client::delete_volume).await)?;
         tracing::info!(volume = name, "deleted with its pod");
-        // One of an earlier release has no note.
+        // A volume of an earlier release has no note of its pod's directory.
         let removed = [fs::remove_file(self.note(name)), fs::remove_dir(&staging)];
         removed
             .into_iter()
@@ -118,12 +118,12 @@ impl Inline {
             .map_err(failed(&staging))
     }
 
-    /// The file with the folder of a volume's pod. No volume's name begins like this.
+    /// The file that records the directory of a volume's pod. No volume's name begins with a dot.
     fn note(&self, name: &str) -> PathBuf {
         self.dir.join(format!(".{name}"))
     }
 
-    /// Ends the volumes whose pods are gone. Returns those for which that has to wait, with the reasons.
+    /// Deletes the inline volumes whose pods are gone. Returns those that cannot be deleted yet, with the reasons.
     pub(super) async fn reconcile(&self, locks: &VolumeLocks) -> Vec<(String, Status)> {
         let mut later = Vec::new();
         let entries = fs::read_dir(&self.dir).into_iter().flatten();
@@ -141,18 +141,19 @@ impl Inline {
     }
 }
 
-/// The kubelet's folder for the pod that is to have its volume at `target`.
+/// The kubelet's directory for the pod whose volume is published at `target`.
 fn pod_of(target: &Path) -> Option<&Path> {
     let is_pods = |folder: &Path| folder.file_name().is_some_and(|name| name == "pods");
     target.ancestors().find(|folder| folder.parent().is_some_and(is_pods))
 }
 
-/// Whether the kubelet has removed the folder of a pod. Where it has none at all nothing is known.
+/// Whether the kubelet has removed a pod's directory. If even its parent is missing, nothing is known, and this is
+/// false.
 fn is_gone(pod: &Path) -> bool {
     pod.parent().is_some_and(Path::is_dir) && matches!(pod.try_exists(), Ok(false))
 }
 
-/// The parameters of a storage class, and a size.
+/// Parses an inline volume's attributes: the parameters of a StorageClass, and a size in bytes.
 fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> {
     let mut parameters = context.clone();
     let size = parameters.remove(SIZE);
@@ -177,7 +178,7 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
             "growUpTo needs a PVC: use a generic ephemeral volume",
         ));
     }
-    // Pods that earlier releases have started with these must start again.
+    // These attributes are ignored, not refused, so that pods that earlier releases have accepted can start again.
     let ignored = ["binRetention", "recoveryPoints", "csi.storage.k8s.io/fstype"]
         .into_iter()
         .filter(|name| context.contains_key(*name));

@@ -23,7 +23,7 @@ pub(super) fn failure(devices: &Devices, volume: &str) -> Option<String> {
     fs::read_to_string(devices.folder(volume).join(FILE)).ok()
 }
 
-/// Tries once, and records the outcome.
+/// Tries once to expand the filesystem to its device's size, and records the outcome.
 pub(super) async fn attempt(devices: &Devices, volume: &str, device: &Path, path: &Path, filesystem: &str) {
     let file: PathBuf = devices.folder(volume).join(FILE);
     let recorded: io::Result<()> = match (

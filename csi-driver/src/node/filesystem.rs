@@ -23,26 +23,24 @@ use crate::programs::{output, run, said};
 enum Content {
     /// No signature. There may be data.
     Unrecognised,
-    /// What this driver's `mkfs` has begun and not finished.
+    /// An incomplete filesystem that an interrupted `mkfs` of this driver has left.
     Unfinished,
-    /// By `blkid`'s name.
+    /// A filesystem or other signature, as `blkid` names it.
     Known(String),
 }
 
-/// What somebody wants to be different from the defaults.
+/// The user's options for creating and mounting a volume's filesystem.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MountOptions<'a> {
     pub(crate) volume: &'a str,
-    /// For `mkfs`, if a filesystem has to be made.
+    /// Extra arguments of `mkfs`, if a filesystem has to be created.
     pub(crate) mkfs: &'a [&'a str],
-    /// For `mount`.
+    /// The mount options.
     pub(crate) flags: &'a [String],
 }
 
-/// Mounts the device's filesystem at `path`, and makes one first if the volume is new.
-///
-/// # Errors
-/// `FAILED_PRECONDITION` if something else is there, which is named, or if the filesystem is damaged.
+/// Mounts the device's filesystem at `path`, and creates one first if the volume is new. Fails with
+/// `FAILED_PRECONDITION` if the volume contains something else, or a corrupt filesystem.
 pub(crate) async fn mount(
     devices: &Devices,
     device: &Path,
@@ -95,11 +93,11 @@ pub(crate) async fn mount(
         options.push("ro");
     }
     if wanted == Filesystem::Ext4 {
-        // By default it writes on, and spreads the corruption. A later option overrides this one.
+        // By default ext4 keeps writing after an error, and spreads the corruption. A later option overrides this one.
         options.insert(0, "errors=remount-ro");
     }
     if wanted == Filesystem::Xfs {
-        // A copy of a volume has the same identifier, and may be on the same node.
+        // A clone has its source's XFS UUID, and may be mounted on the same node.
         options.push("nouuid");
     }
     if wanted == Filesystem::Btrfs {
@@ -111,7 +109,8 @@ pub(crate) async fn mount(
     mounted.map_err(|problem| with_flags(problem, flags))
 }
 
-/// Neither `mount` nor the kernel says which option it does not know, nor that it was one: so whoever has chosen some is told where.
+/// Adds the user's mount options and their origin to a mount error, because neither `mount` nor the kernel says that an
+/// option was the cause.
 fn with_flags(problem: Status, flags: &[String]) -> Status {
     if flags.is_empty() || problem.code() != Code::Internal {
         return problem;
@@ -123,7 +122,8 @@ fn with_flags(problem: Status, flags: &[String]) -> Status {
     ))
 }
 
-/// Lets a mounted filesystem have all of a device that is larger: a restored volume may be larger than its snapshot.
+/// Expands a mounted filesystem if its device is larger, as when a volume is larger than the snapshot that it was
+/// restored from.
 pub(crate) async fn fill(device: &Path, path: &Path, filesystem: &str) -> Result<(), Status> {
     if has_grown(device)? {
         grow(device, path, filesystem).await?;
@@ -131,7 +131,8 @@ pub(crate) async fn fill(device: &Path, path: &Path, filesystem: &str) -> Result
     Ok(())
 }
 
-/// Whether the device is larger than its filesystem. `mkfs.ext4` itself leaves up to a group of blocks, which is not worth a try.
+/// Whether the device is larger than its filesystem. Up to one block group is ignored, since `mkfs.ext4` may leave that
+/// unused.
 fn has_grown(device: &Path) -> io::Result<bool> {
     const GROUP_BYTES: u64 = 128 << 20;
     let mut file = File::open(device)?;
@@ -143,7 +144,7 @@ fn has_grown(device: &Path) -> io::Result<bool> {
     Ok(bytes.is_some_and(|bytes| bytes < size.saturating_sub(GROUP_BYTES.min(size / 16))))
 }
 
-/// Its superblock is at 64 KiB, with the magic number at 64 and the size at 112.
+/// The size of a btrfs. Its superblock is at 64 KiB, with the magic number at offset 64 and the size at 112.
 fn btrfs_bytes(device: &File) -> Option<u64> {
     let mut superblock: [u8; 120] = [0; 120];
     device.read_exact_at(&mut superblock, 64 << 10).ok()?;
@@ -151,7 +152,7 @@ fn btrfs_bytes(device: &File) -> Option<u64> {
     superblock[64..].starts_with(b"_BHRfS_M").then_some(bytes)
 }
 
-/// How large a filesystem calls itself in the beginning of its device.
+/// The size of an ext4 or XFS according to its superblock, given the device's first bytes.
 fn filesystem_bytes(begin: &[u8; 2048]) -> Option<u64> {
     let field = |at: usize| begin.get(at..at + 4)?.try_into().ok();
     let little = |at: usize| field(at).map(u32::from_le_bytes).map(u64::from);
@@ -166,7 +167,8 @@ fn filesystem_bytes(begin: &[u8; 2048]) -> Option<u64> {
     blocks.checked_mul(1024_u64.checked_shl(u32::try_from(little(1024 + 24)?).ok()?)?)
 }
 
-/// Looks for signatures of filesystems, partitions and whatever else `blkid` knows. What cannot be read is not empty.
+/// Probes the device with `blkid` for filesystems, partition tables and other signatures. An unreadable device is an
+/// error, not empty.
 async fn probe(device: &str) -> Result<Content, Status> {
     let begin: Vec<u8> = on_device(device, read_ends)
         .await
@@ -189,13 +191,14 @@ async fn probe(device: &str) -> Result<Content, Status> {
     }
 }
 
-/// What `blkid` has found, by its name.
+/// The type of filesystem or partition table in the output of `blkid`.
 fn name(found: &str) -> &str {
     let value = |key: &str| found.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     value("TYPE").or_else(|| value("PTTYPE")).unwrap_or("something unknown")
 }
 
-/// Reads where signatures are, since `blkid` says of a device that it cannot read that nothing is there. Returns the first bytes.
+/// Reads both ends of the device, where signatures are, because `blkid` reports an unreadable device as empty. Returns
+/// the first bytes.
 fn read_ends(device: &Path) -> io::Result<Vec<u8>> {
     const BYTES: usize = 256 << 10;
     let mut file = File::open(device)?;
@@ -209,15 +212,15 @@ fn read_ends(device: &Path) -> io::Result<Vec<u8>> {
     Ok(begin)
 }
 
-/// Whether a device begins with an XFS that `mkfs.xfs` was still at when it was cut short: it sets a flag in the superblock until all is
-/// written. (`mkfs.ext4` and `mkfs.btrfs` write their signature last.)
+/// Whether a device begins with an XFS whose `mkfs.xfs` was interrupted, which leaves a flag set in the superblock.
+/// `mkfs.ext4` and `mkfs.btrfs` write their signature last instead.
 fn is_unfinished(begin: &[u8]) -> bool {
-    // `sb_inprogress` of the superblock.
+    // The offset of `sb_inprogress` in the XFS superblock.
     const MARK: usize = 126;
     begin.starts_with(b"XFSB") && begin.get(MARK).is_some_and(|mark| *mark != 0)
 }
 
-/// Runs what waits for the device on a thread that may wait.
+/// Runs blocking I/O on the device, on a thread that may block.
 async fn on_device<T: Send + 'static>(
     device: &str,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -249,10 +252,10 @@ async fn blank(device: &str) {
     }
 }
 
-/// What `mkfs` is told beside the `options` that somebody wants.
+/// The driver's own arguments of `mkfs`, without those that the user's `options` override.
 fn mkfs_args(wanted: Filesystem, options: &[&str]) -> Vec<&'static str> {
-    // A new volume has nothing to discard, and a volume of one application no use for blocks that only root may fill.
-    // A filesystem that is made for sectors of 4096 bytes mounts on a copy of the volume with either size.
+    // A new volume has nothing to discard, and a single application has no use for blocks reserved for root. A
+    // filesystem that is made for sectors of 4096 bytes mounts on a clone with either sector size.
     let is_sized: bool = options
         .iter()
         .any(|option| option.starts_with("-b") || option.starts_with("-s"));
@@ -261,7 +264,8 @@ fn mkfs_args(wanted: Filesystem, options: &[&str]) -> Vec<&'static str> {
         Filesystem::Ext4 => [&["-q", "-m", "0", "-E", "nodiscard"], sized(&["-b", "4096"])].concat(),
         Filesystem::Btrfs => vec!["-q", "-K", "-s", "4096"],
         Filesystem::Xfs => {
-            // What the oldest kernel cannot mount that Cairn runs on, though newer programs take it for granted. An option must not stand twice.
+            // Newer `mkfs.xfs` enables this feature by default, but the oldest supported kernel cannot mount it.
+            // `mkfs.xfs` refuses an option that is given twice.
             const TOO_NEW: &str = "nrext64";
             let is_chosen = options.iter().any(|option| option.contains(TOO_NEW));
             let older = if is_chosen { &[][..] } else { &["-i", "nrext64=0"] };
@@ -270,14 +274,14 @@ fn mkfs_args(wanted: Filesystem, options: &[&str]) -> Vec<&'static str> {
     }
 }
 
-/// Repairs what is safe to repair. XFS does so when it is mounted.
+/// Runs `e2fsck`'s safe automatic repairs on an ext4. Other filesystems recover when they are mounted.
 async fn check(device: &str, wanted: Filesystem) -> Result<(), Status> {
     if wanted != Filesystem::Ext4 {
         return Ok(());
     }
     let ran = output("e2fsck", &["-p", device]).await?;
     match ran.status.code() {
-        // Clean, or repaired.
+        // `e2fsck` exits with 0 for a clean filesystem, and with 1 after a repair.
         Some(0 | 1) => Ok(()),
         _ => Err(Status::failed_precondition(format!(
             "the volume's ext4 is corrupt, and needs manual repair (`e2fsck {device}`): {}",
@@ -286,7 +290,7 @@ async fn check(device: &str, wanted: Filesystem) -> Result<(), Status> {
     }
 }
 
-/// Lets a mounted filesystem have all of its device.
+/// Expands a mounted filesystem to the size of its device.
 pub(crate) async fn grow(device: &Path, path: &Path, filesystem: &str) -> Result<(), Status> {
     let path = path.to_string_lossy();
     match filesystem {

@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How long a request waits for the volume's lock.
 const LOCK_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Serves in the background, for the volumes of all `services`.
+/// Starts answering the engine's freeze requests in the background, for the volumes of all `services`.
 pub(crate) fn serve(nbd_socket: &Path, services: Vec<NodeService>) {
     if let Err(error) = listen(&cairn_api::freeze::socket(nbd_socket), services.into()) {
         tracing::warn!(%error, "filesystems will not be frozen for snapshots");
@@ -78,7 +78,8 @@ async fn answer(mut stream: UnixStream, services: Arc<[NodeService]>) -> io::Res
     }
 }
 
-/// Gives up the volume's lock even if the freezer hangs: it may be waiting for a keeper, whose replacement needs that lock.
+/// Starts a freezer, and waits for it for a limited time. That releases the volume's lock even if the freezer hangs: it
+/// may be waiting for a keeper, whose replacement needs that lock.
 async fn supervise(devices: Arc<Devices>, volume: String, connection: OwnedFd) -> Result<(), Status> {
     let device: PathBuf = devices
         .serving(&volume)

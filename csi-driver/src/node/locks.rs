@@ -13,14 +13,14 @@ use tracing::Instrument as _;
 /// How long a request waits for housekeeping, which may hang on a device. The kubelet waits two minutes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Closed when the housekeeping on a volume has ended. `None` for a request.
+/// A lock's holder: for background work, a channel that closes when it ends, and `None` for a kubelet request.
 type Housekeeping = Option<watch::Receiver<()>>;
 
-/// The volumes on which something is being done.
+/// The locks of the volumes on which an operation is in progress.
 #[derive(Debug, Clone, Default)]
 pub(super) struct VolumeLocks(Arc<Mutex<BTreeMap<String, Housekeeping>>>);
 
-/// The right to do something with a volume.
+/// Holds a volume's lock until it is dropped.
 #[derive(Debug)]
 struct Guard {
     locks: VolumeLocks,
@@ -60,10 +60,7 @@ impl VolumeLocks {
         finish(guard, volume, work).await
     }
 
-    /// The same for work that nobody has asked for.
-    ///
-    /// # Errors
-    /// `ABORTED` while anything else is done with the volume.
+    /// Like [`Self::run`], for the driver's own background work. Fails at once with `ABORTED` if the volume is locked.
     pub(super) async fn run_housekeeping<T: Send + 'static>(
         &self,
         volume: &str,

@@ -13,10 +13,12 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 const MARK_BYTES: usize = 4096;
-/// Behind the superblocks and the areas that `mkfs` wipes. They do not depend on the size, which may change between two attempts.
+/// The marks' offsets, past the superblocks and the areas that `mkfs` wipes. They do not depend on the volume's size,
+/// which may change between two attempts.
 const OFFSETS_KIB: [u64; 5] = [956, 3_068, 7_164, 14_332, 48_124];
 
-/// A mark names its own offset, so that a file with the image of a marked volume is no mark.
+/// The content of the mark at `offset`. It names that offset, so that a file with the image of a marked volume cannot
+/// be mistaken for a mark.
 fn mark(offset: u64) -> Vec<u8> {
     let mut block: Vec<u8> = format!("Cairn is creating a filesystem on this volume. Offset {offset}.\n").into_bytes();
     block.resize(MARK_BYTES, 0);
@@ -27,7 +29,7 @@ fn offsets() -> impl Iterator<Item = u64> {
     OFFSETS_KIB.into_iter().map(|kib| kib << 10)
 }
 
-/// Where the device has marks. A block that cannot be read is none.
+/// The offsets at which the device has marks. An unreadable block counts as unmarked.
 fn found(device: &File) -> impl Iterator<Item = u64> {
     offsets().filter(|offset| {
         let mut block: [u8; MARK_BYTES] = [0; MARK_BYTES];

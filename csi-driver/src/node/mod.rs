@@ -40,10 +40,9 @@ use ephemeral::Inline;
 use locks::VolumeLocks;
 use share::Shares;
 
-/// How often keepers are looked after.
+/// How often exited keepers are replaced and abandoned volumes are detached.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The service.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeService {
     name: String,
@@ -52,17 +51,16 @@ pub(crate) struct NodeService {
     devices: Arc<Devices>,
     locks: VolumeLocks,
     inline: Inline,
-    /// Whether pods may have volumes of their own.
+    /// Whether inline ephemeral volumes are enabled.
     has_inline: bool,
-    /// How many volumes this node may have at a time; 0 for any number.
+    /// The most volumes that may be staged on this node, or 0 for no limit.
     volumes_max: u32,
     shares: Option<Arc<Shares>>,
     has_zone: bool,
 }
 
 impl NodeService {
-    /// The node `name`, whose volumes are used through `engines`. Volumes that live with their pod are mounted below `inline`, and made
-    /// if `has_inline`.
+    /// The service of the node `name`. Inline ephemeral volumes are staged below `inline`, and allowed if `has_inline`.
     pub(crate) fn new(
         name: &str,
         kubelet_dir: PathBuf,
@@ -86,12 +84,11 @@ impl NodeService {
         }
     }
 
-    /// The same, with at most so many volumes at a time.
     pub(crate) fn with_volumes_max(self, volumes_max: u32) -> Self {
         Self { volumes_max, ..self }
     }
 
-    /// With the node's zone in its topology.
+    /// Sets whether the node's topology includes its zone.
     pub(crate) fn with_zone(self, has_zone: bool) -> Self {
         Self { has_zone, ..self }
     }
@@ -100,12 +97,12 @@ impl NodeService {
         Self { shares, ..self }
     }
 
-    /// Present if the volume is staged as a shared filesystem.
+    /// The manager of shared filesystems, if the volume is staged as one.
     fn shares_of(&self, volume: &str) -> Option<Arc<Shares>> {
         self.shares.clone().filter(|shares| shares.has(volume))
     }
 
-    /// Whether one more volume may be staged, or this one is already.
+    /// Refuses to stage another volume on a node that has reached `volumes_max`.
     fn check_volume_limit(&self, volume: &str) -> Result<(), Status> {
         let there = self.devices.volumes();
         let most = usize::try_from(self.volumes_max).unwrap_or(usize::MAX);
@@ -122,7 +119,7 @@ impl NodeService {
             .ok_or_else(|| Status::failed_precondition(refusal))
     }
 
-    /// Starts the work that no request asks for. An interval of zero disables trimming.
+    /// Starts the node's background tasks. An interval of zero disables trimming.
     pub(crate) fn start_housekeeping(&self, trim_interval: Duration) {
         tokio::spawn(self.clone().reconcile());
         tokio::spawn(self.clone().watch_free_space());
@@ -132,7 +129,7 @@ impl NodeService {
         }
     }
 
-    /// Looks after the volumes that this node has, for ever: those that an earlier driver has left, too.
+    /// Periodically reconciles this node's volumes, including those that an earlier driver has left.
     pub(crate) async fn reconcile(self) {
         let mut unfinished = BTreeSet::new();
         loop {
@@ -156,11 +153,11 @@ impl NodeService {
     }
 }
 
-/// Sees to it that a volume has its keeper, and gives back what nobody will ask to be given back. Says whether the volume is not staged yet: who is
-/// at it asks again within a round or two, and one for whom nothing is done from one look to the next was forgotten.
+/// Replaces a volume's exited keeper, and detaches a volume that the kubelet will never unstage: one without a device,
+/// or whose staging is unfinished in two successive rounds. Returns whether its staging is unfinished.
 async fn reconcile_volume(devices: Arc<Devices>, volume: String, was_unfinished: bool) -> Result<bool, Status> {
     if !devices.ensure_keeper(&volume).await? {
-        // The node was restarted, so that nobody can have the volume in use.
+        // The device is gone, as after a reboot, so no pod can be using the volume.
         tracing::info!(volume, "detaching a volume that has no device any more");
         devices.close(&volume).await?;
         return Ok(false);
@@ -171,7 +168,7 @@ async fn reconcile_volume(devices: Arc<Devices>, volume: String, was_unfinished:
     }
 }
 
-/// A path that a request must have.
+/// Validates a mandatory absolute path of a request.
 fn path(what: &str, value: &str) -> Result<PathBuf, Status> {
     let path = PathBuf::from(required(what, value)?);
     if path.is_absolute() {
@@ -183,7 +180,7 @@ fn path(what: &str, value: &str) -> Result<PathBuf, Status> {
     }
 }
 
-/// The id of a volume that can exist: it names a folder, too.
+/// Validates a volume id, which also becomes a directory's name. An invalid one gives `NOT_FOUND`.
 fn volume_id(id: &str) -> Result<String, Status> {
     let id = required("volume id", id)?;
     if names::is_valid(id) {
@@ -193,7 +190,7 @@ fn volume_id(id: &str) -> Result<String, Status> {
     }
 }
 
-/// How a volume is staged, whatever one of its pods asks for.
+/// The capability with which a volume is staged. The publish context may make it read-only, whatever a pod requests.
 fn staged_use(capability: Option<&csi::VolumeCapability>, published: &HashMap<String, String>) -> Result<Use, Status> {
     let mut wanted: Use = Use::read(capability)?;
     wanted.is_read_only |= published.get(ACCESS).is_some_and(|access| access == READ);
@@ -243,7 +240,8 @@ impl Node for NodeService {
             // A volume that cannot exist was never staged.
             let devices = Arc::clone(&self.devices);
             let work = async move {
-                // Only a keeper tells which device to look for among the open files.
+                // A dead keeper is replaced first, because only a keeper knows which device to check for open
+                // descriptors.
                 let _ = devices.ensure_keeper(&request.volume_id).await;
                 volume::unstage(&devices, &request.volume_id, &staging).await
             };
@@ -274,7 +272,7 @@ impl Node for NodeService {
         }
         let staging = path("staging target path", &request.staging_target_path)?;
         let (id, devices) = (volume_id(&request.volume_id)?, Arc::clone(&self.devices));
-        // A mount that could not be replaced for this pod is gone.
+        // A shared filesystem may lack its mount here, if an earlier attempt to replace that has failed.
         let is_share: bool = wanted.is_shared_filesystem(&request.volume_context) && !devices.is_known(&id);
         let shares: Option<Arc<Shares>> = self.shares.clone().filter(|shares| is_share || shares.has(&id));
         crate::recovery_point::before_pod(&self.engines, &request, shares.is_some()).await?;
@@ -354,7 +352,7 @@ impl Node for NodeService {
         }))
     }
 
-    /// Whether this node's engine serves: without it no volume of this node does.
+    /// Reports a problem unless this node's engine is ready, since all of the node's volumes depend on it.
     async fn node_get_storage_health(
         &self,
         _: Request<csi::NodeGetStorageHealthRequest>,

@@ -17,13 +17,13 @@ use super::{NodeService, volume};
 use crate::mounts;
 use crate::protocol::csi::VolumeUsage;
 
-/// Nearly full is with less than one part in so many left, of bytes, of inodes or of btrfs's metadata.
+/// A filesystem is nearly full if less than `1 / PARTS` of its bytes, its inodes or its btrfs metadata space is free.
 const PARTS: i64 = 5;
-/// The pause between two looks.
+/// The pause between polls of the filesystems' usage.
 const PAUSE: Duration = Duration::from_secs(5);
 
 impl NodeService {
-    /// Looks at all filesystems of this node, for ever.
+    /// Polls the usage of all filesystems on this node, and labels the volumes of those that are nearly full.
     pub(crate) async fn watch_free_space(self) {
         let mut unlabelled: BTreeSet<String> = BTreeSet::new();
         loop {
@@ -52,7 +52,7 @@ impl NodeService {
         }
     }
 
-    /// Brings the label up to date, and returns whether the filesystem is nearly full.
+    /// Updates the volume's nearly-full label, and returns whether its filesystem is nearly full.
     async fn report_free_space(
         &self,
         name: &str,

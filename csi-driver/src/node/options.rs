@@ -15,11 +15,11 @@ use crate::errors::failed;
 use crate::mounts::{self, Mount};
 use crate::programs::run;
 
-/// Options that give all files of a filesystem a label.
+/// The mount options that set an SELinux label for a whole filesystem.
 const LABELS: [&str; 4] = ["context", "fscontext", "defcontext", "rootcontext"];
-/// Options that only programs know.
+/// Mount options that only `mount` and other programs understand, and that the kernel must not get.
 const USERSPACE_OPTIONS: [&str; 7] = ["defaults", "auto", "noauto", "nofail", "_netdev", "user", "nouser"];
-/// Those of the kernel's own, whatever the filesystem, and what becomes of them.
+/// The filesystem-independent mount options, and their flags for mount(2).
 const FLAGS: [(&str, MsFlags); 20] = [
     ("ro", MsFlags::MS_RDONLY),
     ("nosuid", MsFlags::MS_NOSUID),
@@ -42,13 +42,11 @@ const FLAGS: [(&str, MsFlags); 20] = [
     ("diratime", MsFlags::empty()),
     ("nolazytime", MsFlags::empty()),
 ];
-/// How many of them, from the first, a mount shows by the same name.
+/// How many of the leading entries of [`FLAGS`] appear in the mount table under the same name.
 const SHOWN: usize = 8;
 
-/// Mounts the filesystem of a device with all of `options`.
-///
-/// # Errors
-/// `INTERNAL` if that cannot be; `FAILED_PRECONDITION` if the kernel has left out an option, which is named.
+/// Mounts a device's filesystem with `options`. A failed mount gives `INTERNAL`. If the kernel has dropped an option,
+/// the mount is undone, with `FAILED_PRECONDITION`.
 pub(super) async fn mount_with(
     device: &str,
     path: &Path,
@@ -93,7 +91,7 @@ pub(super) async fn mount_with(
     }
 }
 
-/// The single options of a list. A comma within quotation marks is part of a value.
+/// Splits a comma-separated list of mount options. A comma within quotation marks is part of a value.
 pub(super) fn split(options: &str) -> Vec<&str> {
     let mut is_quoted = false;
     let is_end = move |letter: char| {
@@ -107,7 +105,7 @@ pub(super) fn has_selinux() -> bool {
     fs::read_to_string("/proc/filesystems").is_ok_and(|known| known.contains("selinuxfs"))
 }
 
-/// Whether every filesystem has this option.
+/// Whether a mount option applies to every type of filesystem.
 pub(super) fn is_generic(option: &str) -> bool {
     is_label(option) || FLAGS.iter().any(|(name, _)| *name == option)
 }
@@ -117,7 +115,7 @@ pub(super) fn is_label(option: &str) -> bool {
     key.is_some_and(|key| LABELS.contains(&key))
 }
 
-/// What the kernel is told: its own options as flags, and the filesystem's as text.
+/// Converts mount options to the arguments of mount(2): generic ones to flags, and the filesystem's to a string.
 pub(super) fn for_kernel(options: &[&str]) -> (MsFlags, String) {
     let (mut flags, mut others) = (MsFlags::empty(), Vec::new());
     for option in options {
@@ -130,11 +128,11 @@ pub(super) fn for_kernel(options: &[&str]) -> (MsFlags, String) {
     (flags, others.join(","))
 }
 
-/// Whether the mount lacks an option that it would show.
+/// Whether the mount table lacks an option that it would show if the kernel had applied it.
 fn is_missing(option: &str, mounted: &Mount, has_labels: bool) -> bool {
     let mut shown = mounted.options.iter().chain(&mounted.filesystem_options);
     if is_label(option) {
-        // The kernel may write the value in another way. Without SELinux there are no labels that could be missing.
+        // Only the key is compared, as the kernel may reformat the label. Without SELinux no label can be missing.
         let key = option.split_once('=').map_or(option, |(key, _)| key);
         return has_labels && !shown.any(|shown| shown.split_once('=').is_some_and(|(shown, _)| shown == key));
     }

@@ -10,7 +10,8 @@ use crate::errors::failed;
 use crate::mounts;
 use crate::{loops, programs};
 
-/// The read-only device on top of `device`: the one that there is, or a new one.
+/// Returns a read-only device for `device`: the device itself if it is read-only, or else an existing or new loop
+/// device on it.
 pub(super) async fn over(device: &Path) -> Result<PathBuf, Status> {
     let blocks = Path::new("/sys/block");
     if device.file_name().is_some_and(|name| is_read_only(&blocks.join(name))) {
@@ -32,7 +33,7 @@ pub(super) async fn over(device: &Path) -> Result<PathBuf, Status> {
     Ok(PathBuf::from(made.trim()))
 }
 
-/// Lets the read-only device on top of `device`, if there is one, have its new size.
+/// Resizes the read-only loop device on `device`, if there is one.
 pub(super) async fn grow(device: &Path) -> Result<(), Status> {
     if let Some(found) = find(Path::new("/sys/block"), device) {
         programs::run("losetup", &["--set-capacity", &found.to_string_lossy()]).await?;
@@ -45,7 +46,7 @@ pub(super) fn is_over(device: &Path) -> bool {
     find(Path::new("/sys/block"), device).is_some()
 }
 
-/// Ends the read-only device on top of `device` once no pod is shown it.
+/// Detaches the read-only loop device on `device`, unless it is still published to a pod.
 pub(super) async fn end(device: &Path) -> Result<(), Status> {
     let Some(found) = find(Path::new("/sys/block"), device) else {
         return Ok(());

@@ -23,13 +23,13 @@ use crate::mounts;
 use crate::programs;
 
 const SLICE_BYTES: u64 = 1 << 30;
-/// Smaller holes cost a write on every replica, and free next to nothing.
+/// The smallest free range that is trimmed. Smaller ones cost a write on every replica, and free next to nothing.
 const HOLE_BYTES_MIN: u64 = 64 << 10;
 const REST_FACTOR: u32 = 4;
-/// A slice that has waited for an engine says nothing of the disk.
+/// The longest pause after a slice. A slice may have been slow because it waited for an engine, not for a busy disk.
 const REST_MAX: Duration = Duration::from_secs(30);
 const REST_MIN: Duration = Duration::from_millis(100);
-/// The pause between two looks for what is due. A volume that has just come is left to its pod's start for so long.
+/// The pause between checks for volumes that are due. It also keeps a trim away from the start of a new volume's pod.
 const PAUSE: Duration = Duration::from_secs(300);
 
 impl NodeService {
@@ -59,7 +59,7 @@ impl NodeService {
         }
     }
 
-    /// Returns the time until it is due next.
+    /// Trims the volume's filesystem if that is due, and returns the time until the next trim.
     async fn trim_if_due(&self, name: &str, interval: Duration) -> Result<Duration, Status> {
         let there: Volume = self.engines.volume(name).await?;
         let now_s: u64 = SystemTime::now()
@@ -86,7 +86,7 @@ impl NodeService {
     }
 }
 
-/// `None` if it is due.
+/// The time until the next trim, or `None` if one is due.
 fn time_left(last_s: Option<u64>, now_s: u64, interval: Duration) -> Option<Duration> {
     let left: Duration = interval.saturating_sub(Duration::from_secs(now_s.checked_sub(last_s?)?));
     (!left.is_zero()).then_some(left)
@@ -105,7 +105,7 @@ async fn slice(devices: Arc<Devices>, name: String, offset: u64) -> Result<Optio
     let total_bytes: u64 = usage.first().map_or(0, |bytes| bytes.total.unsigned_abs());
     let next: Option<u64> = Some(offset + SLICE_BYTES).filter(|next| *next < total_bytes);
     let mut args: Vec<String> = vec![format!("--offset={offset}"), format!("--minimum={HOLE_BYTES_MIN}")];
-    // A filesystem counts itself without its own tables, so the last slice has no end.
+    // The last slice has no length, because the size that a filesystem reports leaves out its own metadata.
     args.extend(next.map(|_| format!("--length={SLICE_BYTES}")));
     args.push(path.display().to_string());
     programs::run("fstrim", &args.iter().map(String::as_str).collect::<Vec<&str>>()).await?;

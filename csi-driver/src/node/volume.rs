@@ -27,14 +27,14 @@ use crate::protocol::csi::VolumeUsage;
 use crate::protocol::csi::volume_usage::Unit;
 use crate::sector::SectorSize;
 
-/// How long a volume's leader may take to serve the size that the volume has.
+/// How long a volume's leader may take to serve the new size after an expansion.
 const GROWTH_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a read-only mount waits for another node, which may only be replaying the journal. The kubelet asks again.
 const REPLAY_TIME_MAX: Duration = Duration::from_secs(10);
-/// The pause between two looks.
+/// The pause between polls of a volume that is being expanded.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Runs what may wait for a disk on a thread that may.
+/// Runs `work`, which may wait for a disk, on a thread that may block.
 async fn wait<T: Send + 'static>(work: impl FnOnce() -> Result<T, Status> + Send + 'static) -> Result<T, Status> {
     let worker = tokio::task::spawn_blocking(work);
     worker.await.map_err(|error| Status::internal(error.to_string()))?
@@ -55,8 +55,8 @@ struct Staging<'a> {
     sector_size: Option<SectorSize>,
 }
 
-/// Makes the volume a device, with its filesystem mounted at `staging` if it is to have one. What has none is given one with `mkfs_options`.
-/// After a final error the volume is given back, unless a pod has it.
+/// Attaches the volume as a block device and, unless it is raw, mounts its filesystem at `staging`. A new volume is
+/// formatted with `mkfs_options`. After a final error the volume is detached, unless a pod uses it.
 pub(super) async fn stage(
     devices: &Devices,
     volume: &str,
@@ -87,7 +87,8 @@ pub(super) async fn stage(
 }
 
 impl Staging<'_> {
-    /// The kernel caches a filesystem's metadata, and would mix that with what a writer has changed since.
+    /// Keeps writers out while a filesystem is mounted read-only: the kernel would mix its cached metadata with a
+    /// writer's changes.
     async fn protect_reader(self, role: Role) -> Result<(), Status> {
         if role == Role::Reader && self.has_filesystem {
             self.devices.claim(self.volume).exclude_writers(REPLAY_TIME_MAX).await?;
@@ -107,7 +108,8 @@ impl Staging<'_> {
         } = self;
         let mut device = match devices.find(volume).await? {
             Some(device) if !device.is_fenced && device.role == wanted.role() => {
-                // A reader's device outlives a forced detachment, and may be from a release that kept nobody out.
+                // Writers are excluded again: a reader's device outlives a forced detachment, and may be from a release
+                // that excluded none.
                 self.protect_reader(device.role).await?;
                 device
             }
@@ -122,7 +124,7 @@ impl Staging<'_> {
                 )));
             }
             _ => {
-                // What an earlier use has left, if there was one: its device is dead, or for another use.
+                // Removes the remains of an earlier staging, if any: its device is dead, or has another access mode.
                 unmount(path).await?;
                 devices.close(volume).await?;
                 self.open(wanted.role()).await?
@@ -166,13 +168,13 @@ impl Staging<'_> {
         Ok(())
     }
 
-    /// Writes back what a filesystem's journal holds, as after a crash or in a snapshot: who only reads cannot, and finds no whole filesystem
-    /// without. The volume is taken for so long.
+    /// Replays a filesystem's journal, which a read-only mount cannot do after a crash or in a snapshot. Attaches and
+    /// mounts the volume read-write for a moment, and returns a new read-only device.
     async fn recover(self, filesystem: Filesystem) -> Result<Device, Status> {
         self.devices.close(self.volume).await?;
         self.devices.begin(self.volume, self.path)?;
         match self.devices.claim(self.volume).take_when_free(REPLAY_TIME_MAX).await {
-            // Another reader has replayed it meanwhile, and keeps writers out.
+            // Another reader has replayed the journal meanwhile, and keeps writers out.
             Err(refusal) if refusal.code() == Code::FailedPrecondition => return self.open(Role::Reader).await,
             taken => taken?,
         };
@@ -188,7 +190,7 @@ impl Staging<'_> {
     }
 }
 
-/// Whether a pod is shown the device, or the filesystem on it that is staged at `staging`.
+/// Whether the device, or its filesystem that is staged at `staging`, is published to a pod.
 fn is_published(device: &Path, staging: &Path) -> Result<bool, Status> {
     let numbers = match mounts::device_numbers(device) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -198,7 +200,7 @@ fn is_published(device: &Path, staging: &Path) -> Result<bool, Status> {
     Ok(read_only::is_over(device) || shown.iter().any(|place| place != staging))
 }
 
-/// Gives a volume back of which whoever asked for it believes that it was never staged. A pod that has it, from an earlier time, keeps it.
+/// Detaches a volume that the kubelet believes was never staged, unless a pod still uses it from an earlier staging.
 pub(super) async fn abandon(devices: &Devices, volume: &str, staging: &Path) -> Result<(), Status> {
     if !devices.is_known(volume) {
         return Ok(());
@@ -209,14 +211,14 @@ pub(super) async fn abandon(devices: &Devices, volume: &str, staging: &Path) -> 
             return devices.finish(volume);
         }
     }
-    // It is found by this if it cannot be given back now.
+    // The marker lets a later reconciliation find the volume if it cannot be detached now.
     devices.begin(volume, staging)?;
     unstage(devices, volume, staging).await?;
     tracing::info!(volume, "detached the volume, because staging failed");
     Ok(())
 }
 
-/// Unmounts the volume, and gives it back.
+/// Unmounts the volume, and detaches it.
 pub(super) async fn unstage(devices: &Devices, volume: &str, staging: &Path) -> Result<(), Status> {
     crate::freezer::thaw_abandoned(devices.folder(volume))
         .await
@@ -224,8 +226,8 @@ pub(super) async fn unstage(devices: &Devices, volume: &str, staging: &Path) -> 
     let path = staging.to_owned();
     wait(move || {
         if mounts::at(&path).map_err(failed(&path))?.is_some() {
-            // A container that the kubelet has not ended yet may have the filesystem still: what it has written so far is kept. A
-            // device that is dead says so here, and nothing can be done about it.
+            // A container that the kubelet has not stopped yet may still have the filesystem mounted, so its writes so
+            // far are flushed. That fails on a dead device, where nothing can be saved.
             let _ = fs::File::open(&path).map(|folder| nix::unistd::syncfs(&folder));
         }
         mounts::unmount(&path).map_err(failed(&path))
@@ -235,7 +237,7 @@ pub(super) async fn unstage(devices: &Devices, volume: &str, staging: &Path) -> 
     devices.close(volume).await
 }
 
-/// Shows the staged volume to a pod.
+/// Bind-mounts the staged volume at a pod's target path.
 pub(super) async fn publish(
     devices: &Devices,
     volume: &str,
@@ -251,7 +253,7 @@ pub(super) async fn publish(
         device.path = read_only::over(&device.path).await?;
     }
     if is_block {
-        // The kubelet puts a loop device of its own on it.
+        // The kubelet attaches a loop device of its own to a raw block volume.
         crate::device_nodes::prepare_loop().await;
     }
     let numbers = mounts::device_numbers(&device.path).map_err(failed(&device.path))?;
@@ -284,7 +286,8 @@ pub(super) async fn publish(
     }
     if device.role == Role::Sharer && !wanted.is_read_only {
         match devices.rejoin(volume, &device.path).await {
-            // The kubelet does not stage it again while a pod waits for it.
+            // This node was fenced. The kubelet does not stage a volume again while a pod waits for it, so that is done
+            // here.
             Err(refusal) if refusal.code() == Code::FailedPrecondition && !is_published(&device.path, staging)? => {
                 device = devices.reopen(volume, staging).await?;
             }
@@ -304,7 +307,7 @@ pub(super) async fn publish(
     Ok(())
 }
 
-/// A file for a device to be shown at.
+/// Creates an empty file onto which a device node can be bind-mounted.
 fn make_file(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
@@ -312,7 +315,7 @@ fn make_file(path: &Path) -> io::Result<()> {
     fs::OpenOptions::new().create(true).append(true).open(path).map(|_| ())
 }
 
-/// Takes the volume from a pod, and removes the place where it was.
+/// Unmounts the volume from a pod's target path, and removes that path.
 pub(super) async fn unpublish(devices: &Devices, volume: &str, target: &Path) -> Result<(), Status> {
     unmount(target).await?;
     if let Some(device) = devices.find(volume).await? {
@@ -327,7 +330,7 @@ pub(super) async fn unpublish(devices: &Devices, volume: &str, target: &Path) ->
     ignore_missing(removed).map_err(failed(target))
 }
 
-/// Lets the device, and the filesystem at `path` if there is one, have the size that the volume has. Returns that.
+/// Expands the device, and the filesystem at `path` if there is one, to the volume's size. Returns that size in bytes.
 pub(super) async fn expand(devices: &Devices, engines: &Engines, volume: &str, path: &Path) -> Result<u64, Status> {
     if !path.try_exists().map_err(failed(path))? || devices.find(volume).await?.is_none() {
         let path = path.display();
@@ -347,7 +350,8 @@ pub(super) async fn expand(devices: &Devices, engines: &Engines, volume: &str, p
     Ok(bytes)
 }
 
-/// The volume's size, once its leader serves all of it: the kernel would believe any size, and what it writes beyond the end fails.
+/// Waits until the volume's leader serves its whole size, and returns that. The kernel would accept any size, and its
+/// writes beyond the served end would fail.
 async fn served_bytes(engines: &Engines, volume: &str) -> Result<u64, Status> {
     let deadline = Instant::now() + GROWTH_TIME_MAX;
     loop {
@@ -362,7 +366,7 @@ async fn served_bytes(engines: &Engines, volume: &str) -> Result<u64, Status> {
     }
 }
 
-/// How full the volume is that is shown at `path`.
+/// The usage of the volume at `path`: bytes and inodes for a filesystem, and only the size for a raw device.
 pub(super) async fn usage(path: PathBuf) -> Result<Vec<VolumeUsage>, Status> {
     wait(move || {
         let not_there = |error| Status::not_found(format!("no volume at {}: {error}", path.display()));
@@ -373,7 +377,7 @@ pub(super) async fn usage(path: PathBuf) -> Result<Vec<VolumeUsage>, Status> {
             !found.file_type().is_block_device()
         };
         if is_missing {
-            // What is there is the node's own: how full that is, is not asked for.
+            // The path is on the node's own filesystem, whose usage must not be reported as the volume's.
             return Err(Status::not_found(format!("no volume is shown at {}", path.display())));
         }
         if !found.is_dir() {

@@ -13,7 +13,7 @@ pub(crate) mod csi {
     include!("generated/csi.v1.rs");
 }
 
-/// How a driver makes itself known to the kubelet.
+/// The kubelet's plugin registration protocol.
 pub(crate) mod registration {
     include!("generated/pluginregistration.rs");
 }

@@ -1,8 +1,8 @@
-//! The control API's client, with failover: it tries several addresses in turn until one answers, within one deadline for the whole
-//! command.
+//! The control API's client, with failover: it tries several addresses in turn until one answers, within one deadline
+//! for the whole command.
 //!
-//! Every call of the control API can be retried: reads change nothing, and mutations are idempotent, creations by their id. That makes it safe to try the
-//! next engine when one stops responding in the middle of a call.
+//! Every call of the control API can be retried: reads change nothing, and mutations are idempotent, creations by their
+//! id. That makes it safe to try the next engine when one stops responding in the middle of a call.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -20,14 +20,14 @@ use crate::failure::{Failure, Kind};
 use crate::waiting::{Silence, Waiting};
 use crate::words::without_errno;
 
-/// The generated client over one connection.
+/// The control API's generated gRPC client, over one connection to one engine.
 pub type Client = ControlClient;
 
 /// The largest answer that is accepted, in bytes: a catalogue of 100,000 volumes with five replicas fits.
 pub const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The timeout of one connection attempt. On any network that is fit for storage, a live engine accepts far sooner.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
-/// The connection timeout of [`Engines::relay`]: two attempts end before a CSI sidecar's timeout of 10 s.
+/// The connection timeout of [`Engines::relay`], which lets two attempts end before a CSI sidecar's timeout of 10 s.
 const RELAY_CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a pending request pings its engine. The interval shrinks when the deadline is near.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ pub struct Engines {
 
 /// Why one engine did not do what was asked.
 enum Attempt {
-    /// It could not be reached, or does not answer pings.
+    /// The engine could not be reached, or does not answer pings.
     Unreachable(String),
     /// The engine may still be working on the request, but the command's deadline has passed.
     OutOfTime(String),
@@ -231,7 +231,7 @@ impl Engines {
             }
             let is_hopeless: bool = round.no_quorum.is_some() && !round.may_recover && Instant::now() >= grace_ends;
             if is_hopeless || !round.any_answered || Instant::now() + RETRY_PAUSE >= self.deadline {
-                // A round that the deadline cut short says less than the whole one before it.
+                // A round that the deadline cut short has less useful reasons than the complete round before it.
                 return Err(failure_of_round(
                     doing,
                     &earlier.filter(|_| self.is_over()).unwrap_or(round),
@@ -332,7 +332,8 @@ impl Engines {
         Err(round)
     }
 
-    /// Asks the one engine at `address`, once. It does not wait for an election, so a change that a person asks for uses [`Self::only`].
+    /// Asks the engine at `address` once, without waiting for an election. Changes that users request go through
+    /// [`Self::only`] instead, which retries.
     pub async fn ask<T>(
         &self,
         address: &str,
@@ -385,7 +386,8 @@ impl Engines {
             }
             _ if status.metadata().contains_key(NO_QUORUM) => Attempt::NoQuorum(status.message().to_owned()),
             _ if status.metadata().contains_key(NODE_SILENT) => Attempt::Refused(status),
-            // A connection that broke half-way is reported as one of these, with its cause as the source.
+            // Tonic reports a connection that broke during the call with one of these codes, and its cause as the
+            // source.
             Code::Unavailable | Code::Unknown if status.source().is_some() => {
                 match certificate_refusal(address, &self.connector, &status) {
                     Some(status) => Attempt::Refused(status),
@@ -431,7 +433,7 @@ impl Engines {
             Ok(Ok(channel)) => {
                 Ok(Client::with_interceptor(channel, self.interceptor).max_decoding_message_size(ANSWER_BYTES_MAX))
             }
-            // Among several engines, the next one may admit this user.
+            // Only a sole engine's denial is final: among several, the next one may admit this user.
             Ok(Err(error)) if self.addresses.len() == 1 && address.starts_with("unix:") && is_denied(&error) => Err(
                 Attempt::Refused(Status::unauthenticated(format!("this user may not open {address}"))),
             ),

@@ -28,7 +28,7 @@ impl Backups {
         Ok(self.make(class, &[volume], name, &BTreeMap::new()).await?.remove(0))
     }
 
-    /// Returns one snapshot for each volume, of which there is at least one.
+    /// Backs up `volumes`, which must not be empty, at one instant. Returns one CSI snapshot for each.
     pub(in crate::controller) async fn make_group(
         &self,
         class: &BackupClass,
@@ -102,7 +102,8 @@ impl Backups {
             }
             snapshots.push(snapshot);
         }
-        // The call that has made the backups still returns their ids. Without those, Kubernetes could not delete them.
+        // The call that has made the backups returns their ids even if they lack blocks. Without those, Kubernetes
+        // could not delete them.
         match lack.filter(|_| is_committed) {
             Some(lack) => Err(Status::data_loss(format!(
                 "{lack}. The rest can be restored, and a snapshot class with {ALLOW_LOST}: \"true\" accepts such a backup"
@@ -111,7 +112,7 @@ impl Backups {
         }
     }
 
-    /// What these committed backups lack, if anything.
+    /// Describes the lost blocks that these committed backups lack, if there are any.
     async fn lack(&self, paths: &[BackupPath]) -> Result<Option<String>, Status> {
         let group: Vec<BackupPath> = paths.to_vec();
         self.ask(&paths[0], move |_, repository, _| {
@@ -125,12 +126,12 @@ impl Backups {
         .await
     }
 
-    /// Checks the members that are committed, and sees to it that the others have snapshots. Also returns whether any of those is new to
-    /// this controller.
+    /// Verifies the backups of the group that are committed, and takes snapshots for the others. Also returns whether
+    /// any of those snapshots is new to this controller.
     async fn prepare(&self, paths: &[BackupPath], order: &Order) -> Result<(Vec<Member>, bool), Status> {
         let mut members: Vec<Member> = self.members(paths).await?;
         let done: Vec<BackupId> = members.iter().filter_map(Member::backup).collect();
-        // The checks cost too much for each poll.
+        // Verifying is too expensive to repeat on each of the sidecar's polls.
         if done.len() < members.len() && !members.iter().any(|member| matches!(member, Member::Unknown)) {
             return Ok((members, false));
         }
@@ -152,7 +153,8 @@ impl Backups {
     }
 }
 
-/// A backup counts as made by an earlier call if it is this cluster's, is of this group, and can be restored.
+/// Checks that an existing backup is from an earlier try of this request: it must be from this cluster, belong to
+/// `group`, and be restorable.
 fn check_own(cluster: &Cluster, repository: &Repository, id: &BackupId, group: &[BackupPath]) -> Result<(), Error> {
     let manifest: Manifest = repository.manifest(id)?;
     if manifest.subject.cluster != cluster.id() {

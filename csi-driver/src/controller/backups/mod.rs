@@ -28,31 +28,31 @@ use super::snapshots::timestamp;
 use crate::engine::Engines;
 use crate::protocol::csi;
 
-/// How long engines and store may be away: within the sidecars' time-out.
+/// How long the engines or the backup store may be unreachable. It is within the sidecars' timeout.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Half of what the provisioner allows a call.
+/// How long a restore waits for the check of its backup: half of the provisioner's timeout for a call.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
-/// After a backup's handle: whoever imports it accepts that its group has failed.
+/// A suffix of an imported backup's snapshot id, which accepts the backup although its group failed for lost blocks.
 const ALLOW_LOST_BLOCKS: &str = "?allow-lost-blocks";
 
-/// The backup that a snapshot's id names, if it is one's.
+/// Parses a CSI snapshot id as a backup's path. `None` if the id is not that of a backup.
 pub(super) fn path(id: &str) -> Option<BackupPath> {
     let id: &str = id.strip_suffix(ALLOW_LOST_BLOCKS).unwrap_or(id);
     let handle: &str = id.split_once(SAME_VOLUME_MODE).map_or(id, |(handle, _)| handle);
     handle.parse().ok().filter(|path: &BackupPath| path.name.is_some())
 }
 
-/// Whether a snapshot's id is known to be an import's. The ids that the driver returns have no suffix.
+/// Whether a snapshot id is known to be that of an imported backup. Only those have a suffix.
 pub(super) fn is_import(id: &str) -> bool {
     id.ends_with(ALLOW_LOST_BLOCKS) || id.contains(SAME_VOLUME_MODE)
 }
 
-/// Whether a backup lacks blocks, and thereby fails its group.
+/// Whether a backup lacks lost blocks although its class forbids that, which fails its whole group.
 fn fails_group(manifest: &Manifest) -> bool {
     NEEDS_ALL_BLOCKS.is_set(&manifest.subject.labels) && manifest.lost.bytes() > 0
 }
 
-/// Nothing is final to a sidecar that may have left something behind.
+/// Maps a backup error to a gRPC status. Failures that may have left something behind get a code that sidecars retry.
 fn status(error: &Error) -> Status {
     let code: Code = match error {
         Error::NotFound(_) => Code::NotFound,
@@ -83,7 +83,7 @@ fn committed(repository: &Repository, path: &BackupPath) -> Result<Option<Backup
     }
 }
 
-/// Refuses a backup that only has the same name as the others.
+/// Refuses a backup that was not taken at the same instant as the rest of `group`, and only shares their name.
 fn check_together(id: &BackupId, manifest: &Manifest, group: &[BackupPath]) -> Result<(), Error> {
     let mut volumes = group.iter().flat_map(|path| &path.volume);
     match volumes.find(|volume| **volume != id.volume && !manifest.subject.together.contains(volume)) {
@@ -94,7 +94,7 @@ fn check_together(id: &BackupId, manifest: &Manifest, group: &[BackupPath]) -> R
     }
 }
 
-/// How far the backup of one volume is.
+/// The progress of one volume's backup: not known, its snapshot taken (`Cut`), or committed to the repository.
 enum Member {
     /// Not begun, or begun before this controller has started.
     Unknown,
@@ -126,7 +126,7 @@ impl Member {
     }
 }
 
-/// What is done with a backup.
+/// A blocking operation on one backup, given the connected cluster and the open repository.
 trait Work<T>: FnOnce(&Cluster, &Repository, &BackupPath) -> Result<T, Error> + Send + 'static {}
 
 impl<T, F: FnOnce(&Cluster, &Repository, &BackupPath) -> Result<T, Error> + Send + 'static> Work<T> for F {}
@@ -138,7 +138,7 @@ pub(super) struct Backups {
     jobs: Arc<Jobs>,
     pending_snapshots: Arc<Mutex<PendingSnapshots>>,
     restorer: SyncSender<()>,
-    /// The volumes that this call backs up. They show it if the target cannot be opened.
+    /// The volumes that this call backs up. A failure to open the backup target is reported on them.
     sources: Vec<String>,
 }
 
@@ -162,7 +162,7 @@ impl Backups {
     fn job<T, W: Work<T>>(&self, path: &BackupPath, work: W) -> impl FnOnce() -> Result<T, Status> + Send + use<T, W> {
         let (own, path, runtime): (Self, BackupPath, Handle) = (self.clone(), path.clone(), Handle::current());
         move || {
-            // It does not say that the backup is gone.
+            // Not `NOT_FOUND`: an unknown target does not mean that the backup is gone.
             let target = own.targets.load(&path.target).map_err(|error| {
                 Status::failed_precondition(format!(
                     "{error} (a new BackupTarget takes a minute or two to get here)"
@@ -187,14 +187,15 @@ impl Backups {
             .map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// A backup that is not known to be damaged, and its manifest. The check of a very large one may
-    /// take longer than the provisioner waits. Then the restore begins without its result, and reports damage when it reads.
+    /// Finds a backup and its manifest, and checks that it can be restored. The check of a very large one may take
+    /// longer than the provisioner waits. The restore then begins without its result, and reports corruption when it
+    /// reads.
     pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, Manifest), Status> {
         let (sender, receiver) = oneshot::channel::<(BackupId, Manifest)>();
         let check = tokio::task::spawn_blocking(self.job(path, move |_, repository, path| {
             let id: BackupId = path.find(repository)?;
             let manifest: Manifest = repository.manifest(&id)?;
-            // The caller may have given up.
+            // The caller may have been cancelled.
             let _ = sender.send((id.clone(), manifest.clone()));
             match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
@@ -203,7 +204,7 @@ impl Backups {
                 checked => checked,
             }
         }));
-        // Nothing is told only if the job has failed.
+        // The channel closes without a value only if the job has failed.
         let found: Option<(BackupId, Manifest)> = receiver.await.ok();
         match tokio::time::timeout(CHECK_TIME_MAX, check).await {
             Ok(checked) => checked.map_err(|error| Status::internal(error.to_string()))??,
@@ -212,7 +213,8 @@ impl Backups {
         found.ok_or_else(|| Status::internal(format!("the search for backup {path} ended without a result")))
     }
 
-    /// It names no group, since Kubernetes imports no snapshot of a group that it does not know.
+    /// Describes a backup as a CSI snapshot. That names no group, since Kubernetes imports no snapshot of a group that
+    /// it does not know.
     pub(super) async fn describe(&self, path: &BackupPath, is_import: bool) -> Result<csi::Snapshot, Status> {
         // The sidecar polls the members of a group while they are copied, and takes a missing one for an error.
         let pending: Option<api::Snapshot> = self.pending(path).await;
@@ -265,7 +267,7 @@ impl Backups {
         .await
     }
 
-    /// Those members of a group that are committed or being copied.
+    /// Describes the backups of a group that are committed or being copied.
     pub(super) async fn describe_group(
         &self,
         paths: &[BackupPath],
@@ -296,9 +298,9 @@ impl Backups {
             .collect())
     }
 
-    /// How far each of these backups is. There is at least one, and all have the same target.
+    /// The progress of each backup in `paths`. There must be at least one, and all must have the same target.
     async fn members(&self, paths: &[BackupPath]) -> Result<Vec<Member>, Status> {
-        // First, so that they are renewed also while the store is unreachable.
+        // Pending snapshots are looked up first, so that their entries are renewed even while the store is unreachable.
         let mut known: Vec<(BackupPath, Member)> = Vec::new();
         for path in paths {
             known.push((
@@ -326,7 +328,7 @@ impl Backups {
         self.pending_snapshots.lock().await.remove(&path.to_string());
     }
 
-    /// Its space comes back with the next collection.
+    /// Deletes a backup. The repository's next garbage collection frees its space.
     pub(super) async fn delete(&self, path: &BackupPath) -> Result<(), Status> {
         if !self.jobs.forget(&path.to_string()).await {
             return Err(Status::aborted(format!(
@@ -351,7 +353,8 @@ impl Backups {
         .await
     }
 
-    /// Holds a backup, has a volume made of it, and sees to it that this is filled.
+    /// Pins a backup against deletion, creates a volume from it with `make`, and wakes the worker that restores its
+    /// data.
     pub(super) async fn restore<F: Future<Output = Result<api::Volume, Status>>>(
         &self,
         (path, id): (BackupPath, BackupId),
@@ -365,7 +368,7 @@ impl Backups {
             })
             .await?;
         warning.inspect(|warning| tracing::warn!(volume = like.name, warning));
-        // No class can name these, so they come from the source, as for a clone.
+        // No StorageClass can set the burst or the labels, so they come from the backup's source, as for a clone.
         let stored: VolumeSpec = of_backup(&manifest.subject);
         let inherited = VolumeSpec {
             burst_ms: stored.burst_ms,
@@ -380,14 +383,14 @@ impl Backups {
             ..like
         })
         .await;
-        // If it has been called already, it looks anyway.
+        // A full channel means that the restore worker is about to poll anyway.
         let _ = self.restorer.try_send(());
         let is_unused: bool = match &made {
             Ok(volume) => restore::origin_of(volume).as_ref() != Some(&pin),
             Err(status) => restore::is_refusal(status),
         };
         if is_unused {
-            // It expires otherwise.
+            // A pin that cannot be released now expires later.
             let _ = self.ask(&path, move |_, repository, _| repository.release(&pin)).await;
         }
         made

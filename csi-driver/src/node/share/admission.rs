@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::engine::{Client, Engines};
 
-/// Must be created after the volume was attached.
+/// The mounts, by node and generation, that a file server has admitted. Must be created after the volume was attached.
 #[derive(Debug, Default)]
 pub(super) struct Admissions(Mutex<BTreeSet<(String, u64)>>);
 
@@ -20,7 +20,7 @@ impl Admissions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// False if the mount is fenced.
+    /// Whether the mount may be served, which is false if it is fenced. Asks the engines only the first time.
     pub(super) async fn admit(&self, engines: &Engines, mount: AdmitMountRequest) -> Result<bool, Status> {
         let key: (String, u64) = (mount.node.clone(), mount.generation);
         if self.known().contains(&key) {

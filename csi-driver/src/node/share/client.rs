@@ -27,7 +27,7 @@ use crate::node::options;
 use crate::{mounts, programs};
 
 const PLAN: &str = "plan.json";
-/// The file by which an administrator ends a mount.
+/// The file that `cairn-csi abort` creates in a mount's directory to fail all its I/O.
 const ABORT: &str = "abort";
 const NETWORK: &str = "network";
 const SERVERS: &str = "servers.json";
@@ -39,7 +39,7 @@ pub(super) struct Plan {
     pub(super) spec: Spec,
     pub(super) staging: PathBuf,
     pub(super) hostname: String,
-    /// The generation of this node's last fence before the mount.
+    /// The generation of this node's last fence before the mount was made. A later fence revokes the mount.
     #[serde(default)]
     pub(super) generation: u64,
 }
@@ -52,7 +52,8 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Resumes the mounts that an earlier plugin has left, and removes what a reboot or an interrupted request has.
+    /// Resumes the mounts that an earlier plugin has left, and removes the remains of a reboot or an interrupted
+    /// request.
     pub(super) async fn resume(dir: PathBuf, peers: Arc<Peers>) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
         let clients = Self {
@@ -93,10 +94,10 @@ impl Clients {
         self.forwarders().is_empty()
     }
 
-    /// The mounts that a pod can write to, and that may have no record in the engines, by volume.
+    /// The mounts, by volume, that a pod can write to and that the engines may not have recorded as writable.
     pub(super) fn unrecorded_writers(&self) -> BTreeMap<String, Arc<Forwarder>> {
         let mut found: BTreeMap<String, Arc<Forwarder>> = self.forwarders().clone();
-        // In doubt it is recorded, which is safe.
+        // If the check fails, the mount counts as writable, which is safe.
         found.retain(|volume, own| {
             !own.is_aborted() && !own.is_recorded.load(Ordering::Relaxed) && self.has_writer(volume).unwrap_or(true)
         });
@@ -107,7 +108,7 @@ impl Clients {
         let plan: Plan = serde_json::from_slice(&fs::read(self.dir.join(volume).join(PLAN))?)?;
         let device: Option<(u64, u64)> = mounts::at(&plan.staging)?.map(|staged| staged.device);
         let is_writable = |mount: &mounts::Mount| Some(mount.device) == device && !mount.is_read_only();
-        // One of them is the staging mount.
+        // One writable mount is the staging mount, so only a second one is a pod's.
         Ok(mounts::all()?.into_iter().filter(is_writable).count() > 1)
     }
 
@@ -124,7 +125,8 @@ impl Clients {
             <= 1)
     }
 
-    /// Aborts a mount that is fenced, or whose volume is deleted. An idle one would hear of its fence only with its next request.
+    /// Aborts a mount that is fenced, or whose volume is deleted. An idle mount would learn that only from its next
+    /// request.
     pub(super) async fn abort_if_obsolete(&self, node: &str, volume: &str) {
         let Some(forwarder) = self.find(volume).filter(|forwarder| !forwarder.is_aborted()) else {
             return;
@@ -133,7 +135,7 @@ impl Clients {
             Ok(found) => found
                 .fence_of(node)
                 .is_some_and(|fence| fence.generation > forwarder.route.generation),
-            // An engine says so only by the current catalogue.
+            // `NOT_FOUND` is reliable: an engine returns it only from an up-to-date catalogue.
             Err(status) => status.code() == Code::NotFound,
         };
         if is_void {
@@ -155,7 +157,7 @@ impl Clients {
         Ok(forwarder)
     }
 
-    /// An error leaves nothing behind.
+    /// Mounts the shared filesystem at `staging`. An error leaves nothing behind.
     pub(super) async fn stage(
         &self,
         node: &str,
@@ -211,7 +213,7 @@ impl Clients {
     /// Fails unless the file server has all that was written, or the mount is aborted. The kernel goes on writing after a timeout.
     ///
     /// The flush is a process, because a thread that waits for it cannot be killed. It would keep the forwarders' ports open after this
-    /// plugin's end, so that nobody could carry the data.
+    /// plugin's end, so that no successor could forward the data.
     async fn require_flushed(&self, node: &str, volume: &str, staging: &Path) -> Result<(), Status> {
         let path: String = staging.display().to_string();
         let reason: String = match timeout(TIMEOUT, programs::run("/proc/self/exe", &["flush", &path])).await {
@@ -228,7 +230,8 @@ impl Clients {
         )))
     }
 
-    /// Leaves the mount as it is while that may have unflushed data. The kubelet retries.
+    /// Unmounts the shared filesystem. Fails, and leaves it mounted, while it may have unflushed data. The kubelet
+    /// retries.
     pub(super) async fn unstage(&self, node: &str, volume: &str, staging: &Path) -> Result<(), Status> {
         if let Some(staged) = mounts::at(staging)? {
             if !staged.is_read_only() {
@@ -236,7 +239,7 @@ impl Clients {
             }
             let path: PathBuf = staging.to_owned();
             let mut unmounting = pin!(on_thread(move || {
-                // A request for statistics may be under way.
+                // A concurrent `statvfs` may keep the mount busy, so the fallback is a lazy unmount.
                 mounts::unmount(&path).or_else(|_| Ok(umount2(&path, MntFlags::MNT_DETACH)?))
             }));
             if let Ok(unmounted) = timeout(TIMEOUT, &mut unmounting).await {
@@ -271,16 +274,16 @@ pub(super) fn abort(dir: &Path, volume: &str) -> io::Result<()> {
     fs::write(dir.join(volume).join(ABORT), "")
 }
 
-/// `cairn-csi flush`.
+/// Implements `cairn-csi flush`: writes an NFS mount's dirty data to its file server.
 pub(crate) fn flush(mount: &Path) -> io::Result<()> {
     match fs::File::open(mount) {
-        // The server has another filesystem by now, and takes nothing that was written to this one.
+        // A stale handle means that the server has another filesystem by now, and would accept none of the dirty data.
         Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => Ok(()),
         root => Ok(nix::unistd::syncfs(root?)?),
     }
 }
 
-/// The kernel names itself to the server by the hostname of the thread that mounts.
+/// Mounts NFS under `hostname`: the kernel's client identifies itself by the hostname of the thread that mounts.
 fn mount_nfs(hostname: &str, staging: &Path, flags: &[String]) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWUTS)?;
     nix::unistd::sethostname(hostname)?;
@@ -304,13 +307,13 @@ fn mount_nfs(hostname: &str, staging: &Path, flags: &[String]) -> io::Result<()>
     })
 }
 
-/// The kernel's default for NFS is 128 KiB, an eighth of one request.
+/// Raises an NFS mount's read-ahead. The kernel's default of 128 KiB is an eighth of one request.
 fn read_ahead(staging: &Path) -> io::Result<()> {
     let (major, minor): (u64, u64) = mounts::at(staging)?.ok_or(io::ErrorKind::NotFound)?.device;
     fs::write(format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"), "4096")
 }
 
-/// Shows the staged filesystem to a pod.
+/// Bind-mounts the staged filesystem at a pod's target path.
 pub(super) fn publish(staging: &Path, target: &Path, is_read_only: bool) -> io::Result<()> {
     let staged: mounts::Mount =
         mounts::at(staging)?.ok_or_else(|| io::Error::other(format!("nothing is staged at {}", staging.display())))?;

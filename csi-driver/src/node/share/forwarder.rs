@@ -21,13 +21,14 @@ use super::route::{Fenced, Route};
 use super::rpc::Record;
 use super::tunnel;
 
-/// Linux renews its NFS lease of 60 s only when 20 s are left, which a restart of this program could exceed.
+/// How often the NFS lease of 60 s is renewed. Linux alone would wait until 20 s are left, which a restart of the
+/// plugin could exceed.
 const RENEWAL: Duration = Duration::from_secs(15);
-/// Longer than an NFS client stays silent while it exists.
+/// How long an aborted forwarder waits for new connections. A kernel client that still exists reconnects sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const WATCH_PAUSE: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The port is free a moment after the end of the process that had it.
+/// How long binding is retried: the port is freed only a moment after the previous process has exited.
 const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -56,7 +57,7 @@ async fn bind(network: &Network) -> io::Result<TcpListener> {
 }
 
 impl Forwarder {
-    /// For a mount that need not exist yet. It is aborted when `abort_file` appears.
+    /// Starts the forwarder of a mount, which need not exist yet. The mount is aborted when `abort_file` appears.
     pub(super) async fn start(
         network: Network,
         route: Route,
@@ -115,7 +116,7 @@ impl Forwarder {
                 },
                 Some(_) = connections.join_next() => self.probe(),
                 () = async { self.aborted().await; sleep(SILENCE_MAX).await }, if connections.is_empty() => {
-                    // Until it is unstaged, the list of mounts refers to it.
+                    // The list of mounts holds another reference until the volume is unstaged.
                     if Arc::strong_count(&self) == 1 {
                         return;
                     }

@@ -19,12 +19,13 @@ use crate::keeper::isolate;
 use crate::mounts;
 use crate::settings::FileServer;
 
-/// Below Ganesha's root.
+/// The path of Ganesha's executable, relative to its root directory.
 pub(super) const PROGRAM: &str = "usr/bin/ganesha.nfsd";
 const START_TIME_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Returns when it listens. It ends with the calling thread, which must therefore be one of the runtime's workers.
+/// Starts Ganesha, and returns once it listens. It is killed when the calling thread exits, which must therefore be one
+/// of the runtime's workers.
 pub(super) async fn start(settings: &FileServer, network: &Network) -> io::Result<Child> {
     let mut command = Command::new("/proc/self/exe");
     command
@@ -55,7 +56,7 @@ pub(super) async fn start(settings: &FileServer, network: &Network) -> io::Resul
     Ok(child)
 }
 
-/// Passes its messages on, except those about its own log levels.
+/// Logs Ganesha's messages, except those about its own log levels.
 async fn log(volume: String, stderr: ChildStderr) {
     let mut lines = BufReader::new(stderr).split(b'\n');
     while let Ok(Some(line)) = lines.next_segment().await {
@@ -75,14 +76,16 @@ pub(super) async fn connect(network: &Network) -> io::Result<TcpStream> {
 pub(crate) fn exec(settings: &FileServer) -> io::Result<()> {
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
     setns(io::stdin(), CloneFlags::CLONE_NEWNET)?;
-    // Depending on its version, it files recovery records under this name or under its hostname.
+    // Depending on its version, Ganesha stores recovery records under `node0` or under its hostname, so both must
+    // match.
     unshare(CloneFlags::CLONE_NEWUTS)?;
     nix::unistd::sethostname("node0")?;
-    // It reads the filesystem's UUID from the device. Otherwise file handles of XFS would contain the device's number.
+    // Ganesha needs `/dev` to read the filesystem's UUID. Otherwise file handles of XFS would contain the device's
+    // number.
     let root: isolate::Root = isolate::new_root(&settings.scratch, &["/dev", "/proc", "/sys"].map(Path::new))?;
     mounts::bind(&settings.ganesha.join("usr"), &root.folder("usr")?, false)?;
     mounts::bind(&settings.volume, &root.folder("volume")?, false)?;
-    // It probes there whether the kernel supports its locks.
+    // Ganesha tests in `/tmp` whether the kernel supports its locks.
     root.folder("tmp")?;
     let etc: PathBuf = root.folder("etc")?;
     fs::copy(settings.ganesha.join("etc/netconfig"), etc.join("netconfig"))?;

@@ -19,7 +19,7 @@ pub(super) const RECOVERY: &str = "recovery";
 const MARK: &str = "trusted.cairn.share";
 const CONVERTING: &[u8] = b"0";
 const VERSION: &[u8] = b"1";
-/// Space for recovery records on a full filesystem: each start releases some of these files.
+/// The number of files that reserve space for recovery records. Each start on a full filesystem deletes some of them.
 const RESERVE_FILES: usize = 32;
 const RESERVE_FILES_PER_START: usize = 8;
 const RESERVE_FILE_BYTES: usize = 128 << 10;
@@ -46,7 +46,7 @@ pub(in crate::node) fn visible(root: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Converts the filesystem if necessary, and returns the directory with the file server's state.
+/// Converts the filesystem to the shared layout if necessary, and returns the directory with the file server's state.
 pub(super) fn prepare(root: &Path) -> io::Result<PathBuf> {
     let state: PathBuf = root.join(STATE);
     if visible(root)? == root {
@@ -94,7 +94,7 @@ fn convert(root: &Path) -> io::Result<()> {
     File::open(root)?.sync_all()
 }
 
-/// Creates it if it is missing.
+/// Returns the subdirectory `name`, and creates it if it is missing. A symbolic link is refused.
 pub(super) fn directory(parent: &Path, name: &str) -> io::Result<PathBuf> {
     let path: PathBuf = parent.join(name);
     match path.symlink_metadata() {
@@ -104,7 +104,7 @@ pub(super) fn directory(parent: &Path, name: &str) -> io::Result<PathBuf> {
     }
 }
 
-/// Creates it if it is missing.
+/// Opens the regular file `name`, and creates it if it is missing. A symbolic link is refused.
 pub(super) fn file(parent: &Path, name: &str) -> io::Result<File> {
     let path: PathBuf = parent.join(name);
     if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
@@ -136,13 +136,14 @@ fn adjust_reserve(state: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A number that no earlier file server of this volume had. Clients resend uncommitted writes only if it has changed.
+/// Stores and returns a server epoch that no earlier file server of this volume had. Clients resend uncommitted writes
+/// only if it has changed.
 pub(super) fn next_epoch(state: &Path) -> io::Result<u64> {
     let (file, mut last): (File, [u8; 8]) = (file(state, "epoch")?, [0; 8]);
     if file.metadata()?.len() > 0 {
         file.read_exact_at(&mut last, 0)?;
     }
-    // The clock covers a volume that was salvaged from an outdated replica.
+    // The clock keeps the epoch rising even if the volume was salvaged from an outdated replica.
     let now: u64 = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 const VALID: Duration = Duration::from_secs(4);
-/// From this age on, use renews it in the background.
+/// The age from which using the lease also renews it in the background.
 const RENEWAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -53,8 +53,8 @@ impl Lease {
         let _ = self.proven.subscribe().wait_for(|start| *start >= now).await;
     }
 
-    /// Returns unless an earlier commit has failed, which ext4 does not tell a change under `dirsync`. It then refuses new
-    /// transactions, so this needs no I/O.
+    /// Like [`Self::confirm`], but never returns if a journal commit has failed, which ext4 does not report to a change
+    /// under `dirsync`. ext4 then refuses new transactions, so the check needs no I/O.
     pub(super) async fn check_journal(&self) {
         let file: Arc<File> = Arc::clone(&self.file);
         match tokio::task::spawn_blocking(move || fsetxattr(file, "trusted.cairn.probe", b"1", XattrFlags::empty()))
@@ -65,12 +65,12 @@ impl Lease {
         }
     }
 
-    /// Has it renewed, so that a volume that hangs is noticed.
+    /// Triggers a renewal of the lease, so that a volume that hangs is noticed.
     pub(super) fn request_renewal(&self) {
         self.wanted.notify_one();
     }
 
-    /// Stops the server.
+    /// Tells the file server's supervisor to stop it.
     pub(super) fn surrender(&self) {
         self.surrendered.notify_one();
     }
@@ -83,7 +83,8 @@ impl Lease {
         self.wanted.notified().await;
     }
 
-    /// The changed timestamp makes the flush commit the journal, which ext4 and XFS write in order.
+    /// Renews the lease with a durable write. Changing the timestamp makes the flush commit the journal, which ext4 and
+    /// XFS write in order.
     pub(super) async fn renew(&self) -> io::Result<()> {
         let (start, file): (Instant, Arc<File>) = (Instant::now(), Arc::clone(&self.file));
         let write = move || {

@@ -15,7 +15,7 @@ use super::server::{Service, State};
 use super::{Shares, ganesha, tunnel};
 use crate::names;
 
-/// Connections that have not shown a certificate yet.
+/// The most connections that may be in their TLS handshake at once.
 const HANDSHAKES_MAX: usize = 256;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -41,7 +41,8 @@ async fn answer(shares: &Shares, socket: TcpStream, permit: OwnedSemaphorePermit
     let answer: Answer = match request {
         Request::IsMounted { volume } => {
             let forwarder: Option<Arc<Forwarder>> = shares.clients.find(&volume).filter(|own| !own.is_aborted());
-            // Only a new server asks. An idle mount may not have noticed that its own has lost the volume.
+            // Only a new file server asks this. An idle mount may not have noticed that its old server has lost the
+            // volume.
             forwarder.iter().for_each(|own| own.probe());
             Answer::Mounted(forwarder.map(|own| own.hostname.clone()))
         }
@@ -74,7 +75,7 @@ async fn answer(shares: &Shares, socket: TcpStream, permit: OwnedSemaphorePermit
     send(&mut stream, &answer).await
 }
 
-/// Waits for the server's start.
+/// Waits until the file server has started, and checks that the mount is not fenced.
 async fn admitted(
     shares: &Shares,
     mount: AdmitMountRequest,

@@ -46,18 +46,18 @@ use record::Recorder;
 use server::Servers;
 use spec::Spec;
 
-/// Below the plugin's directory.
+/// The subdirectory of the plugin's directory with the state of shared filesystems.
 pub(crate) const DIR: &str = "shares";
 const CLIENTS: &str = "clients";
-/// Within the 30 s that Kubernetes gives a pod to end.
+/// How long shutdown waits for the file servers to stop. Kubernetes gives a pod 30 s to end.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// `cairn-csi abort`.
+/// Implements `cairn-csi abort`: fails all I/O on this node's mount of a shared filesystem.
 pub(crate) fn abort(plugin_dir: &Path, volume: &str) -> anyhow::Result<()> {
     Ok(client::abort(&plugin_dir.join(DIR).join(CLIENTS), volume)?)
 }
 
-/// This node as a client and as a server.
+/// This node's shared filesystems: its NFS mounts, and the file servers that it runs.
 #[derive(Debug)]
 pub(crate) struct Shares {
     node: String,
@@ -69,7 +69,8 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    /// Keeps its state in `dir`, and stages the volumes that it serves with `backing`.
+    /// Starts the NFS clients and servers, with their state in `dir`. `backing` stages the volumes that this node
+    /// serves.
     pub(crate) async fn start(dir: PathBuf, settings: Sharing, backing: NodeService) -> anyhow::Result<Arc<Self>> {
         let program: PathBuf = settings.ganesha.join(ganesha::PROGRAM);
         ensure!(
@@ -103,7 +104,8 @@ impl Shares {
                 servers: Servers::new(dir, settings.ganesha, backing, Arc::clone(&peers)),
                 peers,
             });
-            // The kubelet's requests may delay the plugin's end, and must not delay the failovers.
+            // File servers stop on SIGTERM at once: the kubelet's pending requests may delay the exit, but must not
+            // delay failovers.
             let (mut terminate, servers) = (signal(SignalKind::terminate())?, Arc::clone(&shares.servers));
             tokio::spawn(async move {
                 terminate.recv().await;
@@ -117,7 +119,7 @@ impl Shares {
         runtime.spawn(start).await?
     }
 
-    /// Lets other nodes take this node's file servers over.
+    /// Stops this node's file servers, so that other nodes can take their volumes over.
     pub(crate) async fn close(&self) {
         let _ = timeout(CLOSE_TIME_MAX, self.servers.close()).await;
     }
@@ -127,7 +129,8 @@ impl Shares {
         self.clients.find(volume).is_some()
     }
 
-    /// Refuses what would hang.
+    /// The volume's forwarder. Fails if the mount is aborted or has no file server, because I/O on it would fail or
+    /// hang.
     fn connected(&self, volume: &str) -> Result<Arc<Forwarder>, Status> {
         match self.clients.find(volume) {
             Some(forwarder) if forwarder.is_aborted() => Err(Status::failed_precondition(format!(
@@ -139,7 +142,8 @@ impl Shares {
         }
     }
 
-    /// Whether the volume must be staged again for a new pod, which the kubelet does not do while that pod waits.
+    /// Whether the volume's mount is dead and unused, and must be replaced for a new pod. The kubelet does not stage a
+    /// volume again while a pod waits for it.
     pub(super) async fn needs_remount(&self, volume: &str, staging: &Path) -> std::io::Result<bool> {
         self.clients.abort_if_obsolete(&self.node, volume).await;
         self.clients.needs_remount(volume, staging)
@@ -186,7 +190,7 @@ impl Shares {
             .map_err(|_| forwarder.route.unavailable())??)
     }
 
-    /// Returns the volume's size in bytes.
+    /// Has the file server expand the filesystem, and returns the volume's size in bytes.
     pub(super) async fn expand(&self, volume: &str) -> Result<u64, Status> {
         self.connected(volume)?.route.expand().await
     }

@@ -34,7 +34,7 @@ impl Network {
         Ok(Self(Arc::new(File::open(path)?)))
     }
 
-    /// Lets a later process open it at `path`.
+    /// Bind-mounts the namespace at `path`, so that it outlives this process and a later one can open it.
     pub(super) fn pin(&self, path: &Path) -> io::Result<()> {
         File::create(path)?;
         mounts::bind(Path::new(&format!("/proc/self/fd/{}", self.0.as_raw_fd())), path, false)
@@ -44,7 +44,7 @@ impl Network {
         self.0.try_clone()
     }
 
-    /// Sockets and mounts that `work` creates belong to the namespace for good.
+    /// Runs `work` in this network namespace. Sockets and mounts that it creates stay in the namespace.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,

@@ -18,10 +18,10 @@ use super::spec::Spec;
 use crate::engine::Engines;
 use crate::settings::Sharing;
 
-/// Enough for one lost SYN.
+/// The timeout of a TCP connection to another plugin, which allows for one lost SYN.
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(1500);
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// A connection ends after this much silence of its other end. A needless end costs one reconnection.
+/// A connection is closed after its peer was silent for this long. A false alarm costs only a reconnection.
 const SILENCE_MS_MAX: u32 = 3000;
 pub(super) const SILENCE_MAX: Duration = Duration::from_millis(SILENCE_MS_MAX as u64);
 
@@ -30,16 +30,17 @@ pub(super) enum Request {
     /// Serve the volume over this connection.
     Serve {
         spec: Spec,
-        /// Plugins that have just refused connections, or given the volume up.
+        /// Plugins that have just refused a connection, or whose file server has failed. The new server may fence them.
         refusing: Vec<Peer>,
-        /// The generation of the sending node's last fence before its mount.
+        /// The generation of the sending node's last fence before it mounted the volume. A later fence revokes the
+        /// mount.
         generation: u64,
     },
-    /// Has your file server given the volume up?
+    /// Asks whether the receiver's file server for this volume has stopped because of a fault.
     HasGivenUp { volume: String },
     /// Expand the filesystem to its volume's size.
     Expand { volume: String },
-    /// Under which hostname, if any, does your node mount the volume?
+    /// Asks under which NFS client hostname, if any, the receiver's node mounts the volume.
     IsMounted { volume: String },
 }
 
@@ -61,7 +62,7 @@ pub(super) enum Answer {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Peer {
     pub(super) name: String,
-    /// As in its engine's address.
+    /// The host part of the address of that node's engine.
     host: String,
     pub(super) is_engine_up: bool,
 }
@@ -73,10 +74,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 pub(super) struct Peers {
     pub(super) engines: Engines,
     port: u16,
-    /// Addresses by node, where they do not follow from the engine's.
+    /// Plugin addresses by node name, for plugins that are not on their engine's host.
     overrides: BTreeMap<String, String>,
     paths: Paths,
-    /// On a new node the files appear after this program has started.
+    /// Loaded on first use, because on a new node the certificate files appear after this program has started.
     credentials: OnceLock<Credentials>,
 }
 
@@ -131,12 +132,13 @@ impl Peers {
             .unwrap_or_else(|| format!("{}:{}", peer.host, self.port))
     }
 
-    /// `ConnectionRefused` means that the node runs and its plugin does not.
+    /// Connects to a peer's plugin. `ConnectionRefused` means that the node runs and its plugin does not.
     async fn dial(&self, peer: &Peer) -> io::Result<TcpStream> {
         timeout(CONNECT_TIME_MAX, TcpStream::connect(self.address(peer))).await?
     }
 
-    /// Waits for the answer for as long as the peer's kernel lives: it may have to check a filesystem first.
+    /// Sends a request to a peer. The answer has no timeout while TCP keepalives succeed, since the peer may have to
+    /// check a filesystem first.
     pub(super) async fn ask(&self, peer: &Peer, request: &Request) -> io::Result<(Answer, Box<dyn Stream>)> {
         let socket: TcpStream = tuned(self.dial(peer).await?)?;
         let linked = timeout(
@@ -153,7 +155,8 @@ impl Peers {
         }
     }
 
-    /// Admits only who has an engine's certificate, and could therefore use every volume anyway. Also returns the node that it names.
+    /// Accepts a connection and reads its request. The peer must have an engine's certificate, which already gives
+    /// access to every volume. Also returns the certificate's node name.
     pub(super) async fn admit(&self, socket: TcpStream) -> io::Result<(String, Request, BulkLink)> {
         let admit = async {
             let (engine, mut stream): (Identity, BulkLink) =

@@ -17,9 +17,9 @@ use super::forwarder::Forwarder;
 use crate::attach::next_generation;
 use crate::engine::{Client, Engines};
 
-/// Enough for an election.
+/// The timeout of recording a mount, which allows for an election in the meta group.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two searches for mounts without a record.
+/// The pause between searches for writable mounts that are not recorded.
 const PAUSE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -46,7 +46,8 @@ impl Recorder {
             .map(drop)
     }
 
-    /// Engines of 0.1.0 keep no record, and hold no pod up for it.
+    /// Records that pods can write to this mount. Engines of 0.1.0 do not support that, which does not fail the pod's
+    /// start.
     pub(super) async fn record_writer(&self, volume: &str, forwarder: &Forwarder) -> Result<(), Status> {
         if forwarder.is_recorded.load(Ordering::Relaxed) {
             return Ok(());
@@ -65,7 +66,7 @@ impl Recorder {
         }
     }
 
-    /// Records the mounts that pods got under a plugin or engines of 0.1.0, for ever.
+    /// Periodically records the writable mounts that were published under a plugin or engines of 0.1.0.
     pub(super) async fn record_earlier_writers(&self, clients: &Clients) {
         loop {
             for (volume, forwarder) in clients.unrecorded_writers() {

@@ -17,20 +17,22 @@ use super::peers::{Answer, Peer, Peers, Request};
 use crate::names;
 
 const PREFIX: &str = "cairn-";
-/// A client that is slower to answer keeps its record.
+/// How long a node may take to say whether it mounts the volume. A slower one keeps its recovery record.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The name of a new mount. Ganesha counts reclaims, not clients: a second mount under one name would end the grace period early.
+/// A unique NFS client hostname for a new mount. Ganesha counts reclaims, not clients, so a second mount under one name
+/// would end the grace period early.
 pub(super) fn new_hostname(node: &str) -> String {
     format!("{}-{:x}", node_prefix(node), crate::attach::next_generation(0))
 }
 
-/// Nodes' own names may be too long for a hostname.
+/// The part of a client hostname that identifies its node. It is a hash, because a node's name may be too long.
 fn node_prefix(node: &str) -> String {
     format!("{PREFIX}{:032x}", names::fnv1a(node.as_bytes()))
 }
 
-/// Lists the records. The `fs_ng` backend keeps them in a directory that a link names, and leaves another one at each crash in grace.
+/// Lists Ganesha's recovery records. Its `fs_ng` backend keeps them in a directory that a link names, and leaves a
+/// stale directory at each crash during the grace period. Those are removed.
 pub(super) fn records(state: &Path, has_ipv6: bool) -> io::Result<Vec<PathBuf>> {
     let list = |dir: &Path| -> io::Result<Vec<PathBuf>> { fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect() };
     let dir: PathBuf = layout::directory(&layout::directory(state, RECOVERY)?, "v4recov")?;
@@ -54,7 +56,8 @@ pub(super) fn records(state: &Path, has_ipv6: bool) -> io::Result<Vec<PathBuf>> 
     records.into_iter().map(|record| readdress(record, has_ipv6)).collect()
 }
 
-/// A record's name begins with the client's address, which Ganesha spells differently on a kernel without IPv6.
+/// Renames a recovery record for this kernel. Its name begins with the client's address, which Ganesha spells
+/// differently without IPv6.
 fn readdress(record: PathBuf, has_ipv6: bool) -> io::Result<PathBuf> {
     const MAPPED: &str = "::ffff:";
     let Some(name) = record
@@ -98,7 +101,8 @@ pub(super) async fn abandoned(
         checks.spawn(async move {
             let is_abandoned: bool = match client {
                 _ if is_fenced => true,
-                // With `nfs4_unique_id` set, the name is in hexadecimal, and its node unknown.
+                // A record without the prefix is kept: with `nfs4_unique_id` set, its name is in hexadecimal, and its
+                // node unknown.
                 None => name.contains(PREFIX),
                 Some(client) => match timeout(TIMEOUT, peers.ask(&client, &request)).await {
                     Ok(Ok((Answer::Mounted(hostname), _))) => hostname.is_none_or(|hostname| !name.contains(&hostname)),

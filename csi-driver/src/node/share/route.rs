@@ -27,7 +27,7 @@ const SKIP: Duration = Duration::from_secs(4);
 /// How many nodes without a replica are asked.
 const OTHERS_MAX: usize = 3;
 
-/// The mount is fenced for good.
+/// The error for a mount that is permanently fenced.
 #[derive(Debug)]
 pub(super) struct Fenced;
 
@@ -35,11 +35,11 @@ pub(super) struct Fenced;
 pub(super) struct Route {
     peers: Arc<Peers>,
     spec: Spec,
-    /// Of the mount.
+    /// The mount's fence generation, which a file server checks before it serves the mount.
     pub(super) generation: u64,
-    /// Has the last server, and the other preferred candidates.
+    /// The file that stores the last file server, and the other preferred candidates.
     file: PathBuf,
-    /// Locked during a search.
+    /// The last file server and the candidates. The lock is held during a search.
     known: Mutex<Known>,
     /// Why each node has failed in the current search.
     problems: watch::Sender<BTreeMap<String, String>>,
@@ -76,7 +76,7 @@ impl Route {
         self.known.try_lock().is_err()
     }
 
-    /// What a caller is told that cannot wait for the search.
+    /// The error for a caller that cannot wait for a file server to be found. It lists each node's problem.
     pub(super) fn unavailable(&self) -> Status {
         let problems: String = self
             .problems
@@ -94,7 +94,7 @@ impl Route {
         }
     }
 
-    /// What a caller is told about a fenced mount.
+    /// The error for a caller whose mount is fenced.
     pub(super) fn fenced(&self) -> Status {
         Status::unavailable(format!("this node's mount of volume {} was fenced", self.spec.volume))
     }
@@ -112,7 +112,8 @@ impl Route {
         }
     }
 
-    /// Without the file, the next search waits for the engine.
+    /// Stores the server and the candidates. A failure is ignored: a restarted plugin's search then waits for the
+    /// engine.
     fn store(&self, server: &Peer, candidates: &[Peer]) {
         let others = candidates.iter().filter(|other| other.name != server.name);
         let list: Vec<&Peer> = [server].into_iter().chain(others).collect();

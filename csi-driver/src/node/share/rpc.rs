@@ -1,4 +1,4 @@
-//! The little of ONC RPC (RFC 5531) and NFS 4.1 (RFC 8881) that is looked at in passing.
+//! The few parts of ONC RPC (RFC 5531) and NFS 4.1 (RFC 8881) messages that the tunnel inspects or rewrites.
 
 use std::io;
 use std::time::Duration;
@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::time::timeout;
 
-/// Twice the largest read or write that the file server offers.
+/// The largest RPC record that is accepted: twice the largest read or write that the file server offers.
 const RECORD_BYTES_MAX: usize = 2 << 20;
 const LAST_FRAGMENT: u32 = 1 << 31;
-/// A record without a message.
+/// An RPC record without a message, which the tunnel uses as its heartbeat.
 pub(super) const EMPTY: [u8; 4] = LAST_FRAGMENT.to_be_bytes();
 const REPLY: u32 = 1;
 const SYSTEM_ERR: u32 = 5;
-// Operations.
+// The numbers of NFS 4.1 operations.
 const ACCESS: u32 = 3;
 const CREATE: u32 = 6;
 const GETATTR: u32 = 9;
@@ -32,9 +32,9 @@ const SETATTR: u32 = 34;
 const WRITE: u32 = 38;
 const CREATE_SESSION: u32 = 43;
 const SEQUENCE: u32 = 53;
-/// A RENAME or LINK begins with SAVEFH.
+/// The operations that show that a compound may change a directory. A RENAME or LINK begins with SAVEFH.
 const DIRECTORY_CHANGES: [u32; 4] = [CREATE, OPEN, REMOVE, SAVEFH];
-// Bits of attributes.
+// The bits of file attributes in an NFS attribute bitmap.
 const TYPE: u64 = 1 << 1;
 const CHANGE: u64 = 1 << 3;
 const SIZE: u64 = 1 << 4;
@@ -46,31 +46,31 @@ const MTIME: u64 = 1 << 53;
 const MOUNTED_ON_FILEID: u64 = 1 << 55;
 const UNSTABLE: u32 = 0;
 const NFS4ERR_IO: u32 = 5;
-/// What a dead device can cause: IO, NXIO, INVAL, NOSPC, ROFS, STALE, BADHANDLE and SERVERFAULT.
+/// The NFS errors that a dead block device can cause: IO, NXIO, INVAL, NOSPC, ROFS, STALE, BADHANDLE and SERVERFAULT.
 const DEVICE_ERRORS: [u32; 8] = [5, 6, 22, 28, 30, 70, 10_001, 10_006];
 
-// Positions in words of a record. With AUTH_SYS a reply's verifier is empty.
+// Positions in an RPC record, in words of 4 bytes. They are fixed because with AUTH_SYS a reply's verifier is empty.
 const XID: usize = 1;
 const DIRECTION: usize = 2;
 const STATUS: usize = 7;
 const TAG_BYTES: usize = 8;
-/// In a call.
+/// The position of the credential's length in an RPC call.
 const CREDENTIAL_BYTES: usize = 8;
-// After a reply's tag. The third operation follows SEQUENCE and PUTFH.
+// Positions in words after a reply's tag. The third operation follows SEQUENCE and PUTFH.
 const FIRST_OPERATION: usize = 1;
 const THIRD_OPERATION: usize = 14;
 
-/// One message, with the marks of its fragments.
+/// One RPC message, with the record marks of its fragments.
 #[derive(Debug, Default)]
 pub(super) struct Record(Vec<u8>);
 
 impl Record {
-    /// Replaces it with the stream's next one.
+    /// Reads the stream's next record into this buffer.
     pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
         self.read_within(stream, Duration::MAX).await
     }
 
-    /// The same, and fails if no byte arrives for `silence`.
+    /// Like [`Self::read`], but fails if no byte arrives for `silence`.
     pub(super) async fn read_within(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
@@ -131,7 +131,8 @@ impl Record {
         self.word(self.skip(TAG_BYTES)? + index)
     }
 
-    /// Callbacks and their replies travel the other way.
+    /// Whether this is an RPC reply. The direction does not tell, because the server sends callbacks, and the client
+    /// replies.
     pub(super) fn is_reply(&self) -> bool {
         self.word(DIRECTION) == Some(REPLY)
     }
@@ -173,7 +174,8 @@ impl Record {
         stability.is_some_and(|stability| stability != UNSTABLE)
     }
 
-    /// In a SETATTR whose attributes end with an unpadded owner or group: the positions of their length, of its length and of the end.
+    /// If this is a SETATTR whose attributes end with an unpadded owner or group: the positions of the attributes'
+    /// length, of that name's length, and of the attributes' end.
     fn unterminated_owner(&self) -> Option<[usize; 3]> {
         let bitmap: usize = self.call_of(SETATTR)? + 5;
         let mask: u64 = self.mask(bitmap)?;
@@ -201,8 +203,8 @@ impl Record {
         }
     }
 
-    /// For the reply to a stable write. If its flush has failed, Ganesha reports an unstable write, whose COMMIT then succeeds
-    /// because the error is consumed. This restores the error.
+    /// Turns the reply to a stable write into an I/O error if it says that the write is unstable. Ganesha replies so
+    /// when its flush has failed, and the later COMMIT would succeed because the error is consumed.
     pub(super) fn require_stable(&mut self) {
         let is_unstable: bool =
             [0, 1, 3].map(|index| self.after_tag(THIRD_OPERATION + index)) == [WRITE, 0, UNSTABLE].map(Some);

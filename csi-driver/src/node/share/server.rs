@@ -3,7 +3,7 @@
 //! A server starts when a client asks for it, and the engines let one node succeed. It stops when it has no clients, when its volume
 //! fails or hangs, and with the plugin. Ganesha is always killed, so a planned failover takes the same path as a crash.
 //!
-//! A server that has lost its engine cannot detach. It tells its clients that it has given up, and its successor fences it by name instead
+//! A server that has lost its engine cannot detach. It tells its clients that it has failed, and its successor fences it by name instead
 //! of waiting until its attachment times out.
 
 use std::collections::BTreeMap;
@@ -31,23 +31,25 @@ use crate::node::{NodeService, volume};
 use crate::settings::FileServer;
 use crate::{attach, identity, keeper};
 
-/// How long a server stays without clients.
+/// How long a file server keeps running without clients.
 const LINGER: Duration = Duration::from_secs(10);
-/// After a write has hung for so long, another node can attach the volume if this node's engine is down.
+/// The interval of engine checks while a write hangs. After this time another node can attach the volume if this node's
+/// engine is down.
 const STALL: Duration = Duration::from_secs(5);
-/// Below Ganesha's lease: it must not expire clients that only wait for it.
+/// How long a write may hang before the server stops. It is below Ganesha's lease time, so that clients that only wait
+/// for it do not expire.
 const STALL_MAX: Duration = Duration::from_secs(40);
 const PAUSE: Duration = Duration::from_millis(100);
-/// Between two questions to the volume's keeper.
+/// The pause between polls of the volume's keeper.
 const WATCH_PAUSE: Duration = Duration::from_millis(250);
 
-/// Each connection of a client holds a receiver of it.
+/// The state of a file server. Each client connection holds a receiver of it, which also counts the clients.
 #[derive(Debug, Clone)]
 pub(super) enum State {
     Starting,
     Serving(Arc<Service>),
     Stopped(String),
-    /// It has stopped because of a fault, and the volume is not detached yet.
+    /// The server has stopped because of a fault, and its volume is not detached yet.
     GaveUp(String),
 }
 
@@ -66,7 +68,7 @@ pub(super) struct Servers {
     /// Stages the served volumes, under a client name of its own.
     backing: NodeService,
     peers: Arc<Peers>,
-    /// A volume stays here until it is detached.
+    /// Each file server's state, by volume. An entry stays until its volume is detached.
     running: Mutex<BTreeMap<String, watch::Sender<State>>>,
     is_closed: watch::Sender<bool>,
 }
@@ -115,7 +117,7 @@ impl Servers {
         running.entry(volume).or_insert_with(start).subscribe()
     }
 
-    /// Why the volume's server has given up, if it has.
+    /// The fault for which the volume's file server has stopped, if it has.
     pub(super) fn fault(&self, volume: &str) -> Option<String> {
         match &*self.running().get(volume)?.borrow() {
             State::GaveUp(reason) => Some(reason.clone()),
@@ -185,7 +187,8 @@ impl Servers {
         }
     }
 
-    /// A keeper outlives its plugin or its engine, and would hold the volume. This takes it from no other kind of client.
+    /// Fences a peer's file server if it has failed or its plugin is down, since its keeper would go on holding the
+    /// volume. No other kind of client is fenced.
     async fn fence_if_gone(&self, peer: &Peer, volume: &str) -> Result<(), Status> {
         let request: Request = Request::HasGivenUp {
             volume: volume.to_owned(),
@@ -262,7 +265,8 @@ impl Servers {
         Ok((child, Arc::new(service)))
     }
 
-    /// Returns why the keeper has lost the volume, or its engine. An engine that is upgraded keeps the keeper's connection.
+    /// Waits until the keeper has lost the volume or its engine, and returns why. An engine's upgrade keeps the
+    /// keeper's connection.
     async fn disconnected(&self, volume: &str) -> String {
         loop {
             sleep(WATCH_PAUSE).await;
@@ -334,7 +338,8 @@ impl Servers {
     }
 }
 
-/// A start is not abandoned: the check of a filesystem may outlast many of the kubelet's attempts.
+/// Returns once a running file server has had no clients for [`LINGER`]. A starting one is never stopped, because the
+/// check of a filesystem may outlast many of the kubelet's attempts.
 async fn unused(state: &watch::Sender<State>) {
     let is_idle = || state.is_closed() && matches!(*state.borrow(), State::Serving(_));
     loop {

@@ -26,7 +26,7 @@ const TUNING: [&str; 14] = [
     "wsize",
     "nconnect",
 ];
-/// NFS options on which failover depends, and the values that they have anyway.
+/// NFS options that users cannot set because failover depends on them. [`IMPLIED`] has the values that are accepted.
 const FIXED: [&str; 13] = [
     "soft",
     "softerr",
@@ -55,7 +55,7 @@ pub(super) struct Spec {
 }
 
 impl Spec {
-    /// Also returns the options of the NFS mount.
+    /// Splits a volume's mount options: returns the file server's spec, and the options of the client's NFS mount.
     pub(super) fn new(
         volume: &str,
         access: &Access,
@@ -92,13 +92,14 @@ impl Spec {
         Ok((spec, client))
     }
 
-    /// `None` for the volume's own. Nodes of every release send the default in place of a missing size, and a filesystem that was made for
-    /// the default also mounts on smaller sectors.
+    /// The sector size for staging, or `None` to use the volume's own. Nodes of every release send the default in place
+    /// of a missing size, and a filesystem that was made for the default also mounts on smaller sectors.
     pub(super) fn sector_size(&self) -> Option<SectorSize> {
         (self.sector_size != SectorSize::default()).then_some(self.sector_size)
     }
 
-    /// NFS clients assume that a change of a directory is durable when it is acknowledged.
+    /// How the file server mounts the volume. It adds `dirsync`, because NFS clients assume that an acknowledged change
+    /// of a directory is durable.
     pub(super) fn access(&self) -> Result<Access, Status> {
         let unknown = || Status::invalid_argument(format!("unsupported filesystem '{}'", self.filesystem));
         Ok(Access::Mount {

@@ -1,6 +1,6 @@
 //! The stand-in: a process that runs this node's forwarders from the end of one node plugin to the start of the next.
 //!
-//! A mount whose forwarder is away hangs, keeps a new file server in its grace period, and loses its locks after a minute. A new plugin may
+//! A mount without a forwarder hangs, keeps a new file server in its grace period, and loses its locks after a minute. A new plugin may
 //! need longer than that to pull its image, or never start.
 //!
 //! Each plugin starts its own stand-in, which leaves the container like a [keeper](crate::keeper), and inherits a listening socket. The
@@ -26,7 +26,7 @@ use crate::engine::Engines;
 use crate::keeper::{self, isolate};
 use crate::{kubelet, settings};
 
-/// Below the directory of shared filesystems: its socket and its log.
+/// The subdirectory with the stand-in's socket and log, and the name of its subcommand.
 const STAND_IN: &str = "stand-in";
 const END_TIME_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(1);
@@ -51,12 +51,13 @@ pub(super) async fn replace(shares: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Nothing is ever sent.
+/// Blocks until the peer closes the connection, over which nothing is ever sent.
 fn wait_for_end(mut connection: &UnixStream) {
     let _ = connection.read_to_end(&mut Vec::new());
 }
 
-/// This program, with the plugin's arguments.
+/// Starts this executable as a stand-in, with the plugin's arguments. Also returns the connection whose end activates
+/// it.
 fn spawn(dir: &Path) -> io::Result<(Child, UnixStream)> {
     let (listener, log): (UnixListener, File) = (keeper::listen(dir)?, crate::log_file::open(&dir.join("log"))?);
     let connection: UnixStream = keeper::connect(dir)?;
@@ -74,7 +75,7 @@ fn spawn(dir: &Path) -> io::Result<(Child, UnixStream)> {
     Ok((child, connection))
 }
 
-/// `cairn-csi stand-in`. Must be called before there are threads.
+/// Implements `cairn-csi stand-in`. Must be called before there are threads.
 pub(crate) fn run(settings: &settings::Node) -> anyhow::Result<()> {
     isolate::leave_container();
     let listener: UnixListener = keeper::inherited().context("only the node plugin starts a stand-in")?;
@@ -100,16 +101,17 @@ pub(crate) fn run(settings: &settings::Node) -> anyhow::Result<()> {
             let clients: Clients =
                 Clients::resume(clients, Peers::new(&settings.name, engines, &settings.sharing)).await?;
             tracing::info!("the node plugin has ended; forwarding until the next one runs");
-            // A plugin that runs without shared filesystems does not connect.
+            // A new plugin without shared filesystems never connects to the stand-in, so its CSI socket is polled too.
             while !clients.is_empty() && UnixStream::connect(plugin_dir.join("csi.sock")).is_err() {
                 sleep(PAUSE).await;
             }
-            // Its threads may be waiting for a mount.
+            // Exits without shutting the runtime down, whose threads may be blocked on a mount.
             std::process::exit(0)
         })
 }
 
-/// The container's root is about to be deleted. Mounts below the kubelet's directory are kept without a look at them, which would hang.
+/// Switches to a private root, because the container's is about to be deleted. Mounts below the kubelet's directory are
+/// bound recursively without accessing them, which would hang.
 fn leave_image(settings: &settings::Node, scratch: &Path) -> io::Result<()> {
     let sockets = settings
         .engines

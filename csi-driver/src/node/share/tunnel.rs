@@ -22,22 +22,23 @@ use super::peers::{SILENCE_MAX, Stream};
 use super::rpc::{EMPTY, Record};
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Ganesha hangs if it answers nothing on a connection for so long. Beside a long flush it answers the forwarder's renewals.
+/// Ganesha counts as hung if it answers nothing on a connection for this long. Even during a long flush it answers the
+/// forwarder's lease renewals.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Small messages that have arrived together are passed on together, up to this size.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// What Ganesha owes a connection.
+/// The calls of one connection that Ganesha has not answered yet.
 #[derive(Default)]
 struct Pending {
     /// When the first call after the last reply arrived.
     since: Option<Instant>,
-    /// By xid: whether the call is a stable write.
+    /// Whether each unanswered call is a stable write, by its RPC transaction id.
     calls: BTreeMap<u32, bool>,
 }
 
-/// Returns when either connection ends, or the server is silent.
+/// Runs the client's end of the tunnel, until either connection ends or the server's heartbeats stop.
 pub(super) async fn client(kernel: &mut TcpStream, server: impl Stream) -> io::Result<()> {
     let ((from_kernel, to_kernel), (mut from_server, to_server)) = (kernel.split(), split(server));
     let replies = async {
@@ -55,7 +56,7 @@ pub(super) async fn client(kernel: &mut TcpStream, server: impl Stream) -> io::R
     }
 }
 
-/// Returns when either connection ends.
+/// Runs the server's end of the tunnel, until either connection ends.
 pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &Lease) -> io::Result<()> {
     let ((from_client, to_client), (from_ganesha, to_ganesha)) = (split(client), ganesha.split());
     let pending: Mutex<Pending> = Mutex::default();
