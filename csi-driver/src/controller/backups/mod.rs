@@ -343,7 +343,7 @@ impl Backups {
                 .unfinished(volume)?
                 .iter()
                 .filter(is_meant)
-                .try_for_each(|id| repository.give_up(id))?;
+                .try_for_each(|id| repository.abandon_session(id))?;
             match repository.to_delete(volume, &path.narrow(&Filter::default()), false) {
                 Err(Error::NotFound(_)) => {}
                 meant => meant?.iter().try_for_each(|id| repository.delete(id))?,

@@ -101,7 +101,7 @@ impl Repository {
     fn end_abandoned(&self, collection: Collection, report: &mut Collected) -> Result<()> {
         for session in self.idle_sessions(None, collection.idle_check)? {
             if collection.forgets_missing || !self.may_have_committed(&session)? {
-                self.give_up(&session.id)?;
+                self.abandon_session(&session.id)?;
                 report.given_up.push(session.id.to_string());
             } else {
                 report.missing.push(session.id.to_string());

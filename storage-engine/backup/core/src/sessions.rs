@@ -112,7 +112,7 @@ impl Repository {
     }
 
     /// Abandons an unfinished backup by writing a tombstone under its manifest's key, unless it has committed.
-    pub fn give_up(&self, id: &BackupId) -> Result<()> {
+    pub fn abandon_session(&self, id: &BackupId) -> Result<()> {
         if Mutation::NoTombstone.is_on() {
             return self.store.delete(&id.key("sessions")).wait();
         }
@@ -124,7 +124,7 @@ impl Repository {
     pub fn abandon_idle(&self, volume: &str, idle_check: IdleCheck) -> Result<()> {
         for session in self.idle_sessions(Some(volume), idle_check)? {
             if !self.may_have_committed(&session)? {
-                self.give_up(&session.id)?;
+                self.abandon_session(&session.id)?;
             }
         }
         Ok(())

@@ -120,7 +120,7 @@ impl Repository {
                 }
                 Err(error) => return Err(error),
             }
-            self.give_up(&id)?;
+            self.abandon_session(&id)?;
         }
         Err(Error::Failed(format!(
             "no backup of volume '{}' was made: {}",
@@ -175,7 +175,7 @@ impl Repository {
         let unfinished: Vec<BackupId> = self.unfinished(&id.volume).unwrap_or_default();
         for earlier in unfinished.iter().filter(|other| other.name == id.name) {
             // A failure is harmless: garbage collection then waits until that session expires.
-            let _ = self.give_up(earlier);
+            let _ = self.abandon_session(earlier);
         }
         Ok(true)
     }
