@@ -39,6 +39,7 @@ pub mod listen;
 pub mod logs;
 pub mod meta;
 pub mod metrics;
+mod mutex;
 pub mod peers;
 mod ram;
 pub mod reconcile;

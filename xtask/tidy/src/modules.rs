@@ -121,7 +121,7 @@ const OPERATOR_ROWS: Rows = &[
 
 const ENGINE: &str = "storage-engine/engine/src";
 const ENGINE_ROWS: Rows = &[
-    &["file_worker", "tasks", "text"],
+    &["file_worker", "mutex", "tasks", "text"],
     &["audit", "clock", "files", "metrics", "ram", "sockets"],
     &["keys"],
     &["config"],

@@ -5,13 +5,15 @@
 //! which are meant to be local or on a trusted network. The gate also exempts the long-running `RestoreVolume`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use cairn_tls::{Identity, Role};
 use http_body_util::BodyExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 use tonic::codegen::http;
+
+use crate::mutex::locked;
 
 /// Calls at a time: as many as the sidecars of a CSI controller ask for together.
 const CALLS_MAX: usize = 128;
@@ -32,7 +34,7 @@ impl Quotas {
     }
 
     fn calls(&self, caller: String) -> Arc<Semaphore> {
-        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut callers = locked(&self.callers);
         if let Some(known) = callers.get(&caller).and_then(Weak::upgrade) {
             return known;
         }

@@ -9,13 +9,14 @@ mod file;
 mod read;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use crate::file_worker::FileWorker;
+use crate::mutex::locked;
 use file::Rotated;
 pub(crate) use read::newest;
 
@@ -64,7 +65,7 @@ impl AuditLog {
     fn write(&self, line: &Value) {
         let (file, text): (Arc<Mutex<Rotated>>, String) = (Arc::clone(&self.file), format!("{line}\n"));
         let written = self.worker.run(WRITE_TIMEOUT, move || {
-            if let Err(error) = file.lock().unwrap_or_else(PoisonError::into_inner).write(&text) {
+            if let Err(error) = locked(&file).write(&text) {
                 tracing::error!(%error, line = text.trim_end(), "the audit log cannot be written");
             }
         });

@@ -1,7 +1,7 @@
 //! Probes all devices in parallel, with a timeout for those that hang.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_client::sysfs::{self, Places};
@@ -13,6 +13,7 @@ use super::claim_guard::Sights;
 use super::eligibility::{DeviceCheck, Own, judge, system_partition};
 use super::links::{Links, lasting};
 use crate::disks::DiskBackend;
+use crate::mutex::locked;
 
 /// How long a device may take to show its first blocks. One that is broken may take minutes.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,10 +29,6 @@ pub struct Prober {
     silent: Arc<Mutex<BTreeSet<String>>>,
     /// What was seen of devices so far. One look at a time: what a look that has just begun asks is not silent.
     sights: tokio::sync::Mutex<Sights>,
-}
-
-fn lock(silent: &Mutex<BTreeSet<String>>) -> MutexGuard<'_, BTreeSet<String>> {
-    silent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Prober {
@@ -107,13 +104,13 @@ impl Prober {
 
     /// Looks at something on a thread of its own, unless it has kept one busy since an earlier look.
     fn start<T: Send + 'static>(&self, name: &str, look: impl FnOnce() -> T + Send + 'static) -> Option<JoinHandle<T>> {
-        if !lock(&self.silent).insert(name.to_owned()) {
+        if !locked(&self.silent).insert(name.to_owned()) {
             return None;
         }
         let (name, silent) = (name.to_owned(), Arc::clone(&self.silent));
         Some(tokio::task::spawn_blocking(move || {
             let found = look();
-            lock(&silent).remove(&name);
+            locked(&silent).remove(&name);
             found
         }))
     }

@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_api::block::FrontendSession;
@@ -26,6 +26,7 @@ use rustls::ServerConnection;
 use super::space::SpaceWatch;
 use super::{CommandCallback, DiskBackend, DiskError, DiskLabel, DiskObserver, DiskStats, DiskThread};
 use crate::config::DiskConfig;
+use crate::mutex::locked;
 
 /// Real disks. Each is opened, and with that locked, when it is first looked at, and stays so until its thread owns it: no
 /// second engine can slip in between.
@@ -47,14 +48,6 @@ impl Reactors {
             move_leadership,
             full_wait,
         }
-    }
-
-    fn held(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Disk>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (u64, u64)>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -79,16 +72,16 @@ impl DiskBackend for Reactors {
     fn inspect(&self, path: &Path) -> Result<DiskLabel, DiskError> {
         let disk = disk::open(path, None).map_err(refuse)?;
         let label = DiskLabel::of(disk.superblock());
-        self.held().insert(path.to_owned(), disk);
+        locked(&self.held).insert(path.to_owned(), disk);
         match path.metadata() {
-            Ok(file) if file.is_file() => self.files().insert(path.to_owned(), (file.dev(), file.ino())),
-            _ => self.files().remove(path),
+            Ok(file) if file.is_file() => locked(&self.files).insert(path.to_owned(), (file.dev(), file.ino())),
+            _ => locked(&self.files).remove(path),
         };
         Ok(label)
     }
 
     fn is_unlinked(&self, path: &Path) -> bool {
-        let opened: Option<(u64, u64)> = self.files().get(path).copied();
+        let opened: Option<(u64, u64)> = locked(&self.files).get(path).copied();
         opened.is_some_and(|opened| match path.metadata() {
             Ok(file) => (file.dev(), file.ino()) != opened,
             Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
@@ -129,7 +122,7 @@ impl DiskBackend for Reactors {
     }
 
     fn claim(&self, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DiskLabel, DiskError> {
-        let mut held = self.held();
+        let mut held = locked(&self.held);
         let disk = held.get_mut(path).ok_or_else(|| refuse("it is not open"))?;
         disk.claim(Owner { cluster, node }).map_err(refuse)?;
         Ok(DiskLabel::of(disk.superblock()))
@@ -137,10 +130,12 @@ impl DiskBackend for Reactors {
 
     fn grow(&self, path: &Path, _label: &DiskLabel) -> Result<DiskLabel, DiskError> {
         // Not under the lock: if the disk hangs, the others start without it.
-        let mut disk: Disk = self.held().remove(path).ok_or_else(|| refuse("it is not open"))?;
+        let mut disk: Disk = locked(&self.held)
+            .remove(path)
+            .ok_or_else(|| refuse("it is not open"))?;
         let grown: Result<DiskLabel, DiskError> =
             disk.grow().map(|()| DiskLabel::of(disk.superblock())).map_err(refuse);
-        self.held().insert(path.to_owned(), disk);
+        locked(&self.held).insert(path.to_owned(), disk);
         grown
     }
 
@@ -151,7 +146,7 @@ impl DiskBackend for Reactors {
         map_bytes_max: u64,
         observer: DiskObserver,
     ) -> Result<Arc<dyn DiskThread>, DiskError> {
-        let (number, mut held) = (label.disk.region_number(), self.held());
+        let (number, mut held) = (label.disk.region_number(), locked(&self.held));
         let disk = held
             .get(&config.path)
             .ok_or_else(|| refuse("it is not open"))?

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use cairn_api::control::DiskHealth;
@@ -11,6 +11,7 @@ use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 use super::directory::Mount;
 use super::{DiskBackend, DiskError, DiskLabel, DiskObserver, DiskThread};
 use crate::config::DiskConfig;
+use crate::mutex::locked;
 use crate::ram::{self, Allowance, Region};
 
 /// How long a disk may take to show its superblock at a start. One that is spun down takes some seconds.
@@ -244,8 +245,7 @@ impl DiskSet {
     }
 
     fn slots(&self) -> MutexGuard<'_, Vec<DiskView>> {
-        // No code that holds the lock can panic half-way through a change.
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.slots)
     }
 
     /// All disks as they are now.

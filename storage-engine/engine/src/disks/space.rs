@@ -1,14 +1,15 @@
 //! Tracks how full a disk is, and logs when it crosses a threshold.
 
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use cairn_api::ids::DiskId;
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_core::event::SpaceStatus;
 
 use crate::config::Thresholds;
+use crate::mutex::locked;
 
 /// A disk is as full as before until it is so much below a threshold, in thousandths, so that nobody is told twice a second.
 const BACK_PERMILLE: u16 = 10;
@@ -85,7 +86,7 @@ impl SpaceWatch {
     }
 
     pub(super) fn last(&self) -> (SpaceStatus, Fullness) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.last)
     }
 
     /// The core has told what is used.
@@ -93,7 +94,7 @@ impl SpaceWatch {
         status.live_blocks = status
             .live_blocks
             .saturating_sub(self.bin_bytes.load(Ordering::Relaxed) / BLOCK_BYTES);
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = locked(&self.last);
         let before = last.1;
         *last = (status, before.next(status.used_permille(), self.thresholds));
         let now = last.1;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use cairn_api::ids::GroupId;
 use cairn_catalogue::{ServiceKind, WrappedKey};
@@ -12,6 +12,7 @@ use super::random::fill_random;
 use super::service::{KeyError, KeyService};
 use super::{KeyFile, Vault};
 use crate::keys::EncryptionConfig;
+use crate::mutex::locked;
 
 impl From<WeakKey> for KeyError {
     fn from(weak: WeakKey) -> Self {
@@ -157,25 +158,21 @@ impl Keyring {
     /// What a volume's gateway encrypts with.
     pub async fn open(&self, owner: Owner, wrapped: &WrappedKey) -> Result<Arc<VolumeCipher>, KeyError> {
         refuse_erased(wrapped)?;
-        if let Some(cipher) = self.opened().get(&owner.volume).and_then(Weak::upgrade) {
+        if let Some(cipher) = locked(&self.opened).get(&owner.volume).and_then(Weak::upgrade) {
             return Ok(cipher);
         }
         let key = self.data_key(owner, wrapped).await?;
         let cipher = Arc::new(VolumeCipher::new(&key));
-        let mut opened = self.opened();
+        let mut opened = locked(&self.opened);
         opened.retain(|_, cipher| cipher.strong_count() > 0);
         opened.insert(owner.volume, Arc::downgrade(&cipher));
         Ok(cipher)
     }
 
     pub(super) fn is_open(&self, volume: GroupId) -> bool {
-        self.opened()
+        locked(&self.opened)
             .get(&volume)
             .is_some_and(|cipher| cipher.strong_count() > 0)
-    }
-
-    fn opened(&self) -> MutexGuard<'_, BTreeMap<GroupId, Weak<VolumeCipher>>> {
-        self.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Wraps the key of the volume `source` for another volume, a clone of it: they share blocks, so they share the data key. Under `key_name`, or

@@ -5,11 +5,11 @@
 //! even then, someone must write a new token to the file. Several engines may share a token, and another program may renew it too: each
 //! renewal counts for all.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Keyring;
 use crate::clock::now_unix_s;
+use crate::mutex::locked;
 
 /// The longest pause between two looks, so that a token which was replaced is known soon.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
@@ -99,7 +99,7 @@ impl Keyring {
             }
         }
         let first: Option<TokenEnd> = ends.into_iter().min_by_key(|end| end.unix_s);
-        *self.known_end() = first;
+        *locked(&self.token_end) = first;
         let left: Option<Duration> = first.map(|end| end.life(now_unix_s()).left);
         match left {
             Some(Duration::ZERO) => PAUSE_FAILED,
@@ -110,10 +110,6 @@ impl Keyring {
 
     /// Of the token that ends first; none if none does, as far as is known.
     pub fn token_end(&self) -> Option<TokenEnd> {
-        *self.known_end()
-    }
-
-    fn known_end(&self) -> MutexGuard<'_, Option<TokenEnd>> {
-        self.token_end.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.token_end)
     }
 }

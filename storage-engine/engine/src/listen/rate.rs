@@ -1,7 +1,9 @@
 //! Rate-limits log lines, so that unknown peers cannot flood the log.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::mutex::locked;
 
 /// Lines a window: enough to see what is going on.
 const LINES_MAX: u32 = 10;
@@ -31,7 +33,7 @@ impl RateLimit {
 
     /// Whether to log now, and if so, how many lines were swallowed since the last one that was let through.
     pub(super) fn allow(&self) -> Option<u64> {
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = locked(&self.window);
         if window.since.elapsed() >= WINDOW {
             window.since = Instant::now();
             window.lines = 0;

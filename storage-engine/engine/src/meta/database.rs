@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,7 @@ use cairn_catalogue::{Catalogue, codec};
 use super::copy::CopyWriter;
 use super::media::Media;
 use super::store::{KEY_APPLIED, KEY_FORMER, StoreError, write};
+use crate::mutex::locked;
 
 /// The state machine's tree.
 const TREE_STATE: &str = "meta";
@@ -235,7 +236,7 @@ impl Database {
 
     /// Whether the thread has been at one job for longer than anybody waits.
     pub(super) fn is_hung(&self) -> bool {
-        let since: Option<Instant> = *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since: Option<Instant> = *locked(&self.busy_since);
         since.is_some_and(|since| since.elapsed() >= FLUSH_TIMEOUT)
     }
 
@@ -328,9 +329,9 @@ impl Writer {
 
     fn run(mut self, jobs: &Receiver<Order>) {
         while let Some((job, done)) = self.next(jobs) {
-            *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *locked(&self.busy_since) = Some(Instant::now());
             let result = catch_unwind(AssertUnwindSafe(|| self.carry_out(job)));
-            *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *locked(&self.busy_since) = None;
             let problem = match result {
                 Ok(Ok(())) => None,
                 Ok(Err(error)) => Some(error.to_string()),

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::store::{RETRY_PAUSE, Store, StoreError};
 use crate::disks::{AskError, DiskThread, ask};
+use crate::mutex::locked;
 
 /// How long a proposal or a barrier may take: several elections.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -102,7 +103,7 @@ impl ApplyQueue {
     }
 
     fn generation(&self, disk: DiskId) -> u64 {
-        lock(&self.generations).get(&disk).copied().unwrap_or(0)
+        locked(&self.generations).get(&disk).copied().unwrap_or(0)
     }
 
     /// The catalogue's revision for an entry in the log of the replica on this disk.
@@ -261,19 +262,19 @@ impl Meta {
 
     /// The records that changed between two revisions, if this member still knows.
     pub(crate) fn changes_between(&self, known: LogIndex, upto: LogIndex) -> Option<BTreeSet<RecordId>> {
-        lock(&self.journal).between(known, upto)
+        locked(&self.journal).between(known, upto)
     }
 
     /// The latest catalogue that a delta can be applied to. A stored copy is none: an earlier release may have dropped fields from it.
     pub(crate) fn delta_base(&self) -> Option<Arc<Catalogue>> {
         let own: Option<Arc<Catalogue>> = Some(self.view()).filter(|view| view.applied <= self.applied());
         own.into_iter()
-            .chain(lock(&self.watched).clone())
+            .chain(locked(&self.watched).clone())
             .max_by_key(|catalogue| catalogue.applied)
     }
 
     pub(crate) fn note_watched(&self, catalogue: &Arc<Catalogue>) {
-        *lock(&self.watched) = Some(Arc::clone(catalogue));
+        *locked(&self.watched) = Some(Arc::clone(catalogue));
     }
 
     /// Hears of every new view.
@@ -304,7 +305,7 @@ impl Meta {
 
     /// The replica on `disk` says who leads.
     pub fn note_leader(&self, disk: DiskId, leader: Option<ReplicaId>, is_local: bool) {
-        self.local().leaders.insert(disk, (leader, is_local));
+        locked(&self.local).leaders.insert(disk, (leader, is_local));
         self.publish_leader();
     }
 
@@ -323,7 +324,7 @@ impl Meta {
     /// For an engine outside the meta group: notes who led it to the leader. He is asked first from then on: another one may be gone, and each
     /// request would wait for him.
     pub fn follow(&self, address: &str) {
-        let mut guide = lock(&self.guide);
+        let mut guide = locked(&self.guide);
         if *guide != address {
             address.clone_into(&mut guide);
         }
@@ -331,7 +332,7 @@ impl Meta {
 
     /// Who led to the leader last; nobody if empty.
     pub fn guide(&self) -> String {
-        lock(&self.guide).clone()
+        locked(&self.guide).clone()
     }
 
     /// For an engine outside the meta group: whether a leader answered when it was asked last.
@@ -353,10 +354,6 @@ impl Meta {
         self.leader.borrow().is_local && self.thread().is_some()
     }
 
-    fn local(&self) -> MutexGuard<'_, Local> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn threads(&self) -> Vec<Arc<dyn DiskThread>> {
         self.current().threads.into_values().collect()
     }
@@ -372,7 +369,7 @@ impl Meta {
 
     /// The replicas here that are not fenced.
     fn current(&self) -> Local {
-        let mut local: Local = self.local().clone();
+        let mut local: Local = locked(&self.local).clone();
         local.threads.retain(|disk, _| !self.is_fenced(*disk));
         local.leaders.retain(|disk, _| !self.is_fenced(*disk));
         local
@@ -380,13 +377,13 @@ impl Meta {
 
     /// Those that are, and are to be dropped.
     pub fn fenced(&self) -> Vec<(DiskId, Arc<dyn DiskThread>)> {
-        let threads = self.local().threads.clone().into_iter();
+        let threads = locked(&self.local).threads.clone().into_iter();
         threads.filter(|(disk, _)| self.is_fenced(*disk)).collect()
     }
 
     /// The replica on `disk`, of this generation, is about to deliver its commands. Gives the index behind which it is to.
     pub fn begin_applying(&self, disk: DiskId, own: u64) -> LogIndex {
-        lock(&self.queue.generations).insert(disk, own);
+        locked(&self.queue.generations).insert(disk, own);
         let first: LogIndex = generation::first_revision(own);
         // A later generation's log starts with a state, like one that was cut.
         self.queue.skip(first);
@@ -395,7 +392,7 @@ impl Meta {
 
     /// A replica of the meta group lives on this disk's thread, and these are the group's members.
     pub fn attach(&self, disk: DiskId, thread: Arc<dyn DiskThread>, members: Vec<Member>) {
-        let mut local = self.local();
+        let mut local = locked(&self.local);
         local.threads.insert(disk, thread);
         local.members = members;
         drop(local);
@@ -404,12 +401,12 @@ impl Meta {
 
     /// Whether a replica is on this disk.
     pub fn is_on(&self, disk: DiskId) -> bool {
-        self.local().threads.contains_key(&disk)
+        locked(&self.local).threads.contains_key(&disk)
     }
 
     /// The replica's disk serves no more, or has no replica any more.
     pub fn detach(&self, disk: DiskId) {
-        let mut local = self.local();
+        let mut local = locked(&self.local);
         local.threads.remove(&disk);
         local.leaders.remove(&disk);
         local.removed.remove(&disk);
@@ -420,7 +417,7 @@ impl Meta {
     /// The member of that number, from what the group itself says, else from the catalogue.
     pub fn member(&self, replica: ReplicaId) -> Option<Member> {
         let is_it = |member: &&Member| member.replica == replica;
-        if let Some(member) = self.local().members.iter().find(is_it) {
+        if let Some(member) = locked(&self.local).members.iter().find(is_it) {
             return Some(*member);
         }
         let view = self.view();
@@ -463,7 +460,7 @@ impl Meta {
 
     /// The replica on `disk` has applied its own removal: what it says of the group is of the past.
     pub fn note_removed(&self, disk: DiskId) {
-        let mut local = self.local();
+        let mut local = locked(&self.local);
         local.removed.insert(disk);
         local.leaders.remove(&disk);
         drop(local);
@@ -534,7 +531,7 @@ impl Meta {
             waiters: &self.waiters,
             request,
         };
-        lock(&self.waiters).insert(request, sender);
+        locked(&self.waiters).insert(request, sender);
         let verdict = async {
             match ask(
                 &thread,
@@ -564,10 +561,6 @@ impl Meta {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Forgets a waiter whatever way its future ends, cancellation included.
 struct Waiting<'a> {
     waiters: &'a Waiters,
@@ -576,7 +569,7 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        lock(self.waiters).remove(&self.request);
+        locked(self.waiters).remove(&self.request);
     }
 }
 
@@ -686,7 +679,7 @@ impl Applier {
             if let Err(refusal) = &applied.verdict {
                 tracing::debug!(request = applied.request, %refusal, "the catalogue refused a command of the log");
             }
-            if let Some(waiter) = lock(&self.waiters).remove(&applied.request) {
+            if let Some(waiter) = locked(&self.waiters).remove(&applied.request) {
                 let _ = waiter.send(applied.verdict);
             }
         }

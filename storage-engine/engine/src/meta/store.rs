@@ -8,8 +8,8 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use cairn_catalogue::journal::Journal;
 use cairn_catalogue::{Catalogue, Change, Outcome, Refusal, carry_out, decide};
 
 use super::database::{Database, Files, Whole};
+use crate::mutex::locked;
 
 pub(super) const KEY_APPLIED: &[u8] = b"applied";
 /// Followed by a revision.
@@ -209,10 +210,7 @@ impl Store {
             .for_each(|change| write(&mut batch, &self.catalogue, change));
         batch.insert(KEY_APPLIED, &index.get().to_be_bytes());
         self.database.put(batch);
-        self.journal
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .note(self.catalogue.applied, index, changes);
+        locked(&self.journal).note(self.catalogue.applied, index, changes);
         carry_out(&mut self.catalogue, index, changes);
     }
 

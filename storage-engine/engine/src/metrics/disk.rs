@@ -7,8 +7,9 @@ use std::time::Instant;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_core::event::Damage;
 
+use super::StageHistogram;
 use super::histogram::Latencies;
-use super::{StageHistogram, locked};
+use crate::mutex::locked;
 
 /// Requests of one kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

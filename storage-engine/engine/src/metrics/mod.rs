@@ -9,7 +9,7 @@ mod space;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId};
@@ -19,16 +19,13 @@ use cairn_core::map::HeadSpace;
 pub(crate) use disk::{DiskMetrics, Harm, Tally, ThreadTraffic, Traffic};
 pub use histogram::StageHistogram;
 use recent::Recent;
+
+use crate::mutex::locked;
 pub(crate) use recent::{Counts, WINDOW};
 pub(crate) use space::SpaceHistory;
 
 /// A commit that takes longer is slow, here as for the alert.
 const SLOW: Duration = Duration::from_millis(500);
-
-/// Counters stay usable whatever has panicked while it held them.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Counters and histograms that are fed from the disks' threads.
 #[derive(Debug, Default)]

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
+
+use crate::mutex::locked;
 
 /// The attempts of this process.
 #[derive(Default)]
@@ -13,10 +15,6 @@ pub(crate) struct SnapshotAttempts {
 }
 
 impl SnapshotAttempts {
-    fn tokens(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until nobody else makes snapshots, and keeps others from it.
     pub(crate) async fn take_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.turn.lock().await
@@ -25,20 +23,20 @@ impl SnapshotAttempts {
     /// Begins an attempt, with a token of its own.
     pub(crate) fn begin(&self) -> SnapshotAttempt<'_> {
         let token = uuid::Uuid::new_v4().as_u64_pair().0;
-        self.tokens().insert(token);
+        locked(&self.tokens).insert(token);
         SnapshotAttempt { of: self, token }
     }
 
     /// Begins an attempt at one snapshot, unless another is running.
     pub(crate) fn begin_single(&self, volume: &str, name: &str) -> Option<SnapshotAttempt<'_>> {
         let token: u64 = BuildHasherDefault::<DefaultHasher>::default().hash_one((volume, name));
-        let is_first: bool = self.tokens().insert(token);
+        let is_first: bool = locked(&self.tokens).insert(token);
         is_first.then(|| SnapshotAttempt { of: self, token })
     }
 
     /// Whether an attempt with this token goes on here.
     pub(crate) fn is_of_here(&self, token: u64) -> bool {
-        self.tokens().contains(&token)
+        locked(&self.tokens).contains(&token)
     }
 }
 
@@ -56,6 +54,6 @@ impl SnapshotAttempt<'_> {
 
 impl Drop for SnapshotAttempt<'_> {
     fn drop(&mut self) {
-        self.of.tokens().remove(&self.token);
+        locked(&self.of.tokens).remove(&self.token);
     }
 }

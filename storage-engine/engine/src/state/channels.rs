@@ -1,13 +1,15 @@
 //! A connection pool for other engines' control APIs: one gRPC channel per peer, connected on first use and then kept.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
 use cairn_tls::Connector;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+
+use crate::mutex::locked;
 
 /// How long a dial may take: peers are near.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,7 +46,7 @@ impl Channels {
 
     /// A client of the engine at `address` (`host:port`).
     pub fn client(&self, address: &str) -> Result<Client, Status> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = locked(&self.channels);
         let channel = match channels.get(address) {
             Some(channel) => channel.clone(),
             None => {

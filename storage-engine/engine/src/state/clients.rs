@@ -4,13 +4,14 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use cairn_api::holder::Holder;
 
 use crate::file_worker::FileWorker;
 use crate::files::replace_file;
+use crate::mutex::locked;
 
 /// Names that are remembered, the latest last.
 const NAMES_MAX: usize = 1024;
@@ -35,7 +36,7 @@ impl KnownClients {
 
     /// A client has named itself.
     pub(crate) fn note(&self, name: &str) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = locked(&self.names);
         if names.back().is_some_and(|last| last == name) {
             return;
         }
@@ -58,7 +59,7 @@ impl KnownClients {
     /// What the client is called that holds a volume, if it is one that came here.
     pub(crate) fn name_of(&self, holder: Holder) -> Option<String> {
         let client = holder.client()?;
-        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = locked(&self.names);
         names.iter().find(|name| client.is_called(name)).cloned()
     }
 }

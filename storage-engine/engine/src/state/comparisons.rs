@@ -1,7 +1,7 @@
 //! The comparisons of replicas that this engine has begun. Each may take longer than a call, so its callers ask again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_core::event::CommandReply;
@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::disks::AskError;
+use crate::mutex::locked;
 
 /// The result of a comparison, once it has one.
 pub(crate) type Outcome = watch::Receiver<Option<Result<CommandReply, AskError>>>;
@@ -31,6 +32,6 @@ pub(crate) struct Running {
 
 impl Comparisons {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Running> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }

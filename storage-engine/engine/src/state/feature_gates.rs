@@ -1,12 +1,14 @@
 //! Which version of the catalogue's rules each engine knows ([`crate::peers::feature_gates`]).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Instant;
 
 use cairn_api::control as api;
 use cairn_api::features::Feature;
 use cairn_catalogue::NodeRecord;
+
+use crate::mutex::locked;
 
 /// The versions of the other engines.
 #[derive(Debug, Default)]
@@ -22,28 +24,23 @@ pub(crate) struct KnownRules {
 impl KnownRules {
     /// Notes what an engine says.
     pub(crate) fn note(&self, info: &api::NodeInfo) {
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        said.insert(info.node_id.clone(), info.rules);
-        let mut timeouts = self.timeouts.lock().unwrap_or_else(PoisonError::into_inner);
-        timeouts.remove(&info.node_id);
+        locked(&self.said).insert(info.node_id.clone(), info.rules);
+        locked(&self.timeouts).remove(&info.node_id);
     }
 
     /// Notes that a probe of an engine has timed out.
     pub(crate) fn note_timeout(&self, node: &NodeRecord, now: Instant) {
-        let mut timeouts = self.timeouts.lock().unwrap_or_else(PoisonError::into_inner);
-        timeouts.insert(node.id.to_string(), now);
+        locked(&self.timeouts).insert(node.id.to_string(), now);
     }
 
     /// When that last happened, unless the engine has answered since.
     pub(crate) fn last_timeout(&self, node: &NodeRecord) -> Option<Instant> {
-        let timeouts = self.timeouts.lock().unwrap_or_else(PoisonError::into_inner);
-        timeouts.get(&node.id.to_string()).copied()
+        locked(&self.timeouts).get(&node.id.to_string()).copied()
     }
 
     /// An engine's version: by what it said here, else by its record.
     pub(crate) fn of(&self, node: &NodeRecord) -> u32 {
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        *said.get(&node.id.to_string()).unwrap_or(&node.rules)
+        *locked(&self.said).get(&node.id.to_string()).unwrap_or(&node.rules)
     }
 
     /// Whether an engine has a feature.
@@ -52,11 +49,11 @@ impl KnownRules {
     }
 
     pub(crate) fn old_engine(&self) -> Option<String> {
-        self.old_engine.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.old_engine).clone()
     }
 
     pub(crate) fn set_old_engine(&self, refusal: Option<String>) {
-        *self.old_engine.lock().unwrap_or_else(PoisonError::into_inner) = refusal;
+        *locked(&self.old_engine) = refusal;
     }
 }
 

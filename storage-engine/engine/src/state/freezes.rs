@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use cairn_api::freeze::{self, ANSWER_TIME_MAX, DONE, FREEZE_TIME_MAX};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
+use crate::mutex::locked;
 use crate::tasks::spawn_boxed;
 
 /// A volume's name and the token of the attempt.
@@ -20,10 +21,6 @@ type Connection = BufReader<UnixStream>;
 pub(crate) struct Freezes(Arc<Mutex<BTreeMap<Key, Connection>>>);
 
 impl Freezes {
-    fn open(&self) -> MutexGuard<'_, BTreeMap<Key, Connection>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) async fn freeze(&self, nbd_socket: &Path, key: Key) -> io::Result<()> {
         let stream: UnixStream = UnixStream::connect(freeze::socket(nbd_socket)).await.map_err(|error| {
             io::Error::other(format!(
@@ -33,19 +30,18 @@ impl Freezes {
         let mut connection: Connection = BufReader::new(stream);
         connection.write_all(format!("{}\n", key.0).as_bytes()).await?;
         answer(&mut connection).await?;
-        self.open().insert(key.clone(), connection);
+        locked(&self.0).insert(key.clone(), connection);
         let freezes: Self = self.clone();
         spawn_boxed(async move {
             sleep(FREEZE_TIME_MAX).await;
-            freezes.open().remove(&key);
+            locked(&freezes.0).remove(&key);
         });
         Ok(())
     }
 
     /// Succeeds only if the filesystem was frozen until now.
     pub(crate) async fn thaw(&self, key: &Key) -> io::Result<()> {
-        let mut connection: Connection = self
-            .open()
+        let mut connection: Connection = locked(&self.0)
             .remove(key)
             .ok_or_else(|| io::Error::other("the freeze has expired"))?;
         connection.shutdown().await?;

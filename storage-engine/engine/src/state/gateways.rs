@@ -1,12 +1,13 @@
 //! Which disk's thread is the gateway of each volume that is used through this engine.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
 
 use crate::disks::{DiskSet, DiskView};
+use crate::mutex::locked;
 
 #[derive(Default)]
 pub(crate) struct Gateways {
@@ -19,7 +20,7 @@ impl Gateways {
     /// attachment, and neither would know of the other's writes.
     pub(super) fn choose(&self, disks: &DiskSet, view: &Catalogue, volume: &VolumeRecord) -> Option<DiskId> {
         let serving: Vec<DiskId> = disks.serving().iter().map(|(disk, _)| *disk).collect();
-        let mut gateways = self.chosen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gateways = locked(&self.chosen);
         let before = gateways.get(&volume.group).filter(|disk| serving.contains(disk));
         if let Some(disk) = before {
             return Some(*disk);
@@ -43,10 +44,7 @@ impl Gateways {
 
     /// The volume is being deleted: nobody uses it any more.
     pub(crate) fn forget(&self, group: GroupId) {
-        self.chosen
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&group);
+        locked(&self.chosen).remove(&group);
     }
 }
 

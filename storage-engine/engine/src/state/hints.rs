@@ -1,6 +1,8 @@
 //! Engines to ask for the catalogue if it is lost here.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
+
+use crate::mutex::locked;
 
 /// Engines remembered for having asked this one: one that knows the leader is enough.
 const ASKERS_MAX: usize = 8;
@@ -21,7 +23,7 @@ impl Hints {
 
     /// Notes an engine that has asked this one.
     pub(crate) fn note(&self, address: &str) {
-        let mut askers: MutexGuard<'_, Vec<String>> = self.askers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut askers: MutexGuard<'_, Vec<String>> = locked(&self.askers);
         askers.retain(|known| known != address);
         if askers.len() >= ASKERS_MAX {
             askers.remove(0);
@@ -31,7 +33,7 @@ impl Hints {
 
     /// The configured seeds, and then the engines that have asked, the latest first.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        let askers: MutexGuard<'_, Vec<String>> = self.askers.lock().unwrap_or_else(PoisonError::into_inner);
+        let askers: MutexGuard<'_, Vec<String>> = locked(&self.askers);
         self.seeds.iter().chain(askers.iter().rev()).cloned().collect()
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! A CA may serve several clusters and other purposes, so its signature alone admits nobody: see [`ClientNames`].
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use anyhow::ensure;
 use cairn_nbd::{TlsConfigError, TlsFiles, TlsPolicy, TlsServer};
 use cairn_tls::{Credentials, Identity, IdentityError, Validity, Watched, pem};
 
 use crate::config::TlsConfig;
+use crate::mutex::locked;
 
 /// `None` without TLS.
 #[derive(Debug)]
@@ -86,7 +87,7 @@ impl NbdTls {
     /// Files that cannot be used leave those before them in force, and so does a certificate that is not valid now while they are.
     fn current(&self) -> Option<Loaded> {
         let (config, watched) = self.0.as_ref()?;
-        let mut watched = watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = locked(watched);
         let is_valid = |loaded: &Loaded| loaded.validity.is_some_and(Validity::holds_now);
         let was_valid: bool = is_valid(watched.last());
         let renewed: &Loaded = watched.get(|| {

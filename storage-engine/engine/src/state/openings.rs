@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use cairn_api::control::{OpenStage, OpenVerdict};
 use cairn_api::ids::DiskId;
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::file_worker::FileWorker;
 use crate::files::replace_file;
+use crate::mutex::locked;
 
 /// In the data directory.
 const FILE: &str = "openings.toml";
@@ -72,13 +73,12 @@ impl Openings {
 
     /// The last that was heard of.
     pub(crate) fn known(&self, disk: DiskId) -> Option<Opening> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.get(&disk).cloned()
+        locked(&self.known).get(&disk).cloned()
     }
 
     /// Notes `new`, unless something else than `seen` was noted meanwhile.
     pub(crate) fn note(&self, disk: DiskId, seen: Option<&Opening>, new: Opening) -> bool {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = locked(&self.known);
         let is_unchanged = known.get(&disk) == seen;
         if is_unchanged {
             known.insert(disk, new);
@@ -88,13 +88,12 @@ impl Openings {
 
     /// The number of the last opening that wrote something; 0 for none.
     pub(crate) fn last_written(&self, disk: DiskId) -> u64 {
-        let written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        written.get(&disk).copied().unwrap_or(0)
+        locked(&self.written).get(&disk).copied().unwrap_or(0)
     }
 
     /// The opening has written something: whoever opens the disk next must have seen that.
     pub(crate) fn keep(&self, disk: DiskId, incarnation: u64) {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = locked(&self.written);
         let last = written.entry(disk).or_default();
         if incarnation <= *last {
             return;
@@ -106,7 +105,7 @@ impl Openings {
     /// Writes again what could not be written: the data directory may have had no room.
     pub(crate) fn write_again(&self) {
         if self.is_unwritten.load(Ordering::Relaxed) && !self.worker.is_stuck() {
-            self.write(&self.written.lock().unwrap_or_else(PoisonError::into_inner));
+            self.write(&locked(&self.written));
         }
     }
 

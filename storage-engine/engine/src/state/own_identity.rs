@@ -1,11 +1,12 @@
 //! This engine's node and cluster, as its data directory has them.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::file_worker::FileWorker;
 use crate::identity::{self, Identity, IdentityError};
+use crate::mutex::locked;
 
 /// How long the data directory may take to store the identity.
 const IDENTITY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +27,7 @@ impl OwnIdentity {
     }
 
     pub(crate) fn get(&self) -> Identity {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.current)
     }
 
     /// Changes it, on the media first.
@@ -38,7 +39,7 @@ impl OwnIdentity {
                 path: self.data_dir.clone(),
                 source: std::io::Error::other(error),
             })??;
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = identity;
+        *locked(&self.current) = identity;
         Ok(())
     }
 }

@@ -2,11 +2,12 @@
 
 use super::problems::ReportedProblems;
 use super::reports::Reports;
+use crate::mutex::locked;
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cairn_api::ids::NodeId;
@@ -59,38 +60,26 @@ impl Planning {
 
     /// A watcher reports.
     pub(crate) fn take_report(&self, watcher: NodeId, silences: Silences, isolations: Silences) {
-        self.isolation
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take(watcher, isolations, self.now());
-        self.vote
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take(watcher, silences, self.now());
+        locked(&self.isolation).take(watcher, isolations, self.now());
+        locked(&self.vote).take(watcher, silences, self.now());
     }
 
     /// What the watchers of each node say.
     pub(crate) fn verdicts(&self) -> BTreeMap<NodeId, Verdict> {
-        self.vote
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .count(self.now())
+        locked(&self.vote).count(self.now())
     }
 
     /// The same for nodes that are only cut off from the replication network.
     pub(crate) fn isolations(&self) -> BTreeMap<NodeId, Verdict> {
-        self.isolation
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .count(self.now())
+        locked(&self.isolation).count(self.now())
     }
 
     pub(crate) fn reports(&self) -> MutexGuard<'_, Reports> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.reports)
     }
 
     pub(crate) fn problems(&self) -> MutexGuard<'_, ReportedProblems> {
-        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.problems)
     }
 
     /// The nodes that most of their watchers do not reach.

@@ -1,10 +1,12 @@
 //! Engines that were found to be from another salvage of the cluster.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use cairn_api::ids::NodeId;
+
+use crate::mutex::locked;
 
 /// How long an engine from another salvage is told of. One that still runs is met every second.
 const RIVAL_AGE_MAX: Duration = Duration::from_secs(30);
@@ -19,20 +21,17 @@ pub(crate) struct Rivals {
 
 impl Rivals {
     pub(crate) fn note(&self, address: &str, node: Option<NodeId>) {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner).extend(node);
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((address.to_owned(), Instant::now()));
+        locked(&self.nodes).extend(node);
+        *locked(&self.latest) = Some((address.to_owned(), Instant::now()));
     }
 
     pub(crate) fn contains(&self, node: NodeId) -> bool {
-        self.nodes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .contains(&node)
+        locked(&self.nodes).contains(&node)
     }
 
     /// The address of one that was met lately.
     pub(crate) fn recent(&self) -> Option<String> {
-        let (address, met): (String, Instant) = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let (address, met): (String, Instant) = locked(&self.latest).clone()?;
         (met.elapsed() < RIVAL_AGE_MAX).then_some(address)
     }
 }

@@ -1,13 +1,14 @@
 //! The iSCSI exports that this engine serves, or is about to.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use cairn_api::ids::GroupId;
 use cairn_iscsi::Unit;
 use tokio::sync::OnceCell;
 
 use crate::disks::DiskThread;
+use crate::mutex::locked;
 
 /// One period of serving a volume. It ends with its last session, or when another engine takes over, and never begins again.
 #[derive(Clone)]
@@ -32,12 +33,8 @@ impl Service {
 pub(crate) struct Targets(Mutex<BTreeMap<GroupId, Service>>);
 
 impl Targets {
-    fn services(&self) -> MutexGuard<'_, BTreeMap<GroupId, Service>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn get(&self, group: GroupId) -> Option<(Arc<Unit>, Service)> {
-        self.services().get(&group)?.live()
+        locked(&self.0).get(&group)?.live()
     }
 
     /// The volume's current period, or a new one with this unit and thread.
@@ -47,7 +44,7 @@ impl Targets {
         unit: Arc<Unit>,
         thread: Arc<dyn DiskThread>,
     ) -> (Arc<Unit>, Service) {
-        let mut services = self.services();
+        let mut services = locked(&self.0);
         services.get(&group).and_then(Service::live).unwrap_or_else(|| {
             let service: Service = Service {
                 unit: Arc::downgrade(&unit),
@@ -63,7 +60,7 @@ impl Targets {
     /// The current periods. Those that have ended are forgotten.
     pub(crate) fn all(&self) -> Vec<(GroupId, Arc<Unit>, Service)> {
         let mut all: Vec<(GroupId, Arc<Unit>, Service)> = Vec::new();
-        self.services().retain(|group, service| {
+        locked(&self.0).retain(|group, service| {
             service
                 .live()
                 .map(|(unit, service)| all.push((*group, unit, service)))
