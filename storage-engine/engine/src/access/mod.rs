@@ -79,16 +79,19 @@ impl Caller {
     }
 }
 
+fn identity_of<T>(request: &tonic::Request<T>) -> Option<&Identity> {
+    request.extensions().get::<Caller>()?.identity.as_ref()
+}
+
 /// The node whose CSI driver makes the request, if one does.
 pub(crate) fn calling_node<T>(request: &tonic::Request<T>) -> Option<&str> {
-    let identity = request.extensions().get::<Caller>()?.identity.as_ref()?;
+    let identity = identity_of(request)?;
     (identity.role == Role::CsiNode).then_some(&identity.name)
 }
 
 /// Refuses a node's CSI driver that speaks for another client than its own node.
 pub(crate) fn check_client<T>(request: &tonic::Request<T>, client: &str) -> Result<(), Status> {
-    let caller = request.extensions().get::<Caller>();
-    match caller.and_then(|caller| caller.identity.as_ref()) {
+    match identity_of(request) {
         Some(identity) if identity.role == Role::CsiNode && identity.name != client => {
             let reason = format!("{identity} may attach and detach volumes for its own node only, not for '{client}'");
             Err(Status::permission_denied(reason))
@@ -99,8 +102,5 @@ pub(crate) fn check_client<T>(request: &tonic::Request<T>, client: &str) -> Resu
 
 /// Whether the operator or the CSI controller makes the request.
 pub(crate) fn acts_for_kubernetes<T>(request: &tonic::Request<T>) -> bool {
-    let caller = request.extensions().get::<Caller>();
-    caller
-        .and_then(|caller| caller.identity.as_ref())
-        .is_some_and(|identity| matches!(identity.role, Role::Operator | Role::CsiController))
+    identity_of(request).is_some_and(|identity| matches!(identity.role, Role::Operator | Role::CsiController))
 }

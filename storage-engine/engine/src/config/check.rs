@@ -11,7 +11,7 @@ use super::address::{is_host, split};
 use super::disks::{DiskDefaults, disks};
 use super::file::{FileConfig, FileCredentials, FileIscsi, FileNbd};
 use super::network::{check_ports, unprotected};
-use super::value::{invalid, size};
+use super::value::{invalid, seconds, size};
 use super::{ClusterTls, Config, ConfigError, ControlConfig, DataConfig, IscsiConfig, LogConfig, NbdConfig, TlsConfig};
 
 /// NBD connections at a time: each takes a file descriptor and buffers.
@@ -22,7 +22,7 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 const CONTROL_LISTEN: &str = "127.0.0.1:7400";
 const DATA_LISTEN: &str = "127.0.0.1:7401";
 /// How long writes wait on a full disk if nothing is set. A refused write can shut a filesystem down.
-const FULL_WAIT: Duration = Duration::from_secs(60);
+const FULL_WAIT_S: u64 = 60;
 /// The longest that they may be made to wait.
 const FULL_WAIT_S_MAX: u64 = 3600;
 const LEVEL: &str = "info";
@@ -223,15 +223,8 @@ fn nbd(file: FileNbd) -> Result<NbdConfig, ConfigError> {
     })
 }
 
-fn full_wait(seconds: Option<u64>) -> Result<Duration, ConfigError> {
-    match seconds {
-        None => Ok(FULL_WAIT),
-        Some(seconds) if seconds <= FULL_WAIT_S_MAX => Ok(Duration::from_secs(seconds)),
-        Some(seconds) => {
-            let rule = format!("it must be 0 to {FULL_WAIT_S_MAX} seconds");
-            Err(invalid("full_wait_s", seconds, rule))
-        }
-    }
+fn full_wait(value: Option<u64>) -> Result<Duration, ConfigError> {
+    seconds("full_wait_s", value.unwrap_or(FULL_WAIT_S), "0", FULL_WAIT_S_MAX).map(Duration::from_secs)
 }
 
 #[cfg(test)]

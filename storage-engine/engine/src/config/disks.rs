@@ -128,13 +128,6 @@ fn rate(key: &str, text: &str, zero: &str) -> Result<ByteSize, ConfigError> {
     Err(invalid(key, text, rule))
 }
 
-fn check_pool(pool: &str) -> Result<(), ConfigError> {
-    if is_pool_name(pool) {
-        return Ok(());
-    }
-    Err(invalid("disk.pool", pool, POOL_RULE))
-}
-
 fn disk(file: FileDisk, defaults: DiskDefaults) -> Result<DiskConfig, ConfigError> {
     let own: FileDiskDefaults = FileDiskDefaults {
         memory: file.memory,
@@ -145,7 +138,9 @@ fn disk(file: FileDisk, defaults: DiskDefaults) -> Result<DiskConfig, ConfigErro
         alarm_percent: file.alarm_percent,
     };
     let pool: String = file.pool.unwrap_or_else(|| DEFAULT_POOL.to_owned());
-    check_pool(&pool)?;
+    if !is_pool_name(&pool) {
+        return Err(invalid("disk.pool", pool, POOL_RULE));
+    }
     Ok(DiskConfig {
         map_memory: file.map_memory.as_deref().map(map_memory).transpose()?,
         ..defaults.with("disk", &own)?.disk(file.path, pool)

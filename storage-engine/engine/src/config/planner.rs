@@ -8,7 +8,7 @@ use cairn_catalogue::names::{DOMAIN_RULE, is_domain_name};
 use cairn_catalogue::planner::Settings;
 
 use super::ConfigError;
-use super::value::invalid;
+use super::value::{invalid, seconds};
 
 /// Longer than a machine takes to start again.
 const LOST_AFTER_S: u64 = 600;
@@ -27,14 +27,8 @@ pub(super) fn settings(
     balance_after_s: Option<u64>,
     follow_after_s: Option<u64>,
 ) -> Result<Settings, ConfigError> {
-    let wait = |key: &'static str, seconds: u64| match seconds {
-        0 => Ok(None),
-        1..=WAIT_S_MAX => Ok(Some(Duration::from_secs(seconds))),
-        _ => Err(invalid(
-            key,
-            seconds,
-            format!("it must be 0 (never) to {WAIT_S_MAX} seconds"),
-        )),
+    let wait = |key: &str, value: u64| {
+        seconds(key, value, "0 (never)", WAIT_S_MAX).map(|value| (value > 0).then(|| Duration::from_secs(value)))
     };
     Ok(Settings {
         lost_after: wait("lost_after_s", lost_after_s.unwrap_or(LOST_AFTER_S))?,
@@ -55,26 +49,22 @@ pub(super) fn domain(zone: Option<String>, rack: Option<String>) -> Result<Domai
     })
 }
 
-pub(super) fn bin_retention(seconds: Option<u64>) -> Result<u64, ConfigError> {
-    match seconds.unwrap_or(BIN_S_DEFAULT) {
-        seconds @ 0..=BIN_S_MAX => Ok(seconds),
-        seconds => Err(invalid(
-            "bin_retention_s",
-            seconds,
-            format!("it must be 0 (no bin) to {BIN_S_MAX} seconds"),
-        )),
-    }
+pub(super) fn bin_retention(value: Option<u64>) -> Result<u64, ConfigError> {
+    seconds(
+        "bin_retention_s",
+        value.unwrap_or(BIN_S_DEFAULT),
+        "0 (no bin)",
+        BIN_S_MAX,
+    )
 }
 
-pub(super) fn usage_interval(seconds: Option<u64>) -> Result<u64, ConfigError> {
-    match seconds.unwrap_or(0) {
-        seconds @ 0..=USAGE_INTERVAL_S_MAX => Ok(seconds),
-        seconds => Err(invalid(
-            "usage_interval_s",
-            seconds,
-            format!("it must be 0 (never) to {USAGE_INTERVAL_S_MAX} seconds"),
-        )),
-    }
+pub(super) fn usage_interval(value: Option<u64>) -> Result<u64, ConfigError> {
+    seconds(
+        "usage_interval_s",
+        value.unwrap_or(0),
+        "0 (never)",
+        USAGE_INTERVAL_S_MAX,
+    )
 }
 
 pub(super) fn overcommit(percent: Option<u32>) -> Result<Option<u32>, ConfigError> {

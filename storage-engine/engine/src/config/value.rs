@@ -18,3 +18,11 @@ pub(super) fn size(key: &str, text: &str) -> Result<ByteSize, ConfigError> {
     text.parse()
         .map_err(|error: cairn_api::units::ParseSizeError| invalid(key, text, error.to_string()))
 }
+
+/// Refuses more than `max` seconds. `zero` is how the message describes the lower bound.
+pub(super) fn seconds(key: &str, value: u64, zero: &str, max: u64) -> Result<u64, ConfigError> {
+    if value > max {
+        return Err(invalid(key, value, format!("it must be {zero} to {max} seconds")));
+    }
+    Ok(value)
+}

@@ -28,7 +28,7 @@ pub(super) struct DeviceCheck {
 }
 
 impl DeviceCheck {
-    fn refuse(problem: impl Into<String>) -> Self {
+    pub(super) fn refuse(problem: impl Into<String>) -> Self {
         Self {
             label: None,
             problem: Some(problem.into()),

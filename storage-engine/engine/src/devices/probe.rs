@@ -78,10 +78,9 @@ impl Prober {
             if is_elsewhere {
                 continue;
             }
-            let check = answer(looked, deadline).await.unwrap_or_else(|| DeviceCheck {
-                label: None,
-                problem: Some(format!("does not answer within {} s", TIMEOUT.as_secs())),
-            });
+            let check = answer(looked, deadline)
+                .await
+                .unwrap_or_else(|| DeviceCheck::refuse(format!("does not answer within {} s", TIMEOUT.as_secs())));
             let is_blank = check.problem.is_none() && check.label.is_none();
             let doubt = sights.doubt(&self.places, &known, &node, is_blank, Instant::now());
             let links = links.of(&node);

@@ -98,7 +98,7 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io
             .and_then(|_| disks.add(&config).map_err(|error| error.to_string()))
             .err();
         if let Some(problem) = problem {
-            disks.miss(added.id, config, problem, absent_on);
+            disks.miss(added.id, &config, problem, absent_on);
         }
     }
     Ok(())
@@ -254,7 +254,7 @@ mod tests {
         std::fs::write(&node, "").unwrap();
         let disks: DiskSet = DiskSet::inspect(std::sync::Arc::new(world.clone()), &[]);
         let config: DiskConfig = DiskDefaults::default().disk(root.join("dev/sdb"), String::new());
-        disks.miss(id, config, String::new(), None);
+        disks.miss(id, &config, String::new(), None);
         let is_followed = || {
             follow_device(&disks, id, &disks.views()[0]);
             disks.views()[0].config.path == node

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use cairn_api::control::DiskHealth;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
+use cairn_catalogue::DiskRecord;
+use cairn_catalogue::names::pool_or_default;
 
 use super::directory::Mount;
 use super::{DiskBackend, DiskError, DiskLabel, DiskObserver, DiskThread};
@@ -82,6 +84,17 @@ impl DiskView {
         self.label.as_ref().map(|label| label.disk)
     }
 
+    /// The disk's record for the catalogue, if its superblock could be read. A gateway's file has size 0.
+    pub(crate) fn record(&self) -> Option<DiskRecord> {
+        let label = self.label.as_ref()?;
+        Some(DiskRecord {
+            id: label.disk,
+            path: self.config.path.display().to_string(),
+            size_bytes: if self.is_gateway() { 0 } else { label.size_bytes },
+            pool: pool_or_default(self.config.pool.clone()),
+        })
+    }
+
     /// One for each region, of one that was just looked at.
     fn regions(self) -> Vec<Self> {
         let Some(whole) = &self.label else { return vec![self] };
@@ -117,11 +130,6 @@ impl DiskView {
             _ => None,
         }
     }
-}
-
-/// Opens a disk and reads its superblock.
-fn look(backend: &dyn DiskBackend, config: &DiskConfig) -> DiskView {
-    view_of(config, backend.inspect(&config.path))
 }
 
 /// Works on a disk's superblock in a thread that is left behind if the disk hangs.
@@ -195,7 +203,7 @@ impl DiskSet {
         {
             return Ok(slot.clone());
         }
-        let view = look(self.backend.as_ref(), config);
+        let view = view_of(config, self.backend.inspect(&config.path));
         if let DiskState::Failed(reason) = &view.state {
             return Err(DiskError(reason.clone()));
         }
@@ -206,19 +214,11 @@ impl DiskSet {
     }
 
     /// Notes a disk that should be here and is not.
-    pub(crate) fn miss(&self, expected: DiskId, config: DiskConfig, reason: String, absent_on: Option<Mount>) {
+    pub(crate) fn miss(&self, expected: DiskId, config: &DiskConfig, reason: String, absent_on: Option<Mount>) {
         self.slots().push(DiskView {
             absent_on,
-            config,
-            label: None,
-            state: DiskState::Failed(reason),
-            thread: None,
-            recovered: Vec::new(),
             expected: Some(expected),
-            searched: Vec::new(),
-            grown_to_bytes: None,
-            filesystem_bytes: None,
-            health: None,
+            ..view_of(config, Err(DiskError(reason)))
         });
     }
 
@@ -392,7 +392,7 @@ impl DiskSet {
                 continue;
             };
             // The state is set first: the thread may report its recovery before this call returns.
-            self.set(label.disk, DiskState::Recovering, None);
+            self.set(label.disk, DiskState::Recovering);
             let share: u64 = shares.get(&label.disk).copied().unwrap_or(ram::BASE_BYTES);
             let map_bytes_max: u64 = view.config.map_memory.map_or(share, |size| size.0);
             let start = |()| {
@@ -400,14 +400,10 @@ impl DiskSet {
                     .start(&view.config, label, map_bytes_max, observer_of(label.disk))
             };
             match self.grow(&view.config, label).and_then(start) {
-                Ok(thread) => {
-                    if let Some(slot) = self.slots().iter_mut().find(|slot| slot.id() == Some(label.disk)) {
-                        slot.thread = Some(thread);
-                    }
-                }
+                Ok(thread) => self.update_region(label.disk, |slot| slot.thread = Some(thread)),
                 Err(error) => {
                     tracing::error!(disk = %label.disk, path = %view.config.path.display(), %error, "cannot start the disk");
-                    self.set(label.disk, DiskState::Failed(error.to_string()), None);
+                    self.set(label.disk, DiskState::Failed(error.to_string()));
                 }
             }
             // One region may have failed while the next was started.
@@ -440,10 +436,13 @@ impl DiskSet {
         Ok(())
     }
 
-    fn set(&self, disk: DiskId, state: DiskState, thread: Option<Arc<dyn DiskThread>>) {
+    fn set(&self, disk: DiskId, state: DiskState) {
+        self.update_region(disk, |slot| (slot.state, slot.thread) = (state, None));
+    }
+
+    fn update_region(&self, disk: DiskId, change: impl FnOnce(&mut DiskView)) {
         if let Some(slot) = self.slots().iter_mut().find(|slot| slot.id() == Some(disk)) {
-            slot.state = state;
-            slot.thread = thread;
+            change(slot);
         }
     }
 }

@@ -31,12 +31,7 @@ pub enum Fullness {
 impl Fullness {
     /// 0 to 3, for metrics.
     pub const fn level(self) -> u64 {
-        match self {
-            Self::Roomy => 0,
-            Self::Filling => 1,
-            Self::NearlyFull => 2,
-            Self::Full => 3,
-        }
+        self as u64
     }
 
     fn of(permille: u16, thresholds: Thresholds) -> Self {

@@ -43,13 +43,6 @@ impl KeyFile {
         Self { path }
     }
 
-    fn refused(&self, reason: impl Into<String>) -> KeyError {
-        KeyError::Refused {
-            service: self.describe(),
-            reason: reason.into(),
-        }
-    }
-
     fn read(&self) -> Result<Vec<Line>, KeyError> {
         let text = read_private(&self.path).map_err(|problem| match problem {
             Problem::Io(error) => KeyError::Unavailable {

@@ -63,13 +63,6 @@ fn parse_credentials(file: &[u8]) -> Option<Credentials> {
 }
 
 impl Kms {
-    fn refused(&self, reason: impl Into<String>) -> KeyError {
-        KeyError::Refused {
-            service: self.describe(),
-            reason: reason.into(),
-        }
-    }
-
     async fn credentials(&self) -> Result<Credentials, KeyError> {
         match self.credentials.as_str() {
             "instance" => Ok(Identity::Instance.into()),

@@ -43,6 +43,17 @@ pub trait KeyService: Send + Sync + fmt::Debug {
     /// What and where it is, for messages.
     fn describe(&self) -> String;
 
+    /// The error for a request that must not be retried.
+    fn refused(&self, reason: impl Into<String>) -> KeyError
+    where
+        Self: Sized,
+    {
+        KeyError::Refused {
+            service: self.describe(),
+            reason: reason.into(),
+        }
+    }
+
     /// The version of a master key that wraps now.
     async fn current_version(&self, key_name: &str) -> Result<u32, KeyError>;
 

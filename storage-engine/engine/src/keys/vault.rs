@@ -94,24 +94,16 @@ struct Refusals {
     errors: Vec<String>,
 }
 
+enum Attempt {
+    Answered(Zeroizing<Vec<u8>>),
+    /// The request failed for this reason, and may be retried.
+    Transient(String),
+}
+
 impl Vault {
     /// Of a configuration; nothing is asked yet.
     pub const fn new(config: VaultConfig) -> Self {
         Self { config }
-    }
-
-    fn refused(&self, reason: impl Into<String>) -> KeyError {
-        KeyError::Refused {
-            service: self.describe(),
-            reason: reason.into(),
-        }
-    }
-
-    fn unavailable(&self, reason: impl Into<String>) -> KeyError {
-        KeyError::Unavailable {
-            service: self.describe(),
-            reason: reason.into(),
-        }
     }
 
     fn token(&self) -> Result<HeaderValue, KeyError> {
@@ -173,28 +165,24 @@ impl Vault {
         path: &str,
         body: Zeroizing<Vec<u8>>,
     ) -> Result<Zeroizing<Vec<u8>>, KeyError> {
-        let mut pause = PAUSE;
-        for attempt in 1.. {
-            let problem = match self.ask_once(method.clone(), path, body.clone()).await? {
-                Ok(answer) => return Ok(answer),
-                Err(problem) => problem,
-            };
-            if attempt >= ATTEMPTS_MAX {
-                return Err(self.unavailable(format!("{problem} ({ATTEMPTS_MAX} attempts)")));
+        let mut attempt: u32 = 1;
+        loop {
+            match self.ask_once(method.clone(), path, body.clone()).await? {
+                Attempt::Answered(answer) => return Ok(answer),
+                Attempt::Transient(problem) if attempt >= ATTEMPTS_MAX => {
+                    return Err(KeyError::Unavailable {
+                        service: self.describe(),
+                        reason: format!("{problem} ({ATTEMPTS_MAX} attempts)"),
+                    });
+                }
+                Attempt::Transient(_) => tokio::time::sleep(PAUSE * (1_u32 << (attempt - 1))).await,
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            attempt += 1;
         }
-        Err(self.unavailable("it was not asked"))
     }
 
-    /// One attempt: an error for good, or what happened if it may go better the next time.
-    async fn ask_once(
-        &self,
-        method: Method,
-        path: &str,
-        body: Zeroizing<Vec<u8>>,
-    ) -> Result<Result<Zeroizing<Vec<u8>>, String>, KeyError> {
+    /// Sends one request. An error is permanent.
+    async fn ask_once(&self, method: Method, path: &str, body: Zeroizing<Vec<u8>>) -> Result<Attempt, KeyError> {
         let call: DirectCall<'_> = DirectCall {
             ca: self.config.ca.as_deref().filter(|_| self.config.endpoint.is_tls),
             timeout: self.config.timeout,
@@ -203,7 +191,7 @@ impl Vault {
         let request: Request<Bytes> = self.request(method, path, body)?;
         let sent: Result<(StatusCode, Bytes), HttpError> = call.send(request).await;
         match sent.map(|(status, answer)| (status, Zeroizing::new(Vec::from(answer)))) {
-            Ok((StatusCode::OK, answer)) => Ok(Ok(answer)),
+            Ok((StatusCode::OK, answer)) => Ok(Attempt::Answered(answer)),
             Ok((status, answer)) => {
                 let refusals: Refusals = serde_json::from_slice(&answer).unwrap_or_default();
                 let words = match refusals.errors.is_empty() {
@@ -211,11 +199,11 @@ impl Vault {
                     false => format!("{status}: {}", refusals.errors.join("; ")),
                 };
                 if is_transient(status) {
-                    return Ok(Err(words));
+                    return Ok(Attempt::Transient(words));
                 }
                 Err(self.refused(format!("{path}: {words}")))
             }
-            Err(HttpError::Transient(problem)) => Ok(Err(problem)),
+            Err(HttpError::Transient(problem)) => Ok(Attempt::Transient(problem)),
             Err(HttpError::Lasting(problem)) => Err(self.refused(problem)),
         }
     }

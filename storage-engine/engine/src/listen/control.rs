@@ -49,13 +49,7 @@ async fn serve(
     let limit = Arc::new(RateLimit::new());
     let mut greetings = Greetings::new(GREETING_MAX);
     loop {
-        let (stream, remote) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                super::pause_after(&error, "control").await;
-                continue;
-            }
-        };
+        let (stream, remote) = super::next_connection(&listener, "control").await;
         let (credentials, issuer, sender) = (credentials.clone(), issuer.clone(), sender.clone());
         let (connections, limit) = (Arc::clone(&connections), Arc::clone(&limit));
         greetings.begin(async move {

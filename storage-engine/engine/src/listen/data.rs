@@ -52,13 +52,7 @@ pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
     let mut greetings = Greetings::new(GREETING_MAX);
     let limit = Arc::new(RateLimit::new());
     loop {
-        let (stream, remote) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                super::pause_after(&error, "data").await;
-                continue;
-            }
-        };
+        let (stream, remote) = super::next_connection(&listener, "data").await;
         let (greeted, reported) = (Arc::clone(&engine), Arc::clone(&limit));
         let is_crowded = greetings.begin(async move {
             if let Err(refused) = greet(&greeted, stream).await {

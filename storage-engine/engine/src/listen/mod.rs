@@ -14,6 +14,7 @@ mod resume;
 mod since;
 mod successor;
 
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
 use rate::RateLimit;
@@ -40,6 +41,16 @@ fn is_connection_error(error: &std::io::Error) -> bool {
 
 /// The pause after a failure of `accept` that is the process's own.
 const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
+
+/// Accepts the next connection, and retries after errors. `name` is the listener's name in the log.
+async fn next_connection(listener: &tokio::net::TcpListener, name: &str) -> (tokio::net::TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => pause_after(&error, name).await,
+        }
+    }
+}
 
 async fn pause_after(error: &std::io::Error, listener: &str) {
     if !is_connection_error(error) {

@@ -15,7 +15,7 @@ use cairn_core::event::Machine;
 use cairn_nbd::{ListedExport, LookupRefusal, Question, Session, TlsPolicy};
 use cairn_tls::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -48,15 +48,6 @@ struct Entry {
 }
 
 impl Entry {
-    /// For a connection that a socket's mode or the control API has admitted.
-    fn admitted() -> Self {
-        Self {
-            tls: TlsPolicy::Off,
-            needs_certificate: false,
-            names: ClientNames::default(),
-        }
-    }
-
     /// Who the client is so far, or why it may not name an export. `None` may use all volumes.
     fn identify(&self, session: &Session) -> Result<Option<Identity>, String> {
         match session.client_certificate() {
@@ -109,14 +100,7 @@ pub fn spawn(
     let (engine, limit) = (Arc::clone(engine), Arc::new(RateLimit::new()));
     tasks.spawn_boxed(async move {
         while let Some(Tunnelled { socket, machine }) = tunnels.recv().await {
-            start(
-                &engine,
-                &limit,
-                socket,
-                Source::Tunnel(machine),
-                Entry::admitted(),
-                super::hand_over_unix,
-            );
+            start_admitted(&engine, &limit, socket, Source::Tunnel(machine));
         }
     });
     sender
@@ -157,16 +141,7 @@ async fn serve_unix(engine: Arc<Engine>, listener: UnixListener) {
     let limit = Arc::new(RateLimit::new());
     while !engine.signals.is_draining() {
         match listener.accept().await {
-            Ok((stream, _)) => {
-                start(
-                    &engine,
-                    &limit,
-                    stream,
-                    Source::Socket,
-                    Entry::admitted(),
-                    super::hand_over_unix,
-                );
-            }
+            Ok((stream, _)) => start_admitted(&engine, &limit, stream, Source::Socket),
             Err(error) => super::pause_after(&error, "nbd socket").await,
         }
     }
@@ -193,6 +168,16 @@ impl Drop for Negotiating {
     fn drop(&mut self) {
         self.0.metrics.nbd_negotiating.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// Starts a connection that the socket's file mode or the control API has already authorised.
+fn start_admitted(engine: &Arc<Engine>, limit: &Arc<RateLimit>, stream: UnixStream, source: Source) {
+    let entry = Entry {
+        tls: TlsPolicy::Off,
+        needs_certificate: false,
+        names: ClientNames::default(),
+    };
+    start(engine, limit, stream, source, entry, super::hand_over_unix);
 }
 
 fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(

@@ -42,7 +42,6 @@ const FLUSH_DELAY: Duration = Duration::from_millis(500);
 /// The files, open.
 #[derive(Debug)]
 pub(super) struct Files {
-    path: PathBuf,
     database: sled::Db,
     pub(super) state: sled::Tree,
     pub(super) copy: sled::Tree,
@@ -61,7 +60,6 @@ impl Files {
             .open()
             .map_err(fail)?;
         Ok(Self {
-            path: path.to_owned(),
             state: database.open_tree(TREE_STATE).map_err(fail)?,
             copy: database.open_tree(TREE_COPY).map_err(fail)?,
             copy_writer: CopyWriter::default(),
@@ -101,37 +99,32 @@ impl Files {
         open()
     }
 
-    fn put_batch(&self, batch: &sled::Batch) -> Result<(), StoreError> {
+    fn put_batch(&self, batch: &sled::Batch) -> sled::Result<()> {
         let put = self.state.transaction(|tree| {
             tree.apply_batch(batch)?;
             Ok::<(), sled::transaction::ConflictableTransactionError<std::convert::Infallible>>(())
         });
         put.map_err(|error| match error {
-            sled::transaction::TransactionError::Storage(source) => StoreError::database(&self.path, source),
+            sled::transaction::TransactionError::Storage(source) => source,
             sled::transaction::TransactionError::Abort(never) => match never {},
         })
     }
 
-    fn put_copy(&mut self, copy: &Arc<Catalogue>) -> Result<(), StoreError> {
-        self.copy_writer
-            .write(&self.copy, copy)
-            .map_err(|source| StoreError::database(&self.path, source))?;
+    fn put_copy(&mut self, copy: &Arc<Catalogue>) -> sled::Result<()> {
+        self.copy_writer.write(&self.copy, copy)?;
         self.flush()
     }
 
-    fn put_former(&mut self, former: &Catalogue) -> Result<(), StoreError> {
-        let put = self.copy.insert(
-            [KEY_FORMER, &former.applied.get().to_be_bytes()].concat(),
-            codec::encode_catalogue(former),
-        );
-        put.map_err(|source| StoreError::database(&self.path, source))?;
+    fn put_former(&mut self, former: &Catalogue) -> sled::Result<()> {
+        let key: Vec<u8> = [KEY_FORMER, &former.applied.get().to_be_bytes()].concat();
+        self.copy.insert(key, codec::encode_catalogue(former))?;
         self.flush()
     }
 
-    fn put_whole(&mut self, whole: &Whole) -> Result<(), StoreError> {
+    fn put_whole(&mut self, whole: &Whole) -> sled::Result<()> {
         let mut batch = sled::Batch::default();
         for key in self.state.iter().keys() {
-            batch.remove(key.map_err(|source| StoreError::database(&self.path, source))?);
+            batch.remove(key?);
         }
         let catalogue = &whole.state;
         cairn_catalogue::all_records(catalogue)
@@ -146,11 +139,9 @@ impl Files {
     }
 
     /// Returns when everything is on the media.
-    pub(super) fn flush(&mut self) -> Result<(), StoreError> {
-        let flushed: sled::Result<usize> = self.database.flush();
-        flushed
-            .and_then(|_| self.media.sync().map_err(sled::Error::Io))
-            .map_err(|source| StoreError::database(&self.path, source))
+    pub(super) fn flush(&mut self) -> sled::Result<()> {
+        self.database.flush()?;
+        self.media.sync().map_err(sled::Error::Io)
     }
 }
 
@@ -332,13 +323,10 @@ impl Writer {
             *locked(&self.busy_since) = Some(Instant::now());
             let result = catch_unwind(AssertUnwindSafe(|| self.carry_out(job)));
             *locked(&self.busy_since) = None;
-            let problem = match result {
-                Ok(Ok(())) => None,
-                Ok(Err(error)) => Some(error.to_string()),
-                Err(_) => Some(format!("the catalogue's database {} has failed", self.path.display())),
-            };
-            if let Some(problem) = problem {
-                self.give_up(&problem);
+            match result {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => self.give_up(&error.to_string()),
+                Err(_) => self.give_up(&format!("the catalogue's database {} has failed", self.path.display())),
             }
             if let Some(done) = done {
                 // It may have stopped waiting.
@@ -348,12 +336,13 @@ impl Writer {
     }
 
     fn carry_out(&mut self, job: Job) -> Result<(), StoreError> {
+        let fail = |source: sled::Error| StoreError::database(&self.path, source);
         if let Job::Whole(whole) = &job {
             let files = match self.files.take() {
                 Some(files) => files,
                 None => Files::open_or_renew(&self.path, |_| Ok(()))?.0,
             };
-            self.files.insert(files).put_whole(whole)?;
+            self.files.insert(files).put_whole(whole).map_err(fail)?;
             self.is_behind.store(false, Ordering::Relaxed);
             if std::mem::take(&mut self.is_told) {
                 tracing::info!(path = %self.path.display(), "the catalogue is written to its database again");
@@ -362,18 +351,13 @@ impl Writer {
         }
         // Without files, something in front of this was not written.
         let Some(files) = &mut self.files else { return Ok(()) };
-        match job {
+        let written: sled::Result<()> = match job {
             Job::Batch(batch) => files.put_batch(&batch),
             Job::Copy(copy) => files.put_copy(&copy),
             Job::Former(former) => files.put_former(&former),
-            Job::Flush | Job::Whole(_) => {
-                files
-                    .copy_writer
-                    .compact(&files.copy)
-                    .map_err(|source| StoreError::database(&self.path, source))?;
-                files.flush()
-            }
-        }
+            Job::Flush | Job::Whole(_) => files.copy_writer.compact(&files.copy).and_then(|()| files.flush()),
+        };
+        written.map_err(fail)
     }
 
     fn give_up(&mut self, problem: &str) {

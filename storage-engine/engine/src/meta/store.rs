@@ -351,10 +351,7 @@ fn snapshot_key(group: GroupId, snapshot: SnapshotId) -> Vec<u8> {
 }
 
 fn key(prefix: u8, id: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(1 + id.len());
-    key.push(prefix);
-    key.extend_from_slice(id);
-    key
+    [&[prefix][..], id].concat()
 }
 
 #[cfg(test)]

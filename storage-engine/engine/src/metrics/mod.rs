@@ -19,10 +19,10 @@ use cairn_core::map::HeadSpace;
 pub(crate) use disk::{DiskMetrics, Harm, Tally, ThreadTraffic, Traffic};
 pub use histogram::StageHistogram;
 use recent::Recent;
-
-use crate::mutex::locked;
 pub(crate) use recent::{Counts, WINDOW};
 pub(crate) use space::SpaceHistory;
+
+use crate::mutex::locked;
 
 /// A commit that takes longer is slow, here as for the alert.
 const SLOW: Duration = Duration::from_millis(500);
@@ -122,16 +122,13 @@ impl Metrics {
 
     /// A stage took so long.
     pub fn measured(&self, stage: Stage, nanos: u64) {
-        self.histogram(stage).observe(nanos);
-    }
-
-    fn histogram(&self, stage: Stage) -> &StageHistogram {
-        match stage {
+        let histogram: &StageHistogram = match stage {
             Stage::Queue => &self.queue,
             Stage::Disk => &self.disk,
             Stage::Replication => &self.replication,
             Stage::Commit => &self.commit,
-        }
+        };
+        histogram.observe(nanos);
     }
 
     /// Each histogram with the stage and the operation it is of.

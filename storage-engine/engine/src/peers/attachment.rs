@@ -11,7 +11,7 @@ use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{AttachmentChange, Command as CoreCommand, CommandError, CommandReply};
 use tonic::Status;
 
-use crate::disks::{AskError, ask};
+use crate::disks::{AskError, DiskThread, ask};
 use crate::state::Engine;
 
 /// How long it may take.
@@ -19,16 +19,19 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a refusal waits for a client's name.
 const NAME_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The thread that is the volume's gateway on this engine.
+pub(super) fn gateway_thread(engine: &Engine, volume: &VolumeRecord) -> Result<Arc<dyn DiskThread>, Status> {
+    let thread = engine.disk_for(volume).and_then(|disk| engine.disks.thread_of(disk));
+    thread.ok_or_else(|| Status::unavailable(format!("engine '{}' has no disk that serves", engine.config.name)))
+}
+
 /// Passes a volume on, through a gateway here.
 pub(crate) async fn hand(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,
     change: AttachmentChange,
 ) -> Result<Epoch, Status> {
-    let (_, thread) = engine
-        .disk_for(volume)
-        .and_then(|disk| Some((disk, engine.disks.thread_of(disk)?)))
-        .ok_or_else(|| Status::unavailable(format!("engine '{}' has no disk that serves", engine.config.name)))?;
+    let thread = gateway_thread(engine, volume)?;
     let command = CoreCommand::Attach {
         spec: volume.present_spec(),
         change,

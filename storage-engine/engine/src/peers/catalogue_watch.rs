@@ -10,7 +10,7 @@ use cairn_api::control as api;
 use cairn_catalogue::{Accounts, Catalogue, codec};
 use tonic::{Status, Streaming};
 
-use super::hops;
+use super::{convert, hops};
 use crate::state::Engine;
 
 /// How long an answer waits for a change.
@@ -68,11 +68,5 @@ pub(super) async fn ask(
         Some(true) => codec::apply_delta(&mut catalogue, &bytes).map(|()| catalogue),
         Some(false) => codec::decode_catalogue(&bytes),
     };
-    match read {
-        Ok(catalogue) if catalogue.cluster.is_some() => Ok((Arc::new(catalogue), leader)),
-        Ok(_) => Err(Status::internal("the catalogue that was sent is of no cluster")),
-        Err(error) => Err(Status::internal(format!(
-            "the catalogue that was sent cannot be read: {error}"
-        ))),
-    }
+    Ok((Arc::new(convert::check_received(read)?), leader))
 }

@@ -32,13 +32,11 @@ pub(crate) async fn watch(
     asked: api::WatchVolumesRequest,
 ) -> Result<api::WatchVolumesReply, Status> {
     engine.meta.barrier().await?;
-    let (catalogue, groups, Cursor { epoch, serial }) = since(
-        engine,
-        Cursor {
-            epoch: asked.epoch,
-            serial: asked.serial,
-        },
-    );
+    let known = Cursor {
+        epoch: asked.epoch,
+        serial: asked.serial,
+    };
+    let (catalogue, groups, Cursor { epoch, serial }) = since(engine, known);
     let mut reply = api::WatchVolumesReply {
         epoch,
         serial,
@@ -104,24 +102,12 @@ impl KnownReplicas {
         }
         groups.append(&mut self.incomplete);
         groups.extend(catalogue.volumes.with(VolumeKey::Unsettled).map(|volume| volume.group));
-        let nodes: BTreeSet<NodeId> = seen
-            .nodes
-            .iter()
-            .filter(|report| report.disks.is_ok())
-            .map(|report| report.node)
-            .collect();
-        let members: BTreeSet<NodeId> = catalogue
-            .group(GroupId::META)
-            .iter()
-            .flat_map(|meta| meta.all())
-            .map(|member| member.node)
-            .filter(|node| nodes.contains(node))
-            .collect();
+        let nodes: BTreeSet<NodeId> = observe::answered(seen);
         let volumes: Vec<&VolumeRecord> = groups.iter().filter_map(|group| catalogue.volumes.get(group)).collect();
         let (found, meta): (Survey, Survey) = tokio::join!(
             survey::survey_volumes(engine, &catalogue, &volumes, |node, holds| holds
                 && nodes.contains(&node)),
-            survey::survey_group(engine, &catalogue, GroupId::META, &members)
+            survey::survey_meta(engine, &catalogue, &nodes)
         );
         self.volumes.retain(|group, _| !groups.contains(group));
         for volume in volumes {

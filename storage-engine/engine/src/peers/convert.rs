@@ -209,7 +209,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         mount_fences: volume.sharing.fences.iter().map(recode).collect(),
         mounted_by: volume.sharing.mounts.iter().map(|node| node.name.clone()).collect(),
         strict_spread: volume.policy.is_strict,
-        terms: terms_message(volume.policy.terms.clone()),
+        terms: terms_message(&volume.policy.terms),
         warm_pool: volume.policy.tier.warm_pool.clone().unwrap_or_default(),
         asleep: volume.policy.tier.is_asleep,
         generation: volume.member_changes.generation().into(),
@@ -265,17 +265,10 @@ pub fn encryption(key: &WrappedKey) -> api::VolumeEncryption {
 
 /// The whole catalogue for people.
 pub fn catalogue(catalogue: &Catalogue) -> api::Catalogue {
+    let cluster = catalogue.cluster.as_ref();
     api::Catalogue {
-        cluster_id: catalogue
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.id.to_string())
-            .unwrap_or_default(),
-        cluster_name: catalogue
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.name.clone())
-            .unwrap_or_default(),
+        cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+        cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
         revision: catalogue.applied.get(),
         nodes: catalogue
             .nodes
@@ -298,8 +291,13 @@ pub fn catalogue_record(catalogue: &Catalogue) -> api::Catalogue {
 
 /// Another engine's catalogue.
 pub fn catalogue_from(message: &api::Catalogue) -> Result<Catalogue, Status> {
-    let catalogue = codec::decode_catalogue(&message.record)
-        .map_err(|error| Status::internal(format!("the catalogue that was sent cannot be read: {error}")))?;
+    check_received(codec::decode_catalogue(&message.record))
+}
+
+/// Refuses a catalogue from another engine that did not decode, or that has no cluster.
+pub(super) fn check_received(decoded: Result<Catalogue, codec::CodecError>) -> Result<Catalogue, Status> {
+    let catalogue: Catalogue =
+        decoded.map_err(|error| Status::internal(format!("the catalogue that was sent cannot be read: {error}")))?;
     if catalogue.cluster.is_none() {
         return Err(Status::internal("the catalogue that was sent is of no cluster"));
     }
@@ -529,24 +527,6 @@ pub(crate) fn regions_of(catalogue: &Catalogue, disk: DiskId) -> Vec<DiskId> {
         .collect()
 }
 
-fn terms_message(terms: Terms) -> Option<api::VolumeTerms> {
-    let Terms {
-        tenant,
-        zones,
-        follows,
-        cold_pool,
-        cold_after_s,
-        sleep_target,
-        sleep_after_s,
-    } = terms;
-    Some(api::VolumeTerms {
-        tenant,
-        zones,
-        follows,
-        cold_pool,
-        cold_after_s,
-        sleep_target,
-        sleep_after_s,
-    })
-    .filter(|own| *own != api::VolumeTerms::default())
+fn terms_message(terms: &Terms) -> Option<api::VolumeTerms> {
+    (*terms != Terms::default()).then(|| recode(terms))
 }

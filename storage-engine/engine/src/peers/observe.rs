@@ -165,15 +165,15 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
     }
 }
 
+/// The nodes that have reported their disks.
+pub(super) fn answered(seen: &Observation) -> BTreeSet<NodeId> {
+    let reports = seen.nodes.iter().filter(|report| report.disks.is_ok());
+    reports.map(|report| report.node).collect()
+}
+
 /// Adds the replicas of the nodes that have answered.
 pub(crate) async fn add_replicas(engine: &Arc<Engine>, catalogue: &Catalogue, seen: &mut Observation) {
-    let nodes: BTreeSet<NodeId> = seen
-        .nodes
-        .iter()
-        .filter(|report| report.disks.is_ok())
-        .map(|report| report.node)
-        .collect();
-    let found = survey::survey_nodes(engine, catalogue, &nodes).await.replicas;
+    let found = survey::survey_nodes(engine, catalogue, &answered(seen)).await.replicas;
     seen.replicas = found
         .iter()
         .map(|(id, status)| (*id, convert::replica_report(status)))

@@ -14,7 +14,7 @@ use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::{convert, survey};
+use super::{convert, route, survey};
 use crate::disks::{DiskState, ask};
 use crate::meta::group::Meta;
 use crate::state::Engine;
@@ -110,10 +110,7 @@ async fn ask_engine(
         return serve(engine, &request).await;
     }
     let mut client = engine.channels.client(address)?;
-    let reply = tokio::time::timeout(TIMEOUT, client.get_remains(request)).await;
-    Ok(reply
-        .map_err(|_| Status::deadline_exceeded("no answer in time"))??
-        .into_inner())
+    Ok(route::within(TIMEOUT, client.get_remains(request)).await?.into_inner())
 }
 
 /// Asks these nodes at once. Fails where an engine runs and cannot tell yet: what it has must not be taken for lost.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::reason::Reason;
 use cairn_catalogue::{Catalogue, Refusal};
+use futures::FutureExt as _;
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
@@ -277,6 +278,15 @@ async fn nobody_leads(engine: &Arc<Engine>, hops: u32) -> Status {
     ))
 }
 
+/// Fails a call with `DEADLINE_EXCEEDED` if it takes longer than `timeout`.
+pub(crate) fn within<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> impl Future<Output = Result<T, Status>> {
+    tokio::time::timeout(timeout, call)
+        .map(|result| result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))))
+}
+
 /// Asks an engine who it is.
 pub async fn probe(engine: Arc<Engine>, address: String) -> Result<api::NodeInfo, Status> {
     let mut client = engine.channels.client(&address)?;
@@ -328,11 +338,8 @@ pub(crate) async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> 
     }
     if hops < HOPS_MAX {
         for address in leader_candidates(engine) {
-            let fetched = tokio::time::timeout(CATALOGUE_TIMEOUT, fetch(engine, &address, hops + 1)).await;
-            match fetched.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
-                Ok(catalogue) => {
-                    return Ok(catalogue);
-                }
+            match within(CATALOGUE_TIMEOUT, fetch(engine, &address, hops + 1)).await {
+                Ok(catalogue) => return Ok(catalogue),
                 Err(status) => tracing::debug!(%address, %status, "no catalogue from there"),
             }
         }

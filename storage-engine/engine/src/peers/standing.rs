@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::route::{self, Known};
-use super::{feature_gates, quorum};
+use super::{attachment, feature_gates, quorum};
 use crate::disks::ask;
 use crate::state::Engine;
 
@@ -37,10 +37,7 @@ pub(crate) fn is_kept(engine: &Engine, catalogue: &Catalogue) -> bool {
 }
 
 async fn inquire(engine: &Engine, volume: &VolumeRecord, inquiry: Inquiry) -> Result<CommandReply, Status> {
-    let thread = engine
-        .disk_for(volume)
-        .and_then(|disk| engine.disks.thread_of(disk))
-        .ok_or_else(|| Status::unavailable(format!("engine '{}' has no disk that serves", engine.config.name)))?;
+    let thread = attachment::gateway_thread(engine, volume)?;
     let command: Command = Command::Inquire {
         spec: volume.present_spec(),
         inquiry,

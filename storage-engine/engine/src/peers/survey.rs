@@ -15,12 +15,10 @@ use cairn_catalogue::shape::Shape;
 use cairn_catalogue::{Catalogue, CloneOrigin, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use cairn_core::membership::generation_of;
-use tonic::{Response, Status};
+use tonic::Status;
 
-use super::convert;
-use super::lost;
-use crate::disks::DiskSet;
-use crate::disks::{AskError, ask};
+use super::{convert, lost, route};
+use crate::disks::{AskError, DiskSet, ask};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -92,12 +90,9 @@ pub async fn groups_by_disk(disks: &DiskSet, only: Option<&BTreeSet<GroupId>>) -
     let command: Command = only.map_or(Command::Inspect, |only| {
         Command::InspectOnly(only.iter().copied().collect())
     });
-    let groups = |(disk, reply): (DiskId, CommandReply)| {
-        if let CommandReply::Groups(found) = reply {
-            Some((disk, found))
-        } else {
-            None
-        }
+    let groups = |(disk, reply): (DiskId, CommandReply)| match reply {
+        CommandReply::Groups(found) => Some((disk, found)),
+        _ => None,
     };
     ask_disks(disks, &command)
         .await
@@ -147,16 +142,8 @@ pub(super) async fn local_counts(engine: &Engine) -> BTreeMap<DiskId, usize> {
     );
     let count = |(disk, reply): (DiskId, CommandReply)| {
         let CommandReply::Count(all) = reply else { return None };
-        Some((
-            disk,
-            all.saturating_sub(
-                doubtful
-                    .get(&disk)?
-                    .iter()
-                    .filter(|status| is_fenced(&view, status))
-                    .count(),
-            ),
-        ))
+        let fenced = doubtful.get(&disk)?.iter().filter(|status| is_fenced(&view, status));
+        Some((disk, all.saturating_sub(fenced.count())))
     };
     counts.into_iter().filter_map(count).collect()
 }
@@ -296,11 +283,7 @@ pub async fn survey(engine: &Arc<Engine>, catalogue: &Catalogue, volume: Option<
         })
     };
     let volume_id = volume.map_or(0, |volume| volume.group.get());
-    let question = ReplicaQuestion {
-        volume_id,
-        with_snapshots: false,
-    };
-    ask_engines(engine, catalogue, question, holds).await
+    ask_engines(engine, catalogue, volume_id, holds).await
 }
 
 /// As [`survey`], with what each snapshot takes.
@@ -312,11 +295,11 @@ pub async fn survey_with_snapshots(
     if let Some(volume) = volume {
         return survey_snapshots_of(engine, catalogue, &[volume]).await;
     }
-    let question = ReplicaQuestion {
-        volume_id: 0,
+    let question = api::ListLocalReplicasRequest {
         with_snapshots: true,
+        ..Default::default()
     };
-    ask_engines(engine, catalogue, question, |_| true).await
+    ask_each(engine, catalogue, |_| Some(question.clone())).await
 }
 
 /// The same for some volumes, from the engines that hold them.
@@ -343,29 +326,25 @@ pub async fn survey_group(
     group: GroupId,
     nodes: &BTreeSet<NodeId>,
 ) -> Survey {
-    let question = ReplicaQuestion {
-        volume_id: group.get(),
-        with_snapshots: false,
-    };
-    ask_engines(engine, catalogue, question, |node| nodes.contains(&node)).await
+    ask_engines(engine, catalogue, group.get(), |node| nodes.contains(&node)).await
 }
 
-/// Asks these nodes for all their replicas, that of the meta group included.
-pub async fn survey_nodes(engine: &Arc<Engine>, catalogue: &Catalogue, nodes: &BTreeSet<NodeId>) -> Survey {
+/// Asks those of these nodes that are members of the meta group for their replicas of it.
+pub(super) async fn survey_meta(engine: &Arc<Engine>, catalogue: &Catalogue, nodes: &BTreeSet<NodeId>) -> Survey {
     let meta = catalogue.group(GroupId::META);
     let members: BTreeSet<NodeId> = meta
         .iter()
         .flat_map(|group| group.all())
         .map(|member| member.node)
         .collect();
-    let members: BTreeSet<NodeId> = &members & nodes;
-    let question = ReplicaQuestion {
-        volume_id: 0,
-        with_snapshots: false,
-    };
+    survey_group(engine, catalogue, GroupId::META, &(&members & nodes)).await
+}
+
+/// Asks these nodes for all their replicas, that of the meta group included.
+pub async fn survey_nodes(engine: &Arc<Engine>, catalogue: &Catalogue, nodes: &BTreeSet<NodeId>) -> Survey {
     let (mut all, meta) = tokio::join!(
-        ask_engines(engine, catalogue, question, |node| nodes.contains(&node)),
-        survey_group(engine, catalogue, GroupId::META, &members)
+        ask_engines(engine, catalogue, 0, |node| nodes.contains(&node)),
+        survey_meta(engine, catalogue, nodes)
     );
     all.replicas.extend(meta.replicas);
     all
@@ -400,27 +379,16 @@ fn ids_by_node(volumes: &[&VolumeRecord]) -> BTreeMap<NodeId, Vec<u64>> {
     ids
 }
 
-/// What the engines are asked.
-#[derive(Clone, Copy)]
-struct ReplicaQuestion {
-    volume_id: u64,
-    with_snapshots: bool,
-}
-
+/// A `volume_id` of 0 asks for all volumes.
 async fn ask_engines(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
-    question: ReplicaQuestion,
+    volume_id: u64,
     holds: impl Fn(NodeId) -> bool,
 ) -> Survey {
-    let ReplicaQuestion {
-        volume_id,
-        with_snapshots,
-    } = question;
     ask_each(engine, catalogue, |node| {
         holds(node).then_some(api::ListLocalReplicasRequest {
             volume_id,
-            with_snapshots,
             ..Default::default()
         })
     })
@@ -481,10 +449,8 @@ async fn ask_engine(
         return Ok(local_reply(engine, &request).await);
     }
     let mut client = engine.channels.client(address)?;
-    match tokio::time::timeout(TIMEOUT, client.list_local_replicas(request)).await {
-        Ok(reply) => reply.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded("no answer in time")),
-    }
+    let reply = route::within(TIMEOUT, client.list_local_replicas(request)).await?;
+    Ok(reply.into_inner())
 }
 
 /// The volume's leader, of those that the survey found.

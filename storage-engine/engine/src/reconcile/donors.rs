@@ -15,13 +15,13 @@ use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{GroupStatus, Member, RepairStep};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use super::watch::Task;
 use super::{repairs, replicas};
 use crate::disks::DiskSet;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, on_leader, purge};
+use crate::peers::{convert, on_leader, purge, route};
 use crate::state::Engine;
 
 /// How long another engine may take.
@@ -233,8 +233,5 @@ async fn send(
     let node = view.nodes.get(&leader.node);
     let node = node.ok_or_else(|| Status::unavailable("its node has left the cluster"))?;
     let mut client = engine.channels.client(&node.control_address)?;
-    timeout(TIMEOUT, client.offer_donor(request))
-        .await
-        .map_err(|_| Status::deadline_exceeded("no answer in time"))?
-        .map(Response::into_inner)
+    Ok(route::within(TIMEOUT, client.offer_donor(request)).await?.into_inner())
 }

@@ -112,9 +112,10 @@ async fn attempt(
         };
     }
     let done = match take(engine, &wanted, &records, token).await {
-        Ok(made) => complete(&engine.meta, token, made)
-            .await
-            .map_err(|error| error.to_string()),
+        Ok(made) => {
+            let command = Command::Snapshot(SnapshotCommand::CompleteTogether { token, made });
+            engine.meta.execute(&command).await.map_err(|error| error.to_string())
+        }
         Err(why) => Err(why),
     };
     if let Err(why) = done {
@@ -154,11 +155,6 @@ fn describe(catalogue: &Catalogue, wanted: &[VolumeRecord], records: &[SnapshotR
     pairs
         .map(|(volume, record)| convert::snapshot(catalogue, volume, record, &BTreeMap::new()))
         .collect()
-}
-
-async fn complete(meta: &Meta, token: u64, made: Vec<Made>) -> Result<Outcome, MetaError> {
-    let command = SnapshotCommand::CompleteTogether { token, made };
-    meta.execute(&Command::Snapshot(command)).await
 }
 
 /// Holds all writes, and makes all snapshots.

@@ -15,10 +15,10 @@ use cairn_core::event::{Command as CoreCommand, CommandReply, Member};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::disks::{DiskError, DiskThread, ask};
+use crate::disks::{AskError, DiskError, DiskThread, DiskView, ask};
 use crate::identity::{Identity, IdentityError};
 use crate::meta::group::Meta;
-use crate::peers::convert;
+use crate::peers::{convert, route};
 use crate::state::{Engine, Phase};
 
 /// The longest cluster name, for people.
@@ -158,8 +158,7 @@ pub async fn init(engine: &Arc<Engine>, request: &api::InitClusterRequest) -> Re
     let is_other = view.cluster.as_ref().is_some_and(|cluster| cluster.id != plan.id);
     if view.applied == LogIndex(0) || is_other {
         let mut provisional = Catalogue::default();
-        let (_, changes) = decide(&provisional, &plan.command())
-            .map_err(|refusal| Status::from(crate::meta::group::MetaError::from(refusal)))?;
+        let (_, changes) = decide(&provisional, &plan.command()).map_err(route::refuse)?;
         carry_out(&mut provisional, LogIndex(0), &changes);
         engine.meta.keep_copy(provisional);
         engine.meta.fence().await;
@@ -227,12 +226,7 @@ fn check_own(engine: &Engine, plan: &FoundingPlan) -> Result<(), Status> {
             spec.name, engine.config.name
         )));
     }
-    let disks: Vec<DiskId> = engine
-        .disks
-        .views()
-        .iter()
-        .filter_map(crate::disks::DiskView::id)
-        .collect();
+    let disks: Vec<DiskId> = engine.disks.views().iter().filter_map(DiskView::id).collect();
     if let Some(disk) = spec.disks.iter().find(|disk| !disks.contains(&disk.id)) {
         return Err(Status::invalid_argument(format!(
             "disk {} ({}) is not one of engine '{}'",
@@ -293,7 +287,7 @@ pub async fn ensure_meta_group(engine: &Arc<Engine>) -> Result<(), Status> {
         )));
     };
     let spec = cluster.meta_spec();
-    let refuse = |error: crate::disks::AskError| Status::unavailable(format!("the meta group was not made: {error}"));
+    let refuse = |error: AskError| Status::unavailable(format!("the meta group was not made: {error}"));
     let create = CoreCommand::CreateGroup {
         spec,
         replica: own.replica,
@@ -309,7 +303,7 @@ pub async fn attach_meta_group(
     engine: &Arc<Engine>,
     disk: DiskId,
     thread: &Arc<dyn DiskThread>,
-) -> Result<(), crate::disks::AskError> {
+) -> Result<(), AskError> {
     let _one_at_a_time = engine.locks.attaching().await;
     if engine.meta.is_on(disk) {
         return Ok(());
@@ -330,11 +324,7 @@ fn note_made(engine: &Engine) -> Result<(), IdentityError> {
 }
 
 /// The meta group's commands are applied from where the own state machine stands.
-async fn attach(
-    engine: &Arc<Engine>,
-    disk: DiskId,
-    thread: &Arc<dyn DiskThread>,
-) -> Result<(), crate::disks::AskError> {
+async fn attach(engine: &Arc<Engine>, disk: DiskId, thread: &Arc<dyn DiskThread>) -> Result<(), AskError> {
     if let Err(error) = note_made(engine) {
         tracing::error!(%error, "cannot note that the meta group's replica was made: this is tried again");
     }

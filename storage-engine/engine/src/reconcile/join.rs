@@ -16,7 +16,6 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::directory::disk_in;
 use cairn_api::ids::{ClusterId, NodeId};
-use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Catalogue, Command, DiskRecord, NodeRecord, decide};
 use tonic::{Request, Status};
 
@@ -24,7 +23,6 @@ use super::init;
 use crate::devices::{Device, Own};
 use crate::disks::{DiskState, DiskView};
 use crate::identity::Identity;
-use crate::meta::group::MetaError;
 use crate::peers::{convert, oldest_release, report, route};
 use crate::state::Engine;
 
@@ -210,7 +208,7 @@ fn only_owner(devices: &[Device], cluster: ClusterId) -> Option<NodeId> {
 fn check_newcomer(engine: &Engine, catalogue: &Catalogue) -> Result<(), Status> {
     let views = engine.disks.views();
     let free = views.iter().filter(|view| view.state == DiskState::Unclaimed);
-    let disks: Vec<DiskRecord> = free.filter_map(disk_record).collect();
+    let disks: Vec<DiskRecord> = free.filter_map(DiskView::record).collect();
     if disks.is_empty() {
         return Err(Status::failed_precondition(format!(
             "engine '{}' has no disk that it could bring along: `cairn disk format PATH`, name it in the configuration \
@@ -222,18 +220,8 @@ fn check_newcomer(engine: &Engine, catalogue: &Catalogue) -> Result<(), Status> 
         disks,
         ..engine.own_record()
     };
-    decide(catalogue, &Command::RegisterNode(record)).map_err(|refusal| Status::from(MetaError::from(refusal)))?;
+    decide(catalogue, &Command::RegisterNode(record)).map_err(route::refuse)?;
     Ok(())
-}
-
-fn disk_record(view: &DiskView) -> Option<DiskRecord> {
-    let label = view.label.as_ref()?;
-    Some(DiskRecord {
-        id: label.disk,
-        path: view.config.path.display().to_string(),
-        size_bytes: if view.is_gateway() { 0 } else { label.size_bytes },
-        pool: pool_or_default(view.config.pool.clone()),
-    })
 }
 
 #[cfg(test)]

@@ -27,8 +27,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cairn_api::ids::{ClusterId, DiskId, NodeId};
-use cairn_catalogue::names::pool_or_default;
-use cairn_catalogue::{DiskRecord, NodeRecord};
+use cairn_catalogue::NodeRecord;
 use cairn_tls::{Connector, Credentials, Issuer};
 use tokio::sync::mpsc;
 
@@ -304,12 +303,7 @@ impl Engine {
                 .filter_map(|view| {
                     let label = view.label.as_ref()?;
                     let own = Some(label.cluster) == cluster && label.node == self.node();
-                    own.then(|| DiskRecord {
-                        id: label.disk,
-                        path: view.config.path.display().to_string(),
-                        size_bytes: if view.is_gateway() { 0 } else { label.size_bytes },
-                        pool: pool_or_default(view.config.pool.clone()),
-                    })
+                    view.record().filter(|_| own)
                 })
                 .collect(),
             rules: cairn_api::features::RULES,

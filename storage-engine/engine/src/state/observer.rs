@@ -68,9 +68,7 @@ impl DiskReporter {
         // The receiver goes away only when the engine stops; then nobody needs to know.
         let _ = self.events.send(event);
     }
-}
 
-impl DiskReporter {
     /// Takes what the disk's core tells.
     pub fn take(&self, report: Report) {
         let disk = self.disk;

@@ -64,13 +64,7 @@ async fn accept(engine: Arc<Engine>, listener: TcpListener) {
         (Arc::new(Semaphore::new(LOGINS_MAX)), Arc::new(RateLimit::new()));
     let mut by_address: HashMap<IpAddr, Arc<Semaphore>> = HashMap::new();
     while let Ok(permit) = Arc::clone(&logins).acquire_owned().await {
-        let (stream, remote) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                super::pause_after(&error, "iscsi").await;
-                continue;
-            }
-        };
+        let (stream, remote) = super::next_connection(&listener, "iscsi").await;
         by_address.retain(|_, own| own.available_permits() < LOGINS_PER_ADDRESS_MAX);
         let own: &Arc<Semaphore> = by_address
             .entry(remote.ip())

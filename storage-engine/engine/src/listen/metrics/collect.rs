@@ -1,6 +1,5 @@
 //! Encodes everything the engine measures, at a scrape.
 
-use std::fmt;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
@@ -15,32 +14,17 @@ use super::each::has_series;
 use super::values::{Encoded, counter, gauge};
 use crate::disks::{DiskState, DiskStats};
 use crate::keys::TokenEnd;
-use crate::metrics::Metrics;
-use crate::metrics::VolumeSpace;
+use crate::metrics::{Metrics, VolumeSpace};
 use crate::state::Engine;
 use crate::state::nbd_tls::NbdTls;
 
 /// Gathers from the engine while it lives.
-pub(super) struct EngineCollector {
-    engine: Weak<Engine>,
-}
-
-impl EngineCollector {
-    /// Of `engine`.
-    pub(super) fn new(engine: Weak<Engine>) -> Self {
-        Self { engine }
-    }
-}
-
-impl fmt::Debug for EngineCollector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("EngineCollector")
-    }
-}
+#[derive(Debug)]
+pub(super) struct EngineCollector(pub(super) Weak<Engine>);
 
 impl Collector for EngineCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Encoded {
-        let Some(engine) = self.engine.upgrade() else {
+        let Some(engine) = self.0.upgrade() else {
             return Ok(());
         };
         stages(&engine.metrics, &mut encoder)?;

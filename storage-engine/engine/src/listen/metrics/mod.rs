@@ -51,7 +51,7 @@ pub(crate) async fn serve(engine: &Arc<Engine>, listener: tokio::net::TcpListene
 
 fn router(engine: &Arc<Engine>) -> Router {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(EngineCollector::new(Arc::downgrade(engine))));
+    registry.register_collector(Box::new(EngineCollector(Arc::downgrade(engine))));
     let shared = Shared {
         engine: Arc::clone(engine),
         registry: Arc::new(registry),
@@ -98,22 +98,20 @@ async fn ask_volumes(engine: &Engine) {
         (groups.into_iter()).filter(|(_, status)| status.role == Role::Leader && status.spec.group != GroupId::META);
     let view: Arc<Catalogue> = engine.meta.view();
     let space = |(_, status): (DiskId, GroupStatus)| {
+        let record: Option<&VolumeRecord> = view.volumes.get(&status.spec.group);
         let space = VolumeSpace {
             size_blocks: status.size_blocks,
             space: status.space,
             is_witness_full: status.is_witness_full,
-            has_one_copy: (view.volumes.get(&status.spec.group))
-                .is_some_and(|volume| has_one_copy(&view, volume, &status)),
-            replicas_set_aside: (view.volumes.get(&status.spec.group))
-                .map_or(0, |own| own.member_changes.set_aside.len()),
+            has_one_copy: record.is_some_and(|volume| has_one_copy(&view, volume, &status)),
+            replicas_set_aside: record.map_or(0, |own| own.member_changes.set_aside.len()),
             lost_blocks: status.lost.blocks().max(status.lost.is_truncated.into()),
             recovery_window_s: status
                 .history
                 .oldest_point_unix_s
                 .map_or(0, |oldest| now_unix_s().saturating_sub(oldest)),
             is_losing_points: status.history.is_losing_points
-                && (view.volumes.get(&status.spec.group))
-                    .is_some_and(|own| own.policy.protection.points == Some(true) && !own.hidden),
+                && record.is_some_and(|own| own.policy.protection.points == Some(true) && !own.hidden),
             replicas_away: status.silent.len()
                 + status
                     .behind
