@@ -85,15 +85,8 @@ impl State {
         (running.len() * 2 > membership.voters.len()).then(|| *running[0])
     }
 
-    fn meta_leader(&self) -> Option<Member> {
-        self.leader(GroupId::META)
-    }
-
     fn change_members(&mut self, id: DiskId, group: GroupId, change: MemberChange) -> CommandResult {
-        let leader = self.leader(group);
-        if leader.is_none_or(|leader| leader.disk != id) {
-            return Err(CommandError::NotLeader { leader });
-        }
+        self.require_leader(id, group)?;
         self.changes += 1;
         let index = LogIndex(1000 + self.changes);
         let (_, members) = self.specs.get_mut(&group).unwrap();
@@ -133,7 +126,7 @@ impl State {
     }
 
     fn tell_leader(&self) {
-        let leader = self.meta_leader();
+        let leader = self.leader(GroupId::META);
         for disk in self
             .disks
             .values()
@@ -196,12 +189,12 @@ impl State {
                 group: GroupId::META,
                 data,
             } => {
-                self.require_leader(id)?;
+                self.require_leader(id, GroupId::META)?;
                 self.log.push(data);
                 self.deliver();
                 Ok(CommandReply::Committed(LogIndex(self.log.len() as u64)))
             }
-            Command::ReadBarrier(GroupId::META) => self.require_leader(id).map(|()| CommandReply::Done),
+            Command::ReadBarrier(GroupId::META) => self.require_leader(id, GroupId::META).map(|()| CommandReply::Done),
             Command::StartApply { applied, .. } => {
                 self.disk(id).delivered = Some(usize::try_from(applied.get()).unwrap());
                 self.deliver();
@@ -215,10 +208,7 @@ impl State {
             Command::Repair(..) | Command::SetIscsiVolumes(_) => Ok(CommandReply::Done),
             Command::UpdateMembers { .. } | Command::UpdateVolume { .. } | Command::SetJoinedReplicas(_) => DONE,
             Command::Resize { group, size_blocks } => {
-                let leader = self.leader(group);
-                if leader.is_none_or(|leader| leader.disk != id) {
-                    return Err(CommandError::NotLeader { leader });
-                }
+                self.require_leader(id, group)?;
                 let size = self.sizes.entry(group).or_default();
                 *size = size_blocks.max(*size);
                 Ok(CommandReply::Done)
@@ -249,8 +239,8 @@ impl State {
         })
     }
 
-    fn require_leader(&self, id: DiskId) -> Result<(), CommandError> {
-        let leader = self.meta_leader();
+    fn require_leader(&self, id: DiskId, group: GroupId) -> Result<(), CommandError> {
+        let leader = self.leader(group);
         if leader.as_ref().is_some_and(|leader| leader.disk == id) {
             return Ok(());
         }

@@ -38,6 +38,18 @@ mod tests {
 
     use super::*;
 
+    fn create_encrypted(catalogue: &mut Catalogue, number: u64, name: &str, source: Option<Source>) {
+        let create = Command::CreateVolume {
+            name: name.to_owned(),
+            size_bytes: 1 << 20,
+            places: vec![(node(1), disk(1))],
+            limits: VolumeLimits::default(),
+            encryption: Some(planned(number, 1)),
+            source,
+        };
+        run(catalogue, &create).unwrap();
+    }
+
     fn told(before: &Catalogue, group: GroupId) -> Option<String> {
         let mut after: Catalogue = before.clone();
         after.volumes.remove(&group);
@@ -48,15 +60,7 @@ mod tests {
     fn a_deletion_names_the_sources_clones_and_siblings_that_keep_its_key() {
         let mut before: Catalogue = sample(1);
         for (number, name) in (2..).zip(["source", "clone", "sibling", "stranger"]) {
-            let create: Command = Command::CreateVolume {
-                name: name.to_owned(),
-                size_bytes: 1 << 20,
-                places: vec![(node(1), disk(1))],
-                limits: VolumeLimits::default(),
-                encryption: Some(planned(number, 1)),
-                source: None,
-            };
-            run(&mut before, &create).unwrap();
+            create_encrypted(&mut before, number, name, None);
         }
         let plain: GroupId = add_volume(&mut before, "plain", 1 << 20, &[1]);
         let origin: CloneOrigin = CloneOrigin {
@@ -87,20 +91,13 @@ mod tests {
     fn a_deletion_names_a_volume_that_has_its_key_through_a_purged_clone() {
         let mut before: Catalogue = sample(1);
         for (number, name) in (2..).zip(["a", "b", "c"]) {
-            let create: Command = Command::CreateVolume {
-                name: name.to_owned(),
-                size_bytes: 1 << 20,
-                places: vec![(node(1), disk(1))],
-                limits: VolumeLimits::default(),
-                encryption: Some(planned(number, 1)),
-                source: (number > 2).then(|| Source {
-                    backup: None,
-                    group: GroupId(number - 1),
-                    snapshot: None,
-                    created_unix_s: 0,
-                }),
-            };
-            run(&mut before, &create).unwrap();
+            let source = (number > 2).then(|| Source {
+                backup: None,
+                group: GroupId(number - 1),
+                snapshot: None,
+                created_unix_s: 0,
+            });
+            create_encrypted(&mut before, number, name, source);
         }
         before = codec::decode_catalogue(&codec::encode_catalogue(&before)).unwrap();
         before.volumes.remove(&GroupId(3));

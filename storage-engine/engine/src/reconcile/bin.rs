@@ -337,6 +337,24 @@ async fn evict(engine: &Arc<Engine>, evictions: Vec<Eviction>, reason: &str) {
 mod tests {
     use super::*;
 
+    const ENTRY: Entry = (
+        Binned {
+            deleted_unix_s: 0,
+            until_unix_s: 1,
+        },
+        Item {
+            group: GroupId(2),
+            snapshot: None,
+        },
+    );
+
+    fn demand(for_writes: u64, for_catch_up: u64) -> Demand {
+        Demand {
+            for_writes,
+            for_catch_up,
+        }
+    }
+
     #[test]
     fn what_was_purged_counts_as_free_until_the_disk_has_dropped_it() {
         let all = Holdings {
@@ -358,30 +376,14 @@ mod tests {
             capacity_blocks: 1000,
             ..SpaceStatus::default()
         };
-        let binned = Binned {
-            deleted_unix_s: 0,
-            until_unix_s: 1,
-        };
-        let item = Item {
-            group: GroupId(2),
-            snapshot: None,
-        };
+
         let held = Holdings {
-            entries: [((binned, item), 100)].into(),
+            entries: [(ENTRY, 100)].into(),
             needed: 990,
             fenced: 200,
             ..Holdings::default()
         };
-        let wants = |for_writes, for_catch_up| {
-            wants_fenced(
-                &space,
-                &held,
-                Demand {
-                    for_writes,
-                    for_catch_up,
-                },
-            )
-        };
+        let wants = |for_writes, for_catch_up| wants_fenced(&space, &held, demand(for_writes, for_catch_up));
         assert!(!wants(0, 0), "the disk is nearly full, but nothing waits");
         assert_eq!([wants(110, 0), wants(111, 0)], [false, true]);
         assert_eq!(
@@ -396,31 +398,15 @@ mod tests {
             capacity_blocks: 1000,
             ..SpaceStatus::default()
         };
-        let entry = (
-            Binned {
-                deleted_unix_s: 0,
-                until_unix_s: 1,
-            },
-            Item {
-                group: GroupId(2),
-                snapshot: None,
-            },
-        );
+
         let wanted = |needed, points, for_writes, for_catch_up| {
             let held = Holdings {
-                entries: [(entry, 100)].into(),
+                entries: [(ENTRY, 100)].into(),
                 needed,
                 points,
                 ..Holdings::default()
             };
-            wanted_blocks(
-                &space,
-                &held,
-                Demand {
-                    for_writes,
-                    for_catch_up,
-                },
-            )
+            wanted_blocks(&space, &held, demand(for_writes, for_catch_up))
         };
         assert_eq!(wanted(1010, 0, 0, 0), 0, "nothing waits");
         assert_eq!([wanted(990, 0, 30, 0), wanted(970, 0, 30, 0)], [20, 0]);

@@ -122,22 +122,9 @@ async fn a_pool_that_is_not_there_is_refused_with_those_that_are() {
 async fn an_engine_without_disks_joins_and_takes_no_replica() {
     let mut bench = Bench::three().await;
     let number = bench.grow_without_disk().await;
-    let cluster = bench.node(0).await;
-    let request = api::JoinClusterRequest {
-        directories: Vec::new(),
-        cluster_id: cluster.cluster_id,
-        addresses: vec![cluster.control_address],
-    };
-    bench.client(number).join_cluster(request).await.unwrap();
+    bench.join(number, 0).await.unwrap();
     for restarts in 0..2 {
-        let known = async || {
-            let status = bench
-                .client(number)
-                .get_cluster(api::GetClusterRequest::default())
-                .await;
-            status.map(|status| status.into_inner().nodes.len()).unwrap_or_default()
-        };
-        while known().await < 4 {
+        while bench.cluster_status(number).await.unwrap_or_default().nodes.len() < 4 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let own = bench.node(number).await;

@@ -92,13 +92,8 @@ async fn keys_are_made_shown_rotated_and_erased() {
     assert_eq!(rewrap(&bench, 0, "none").await.unwrap_err().code(), Code::NotFound);
 
     let delete = api::DeleteVolumeRequest {
-        check_loss: false,
-        now: true,
-        name: "b".to_owned(),
         force: true,
-        snapshots: false,
-        keep_snapshots: false,
-        ..Default::default()
+        ..super::delete_now("b")
     };
     bench.client(0).delete_volume(delete).await.unwrap();
     assert_eq!(
@@ -130,16 +125,7 @@ async fn creations_at_the_same_time_do_not_get_each_others_keys() {
                 assert!(two.unwrap().encryption.is_none());
             }
         });
-    let mut all: Vec<_> = both.map(Box::pin).collect();
-    std::future::poll_fn(|context| {
-        all.retain_mut(|future| future.as_mut().poll(context).is_pending());
-        if all.is_empty() {
-            std::task::Poll::Ready(())
-        } else {
-            std::task::Poll::Pending
-        }
-    })
-    .await;
+    futures::future::join_all(both).await;
     // What unwraps for its own volume's number rewraps; for another's it would be refused.
     write_keys(&bench, 2);
     for name in &names {

@@ -56,6 +56,20 @@ fn reserve_port() -> tokio::net::TcpSocket {
     socket
 }
 
+fn delete_now(name: &str) -> api::DeleteVolumeRequest {
+    api::DeleteVolumeRequest {
+        name: name.to_owned(),
+        now: true,
+        ..Default::default()
+    }
+}
+
+#[track_caller]
+fn assert_refusal(refusal: &tonic::Status, code: Code, part: &str) {
+    assert_eq!(refusal.code(), code, "{refusal}");
+    assert!(refusal.message().contains(part), "{refusal}");
+}
+
 impl Bench {
     fn port(&self, number: usize) -> u16 {
         self.ports[number].local_addr().unwrap().port()
@@ -288,6 +302,11 @@ impl Bench {
         }
     }
 
+    async fn cluster_status(&self, number: usize) -> Result<api::ClusterStatus, tonic::Status> {
+        let reply = self.client(number).get_cluster(api::GetClusterRequest::default()).await;
+        reply.map(tonic::Response::into_inner)
+    }
+
     pub(super) async fn volume(&self, number: usize, name: &str) -> Result<api::Volume, tonic::Status> {
         let request = api::GetVolumeRequest { name: name.to_owned() };
         self.client(number)
@@ -309,12 +328,7 @@ async fn an_engine_never_makes_a_cluster_by_itself() {
         (api::NodeState::Uninitialised.into(), "")
     );
     let refusal = bench.create(0, "v", 4096).await.unwrap_err();
-    assert_eq!(refusal.code(), Code::FailedPrecondition);
-    assert!(
-        refusal.message().contains("cairn cluster init"),
-        "{}",
-        refusal.message()
-    );
+    assert_refusal(&refusal, Code::FailedPrecondition, "cairn cluster init");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -333,29 +347,15 @@ async fn three_engines_become_a_cluster_and_make_and_delete_a_volume() {
     );
     assert_eq!(bench.create(1, "v", 1 << 20).await.unwrap().volume_id, volume.volume_id);
     let refusal = bench.create(1, "v", 1 << 21).await.unwrap_err();
-    assert_eq!(refusal.code(), Code::AlreadyExists);
-    assert!(refusal.message().contains("1 MiB, not 2 MiB"), "{}", refusal.message());
+    assert_refusal(&refusal, Code::AlreadyExists, "1 MiB, not 2 MiB");
     assert_eq!(
         bench.world.groups(&bench.disk(1)),
         [GroupId::META, GroupId(volume.volume_id)]
     );
-    let status = bench
-        .client(1)
-        .get_cluster(api::GetClusterRequest::default())
-        .await
-        .unwrap()
-        .into_inner();
+    let status = bench.cluster_status(1).await.unwrap();
     assert!(status.nodes.iter().all(|node| node.reachable), "{status:?}");
     assert_eq!((status.meta_leader.as_str(), status.volumes.len()), ("n0", 1));
-    let request = api::DeleteVolumeRequest {
-        check_loss: false,
-        now: true,
-        name: "v".to_owned(),
-        force: false,
-        snapshots: false,
-        keep_snapshots: false,
-        ..Default::default()
-    };
+    let request = delete_now("v");
     bench.client(2).delete_volume(request.clone()).await.unwrap();
     assert_eq!(bench.volume(1, "v").await.unwrap_err().code(), Code::NotFound);
     assert_eq!(
@@ -396,12 +396,7 @@ async fn an_init_repeated_in_another_order_is_the_same_and_with_other_members_is
     other.nodes.truncate(2);
     other.nodes.iter_mut().for_each(|node| node.meta_member = false);
     let refused = bench.client(0).init_cluster(other).await.unwrap_err();
-    assert_eq!(refused.code(), Code::AlreadyExists);
-    assert!(
-        refused.message().contains("other members of the meta group"),
-        "{}",
-        refused.message()
-    );
+    assert_refusal(&refused, Code::AlreadyExists, "other members of the meta group");
     let mut reversed = first;
     reversed.nodes.reverse();
     for number in 0..3 {
@@ -428,8 +423,7 @@ async fn a_request_that_does_not_fit_the_engine_is_refused_by_name() {
         (two_members, "mark 1, 3 or 5"),
     ] {
         let refusal = bench.client(0).init_cluster(request).await.unwrap_err();
-        assert_eq!(refusal.code(), Code::InvalidArgument);
-        assert!(refusal.message().contains(part), "{}", refusal.message());
+        assert_refusal(&refusal, Code::InvalidArgument, part);
     }
     assert!(bench.world.label(&bench.disk(0)).cluster.is_nil());
 }
@@ -543,9 +537,8 @@ async fn an_engine_without_a_usable_disk_ends_with_the_reasons() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_engine_whose_last_disk_fails_ends_with_the_reason() {
-    let bench = Bench::three().await;
+    let mut bench = Bench::three().await;
     bench.world.fail(&bench.disk(1), "the disk ended early");
-    let mut bench = bench;
     let running = bench.running[1].take().unwrap();
     let error = running.task.await.unwrap().unwrap_err().to_string();
     assert!(error.contains("the disk ended early"), "{error}");
@@ -596,15 +589,7 @@ async fn an_engine_outside_the_meta_group_makes_replicas_and_recovers_from_the_l
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(bench.volume(3, "two").await.unwrap().health, "healthy");
-    let request = api::DeleteVolumeRequest {
-        check_loss: false,
-        now: true,
-        name: "two".to_owned(),
-        force: false,
-        snapshots: false,
-        keep_snapshots: false,
-        ..Default::default()
-    };
+    let request = delete_now("two");
     bench.client(3).delete_volume(request).await.unwrap();
     assert_eq!(bench.volume(0, "two").await.unwrap_err().code(), Code::NotFound);
 }

@@ -6,7 +6,7 @@ use cairn_api::control as api;
 use cairn_api::ids::GroupId;
 use tonic::Code;
 
-use super::Bench;
+use super::{Bench, assert_refusal};
 
 /// Looks at a condition until it holds.
 pub(super) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -47,7 +47,7 @@ impl Bench {
         .await;
     }
 
-    async fn join(&self, new_replica: usize, by: usize) -> Result<(), tonic::Status> {
+    pub(super) async fn join(&self, new_replica: usize, by: usize) -> Result<(), tonic::Status> {
         let cluster = self.node(by).await;
         let request = api::JoinClusterRequest {
             directories: Vec::new(),
@@ -68,10 +68,6 @@ impl Bench {
         .await;
         number
     }
-
-    fn holds(&self, path: &std::path::Path) -> Vec<GroupId> {
-        self.world.groups(path)
-    }
 }
 
 /// The meta group's leader is on the disk, and its engine holds two replicas of the group for a while.
@@ -91,8 +87,11 @@ async fn a_disk_of_the_meta_leader_is_replaced_by_another_of_the_same_engine() {
     .await;
     bench.await_replaced(2, &old).await;
     let all = vec![GroupId::META, GroupId(volume.volume_id)];
-    until("the old disk is empty", async || bench.holds(&bench.disk(0)).is_empty()).await;
-    assert_eq!(bench.holds(&bench.second(0)), all);
+    until("the old disk is empty", async || {
+        bench.world.groups(&bench.disk(0)).is_empty()
+    })
+    .await;
+    assert_eq!(bench.world.groups(&bench.second(0)), all);
     until("only the old disk is reported as removed", async || {
         let disks: Vec<api::Disk> = bench.node(0).await.disks;
         disks.len() == 2 && disks.iter().all(|disk| disk.removed == (disk.disk_id == old))
@@ -133,15 +132,13 @@ async fn a_dead_engines_disk_is_replaced_by_a_new_engines_and_is_emptied_when_it
     assert!(!names.contains(&"n2".to_owned()), "{names:?}");
     // It missed its own removal. It learns of it from the others, and keeps nothing.
     bench.start(2).await;
-    until("the old disk is empty", async || bench.holds(&bench.disk(2)).is_empty()).await;
+    until("the old disk is empty", async || {
+        bench.world.groups(&bench.disk(2)).is_empty()
+    })
+    .await;
     until("it is no member any more", async || !bench.node(2).await.meta_member).await;
     until("it shows as removed", async || {
-        let status = bench
-            .client(2)
-            .get_cluster(api::GetClusterRequest::default())
-            .await
-            .unwrap()
-            .into_inner();
+        let status = bench.cluster_status(2).await.unwrap();
         let shows = |replacement: &api::Replacement| replacement.old_disk_id == old && replacement.done;
         status.nodes.len() == 4 && status.replacements.iter().any(shows)
     })
@@ -181,8 +178,7 @@ async fn what_could_not_succeed_now_is_refused_and_the_way_out_named() {
         .replace(1, &old, "5f0c1d7e-0000-0000-0000-000000000000")
         .await
         .unwrap_err();
-    assert_eq!(nobody.code(), Code::NotFound);
-    assert!(nobody.message().contains("cairn cluster add"), "{}", nobody.message());
+    assert_refusal(&nobody, Code::NotFound, "cairn cluster add");
     bench.stop(new_replica).await;
     // For a moment it says that it is stopping.
     until("the engine is known to be silent", async || {
@@ -205,11 +201,10 @@ async fn what_could_not_succeed_now_is_refused_and_the_way_out_named() {
     })
     .await;
     let few = bench.replace(0, &old, &new).await.unwrap_err();
-    assert_eq!(few.code(), Code::FailedPrecondition);
-    assert!(
-        few.message().contains("volume 'v' has 1 of 3 replicas (unreachable: "),
-        "{}",
-        few.message()
+    assert_refusal(
+        &few,
+        Code::FailedPrecondition,
+        "volume 'v' has 1 of 3 replicas (unreachable: ",
     );
     let none = bench
         .client(0)
@@ -228,11 +223,8 @@ async fn an_engine_joins_once_and_under_a_name_of_its_own() {
     bench.stop(new_replica).await;
     bench.start(new_replica).await;
     until("it knows the cluster", async || {
-        let status = bench
-            .client(new_replica)
-            .get_cluster(api::GetClusterRequest::default())
-            .await;
-        status.is_ok_and(|status| status.get_ref().nodes.iter().all(|node| node.reachable))
+        let status = bench.cluster_status(new_replica).await;
+        status.is_ok_and(|status| status.nodes.iter().all(|node| node.reachable))
     })
     .await;
     let stranger = bench.grow().await;
@@ -242,12 +234,7 @@ async fn an_engine_joins_once_and_under_a_name_of_its_own() {
         addresses: vec![bench.node(0).await.control_address],
     };
     let refused = bench.client(stranger).join_cluster(request).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Unavailable);
-    assert!(
-        refused.message().contains("belongs to another cluster"),
-        "{}",
-        refused.message()
-    );
+    assert_refusal(&refused, Code::Unavailable, "belongs to another cluster");
     assert!(
         bench.world.label(&bench.disk(stranger)).cluster.is_nil(),
         "it was claimed all the same"
@@ -294,7 +281,7 @@ async fn a_node_comes_back_with_an_empty_disk_in_place_of_the_one_it_lost() {
     .await;
     bench.await_replaced(0, &old).await;
     until("its replicas are there", async || {
-        bench.holds(&bench.disk(2)) == [GroupId::META, GroupId(volume.volume_id)]
+        bench.world.groups(&bench.disk(2)) == [GroupId::META, GroupId(volume.volume_id)]
     })
     .await;
     assert_eq!(bench.node(2).await.node_id, node);
