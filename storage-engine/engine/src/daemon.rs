@@ -482,8 +482,8 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
             DiskEvent::AsksToOpen(disk, incarnation) => {
                 let engine = Arc::clone(&engine);
                 spawn_boxed(async move {
-                    if let Err(reason) = openings::open(&engine, disk, incarnation).await {
-                        engine.report_failure(disk, reason);
+                    if let Err(error) = openings::open(&engine, disk, incarnation).await {
+                        engine.report_failure(disk, error.to_string());
                     }
                 });
             }

@@ -92,11 +92,12 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io
         }
         // First, since a filesystem may be mounted during the search.
         let absent_on: Option<Mount> = searched_on(backend.as_ref(), &added.path).filter(|_| !added.path.exists());
-        let place: Result<PathBuf, String> = find(backend.as_ref(), &added);
+        let place: Result<PathBuf, Missing> = find(backend.as_ref(), &added);
         let config = defaults.disk(place.clone().unwrap_or(added.path), added.pool);
-        let problem: Option<String> = place
-            .and_then(|_| disks.add(&config).map_err(|error| error.to_string()))
-            .err();
+        let problem: Option<String> = match place {
+            Ok(_) => disks.add(&config).err().map(|error| error.to_string()),
+            Err(missing) => Some(missing.to_string()),
+        };
         if let Some(problem) = problem {
             disks.miss(added.id, &config, problem, absent_on);
         }
@@ -184,8 +185,20 @@ pub(crate) fn follow_device(disks: &DiskSet, id: DiskId, slot: &DiskView) {
     });
 }
 
+/// Why a disk that was added at run time cannot be found.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+enum Missing {
+    #[error("disk {0} was added to this engine and is not there any more")]
+    Gone(DiskId),
+    #[error(
+        "disk {0} is not at its path, and {1} all have its id: assemble their array or multipath device. If they are \
+         copies, add the one that is current with `cairn disk add`"
+    )]
+    Ambiguous(DiskId, String),
+}
+
 /// Where the disk is: where it was, or behind the one device that has its id. Otherwise the reason why it is missing.
-fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
+fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, Missing> {
     let is_it = |path: &Path| {
         let label = backend.peek(path).ok().flatten();
         label.is_some_and(|label| label.disk == added.id)
@@ -199,15 +212,11 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, String> {
     match found.len() {
         // Opening it will say who uses it.
         0 if is_in_place => Ok(added.path.clone()),
-        0 => Err(format!(
-            "disk {} was added to this engine and is not there any more",
-            added.id
-        )),
+        0 => Err(Missing::Gone(added.id)),
         1 => Ok(found.remove(0)),
-        _ => Err(format!(
-            "disk {} is not at its path, and {} all have its id: assemble their array or multipath device. If they are copies, add the one that is current with `cairn disk add`",
+        _ => Err(Missing::Ambiguous(
             added.id,
-            Vec::from_iter(found.iter().map(|path| path.display().to_string())).join(" and ")
+            Vec::from_iter(found.iter().map(|path| path.display().to_string())).join(" and "),
         )),
     }
 }

@@ -63,7 +63,7 @@ impl KeyFile {
                 continue;
             }
             let refuse = |reason: &str| self.refused(format!("line {number}: {reason}"));
-            let line = parse(text).map_err(|reason| refuse(&reason))?;
+            let line = parse(text).map_err(|error| refuse(&error.to_string()))?;
             let is_known = |known: &Line| (&known.name, known.version) == (&line.name, line.version);
             if lines.iter().any(is_known) {
                 return Err(refuse(&format!(
@@ -123,32 +123,40 @@ fn read_private(path: &Path) -> Result<Zeroizing<String>, Problem> {
     Ok(text)
 }
 
-/// A line's key. The refusal says what is wrong, not what is there: it may be a part of a key.
-fn parse(text: &str) -> Result<Line, String> {
+/// What is wrong with a line. The messages never quote the line, which may contain part of a key.
+#[derive(Debug, thiserror::Error)]
+enum LineError {
+    #[error("a key is three words, NAME VERSION KEY")]
+    Words,
+    #[error("a key's name is 1 to {} of letters, digits, '-', '_' and '.'", KEY_NAME_BYTES_MAX)]
+    Name,
+    #[error("the second word is the key's version, a number from 1 on")]
+    Version,
+    #[error(
+        "the third word is the key, {} hexadecimal digits as from `openssl rand -hex {}`",
+        2 * MASTER_KEY_BYTES,
+        MASTER_KEY_BYTES
+    )]
+    Key,
+}
+
+fn parse(text: &str) -> Result<Line, LineError> {
     let mut words = text.split_whitespace();
     let (Some(name), Some(version), Some(digits), None) = (words.next(), words.next(), words.next(), words.next())
     else {
-        return Err("a key is three words, NAME VERSION KEY".to_owned());
+        return Err(LineError::Words);
     };
     if !is_key_name(name) {
-        return Err(format!(
-            "a key's name is 1 to {KEY_NAME_BYTES_MAX} of letters, digits, '-', '_' and '.'"
-        ));
+        return Err(LineError::Name);
     }
     let version = version.parse().ok().filter(|version| *version > 0);
-    let version = version.ok_or("the second word is the key's version, a number from 1 on")?;
-    let wrong = || {
-        format!(
-            "the third word is the key, {} hexadecimal digits as from `openssl rand -hex {MASTER_KEY_BYTES}`",
-            2 * MASTER_KEY_BYTES
-        )
-    };
+    let version = version.ok_or(LineError::Version)?;
     if digits.len() != 2 * MASTER_KEY_BYTES || !digits.is_ascii() {
-        return Err(wrong());
+        return Err(LineError::Key);
     }
     let mut key = Zeroizing::new([0; MASTER_KEY_BYTES]);
     for (byte, place) in key.iter_mut().zip((0..).step_by(2)) {
-        *byte = u8::from_str_radix(&digits[place..place + 2], 16).map_err(|_| wrong())?;
+        *byte = u8::from_str_radix(&digits[place..place + 2], 16).map_err(|_| LineError::Key)?;
     }
     Ok(Line {
         name: name.to_owned(),

@@ -97,6 +97,17 @@ pub(super) enum Refusal {
     Refused(String),
 }
 
+/// Why a negotiated connection cannot be handed to a disk's thread.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ServeError {
+    #[error("export '{0}' was entered without having been looked up")]
+    NotLookedUp(String),
+    #[error("no disk of this engine serves")]
+    NoDisk,
+    #[error("the disk's thread has just ended")]
+    ThreadEnded,
+}
+
 /// Why an export cannot be entered.
 enum Miss {
     /// It cannot be had, whatever the client waits for.
@@ -149,7 +160,7 @@ impl<'a> Lookups<'a> {
     }
 
     /// Gives a connection that has entered the last export to a disk's thread.
-    pub(super) fn serve(self, socket: OwnedFd, session: Session, info: DeviceInfo) -> Result<(), String> {
+    pub(super) fn serve(self, socket: OwnedFd, session: Session, info: DeviceInfo) -> Result<(), ServeError> {
         let engine: &Arc<Engine> = self.engine;
         let LookedUp {
             volume,
@@ -161,9 +172,9 @@ impl<'a> Lookups<'a> {
         } = self
             .last
             .filter(|looked_up| looked_up.export == info.name)
-            .ok_or_else(|| format!("export '{}' was entered without having been looked up", info.name))?;
-        let disk = engine.disk_for(&volume).ok_or("no disk of this engine serves")?;
-        let thread = engine.disks.thread_of(disk).ok_or("the disk's thread has just ended")?;
+            .ok_or_else(|| ServeError::NotLookedUp(info.name.clone()))?;
+        let disk = engine.disk_for(&volume).ok_or(ServeError::NoDisk)?;
+        let thread = engine.disks.thread_of(disk).ok_or(ServeError::ThreadEnded)?;
         tracing::info!(remote = self.source.to_string(), export = info.name, %disk, "a client");
         let opening = Opening {
             info,

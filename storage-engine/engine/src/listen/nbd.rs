@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::exports::{Lookups, Refusal, Source};
+use super::exports::{Lookups, Refusal, ServeError, Source};
 use super::{RateLimit, resume};
 use crate::access::is_own_user;
 use crate::config::Listener;
@@ -28,17 +28,13 @@ use crate::control::Tunnelled;
 use crate::metrics::Metrics;
 use crate::sockets;
 use crate::state::Engine;
-use crate::state::nbd_tls::{ClientNames, NbdTls};
+use crate::state::nbd_tls::{ClientNames, ClientRefusal, NbdTls};
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// How long a negotiation may take in all, without the time that answers take: a client that only looks around ends it by itself.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes received at once during negotiation.
 const RECEIVE_BYTES: usize = 64 << 10;
-
-/// What a client hears who lacks the certificate that it needs.
-const UNKNOWN_USER: &str =
-    "without a client certificate, only root and the engine's user may connect over TCP: use nbd.socket";
 
 /// What a client must do before it may name an export.
 struct Entry {
@@ -49,10 +45,10 @@ struct Entry {
 
 impl Entry {
     /// Who the client is so far, or why it may not name an export. `None` may use all volumes.
-    fn identify(&self, session: &Session) -> Result<Option<Identity>, String> {
+    fn identify(&self, session: &Session) -> Result<Option<Identity>, ClientRefusal> {
         match session.client_certificate() {
             Some(certificate) => self.names.admit(Identity::of(certificate)),
-            None if self.needs_certificate => Err(UNKNOWN_USER.to_owned()),
+            None if self.needs_certificate => Err(ClientRefusal::NoCertificate),
             None => Ok(None),
         }
     }
@@ -72,6 +68,19 @@ pub enum NbdError {
         /// Why not.
         reason: sockets::BindError,
     },
+}
+
+/// Why a connection ended before its transmission phase.
+#[derive(Debug, thiserror::Error)]
+enum ConnectionError {
+    #[error(transparent)]
+    Client(#[from] ClientRefusal),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("{0}")]
+    Protocol(String),
+    #[error(transparent)]
+    Serve(#[from] ServeError),
 }
 
 /// Listens on a unix socket.
@@ -200,7 +209,7 @@ fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let (engine, limit) = (Arc::clone(engine), Arc::clone(limit));
     spawn_boxed(async move {
         if let Err(problem) = serve_one(&engine, stream, remote, entry, hand_over).await {
-            report(&engine.metrics, &limit, remote, &problem);
+            report(&engine.metrics, &limit, remote, &problem.to_string());
         }
         drop(counted);
     });
@@ -224,7 +233,7 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     remote: Source,
     entry: Entry,
     hand_over: fn(S) -> std::io::Result<OwnedFd>,
-) -> Result<(), String> {
+) -> Result<(), ConnectionError> {
     let mut session = Session::new(entry.tls.clone());
     let mut lookups = Lookups::new(engine, remote);
     let negotiation = negotiate(&mut stream, &mut session, &mut lookups, &entry).await;
@@ -232,16 +241,16 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
     if session.client_certificate().is_some() {
         entry.identify(&session)?;
     }
-    negotiation.map_err(|error| error.to_string())?;
+    negotiation?;
     let Some(info) = session.export().cloned() else {
         return match session.close_reason() {
-            Some(reason) if reason.is_fault() => Err(reason.to_string()),
+            Some(reason) if reason.is_fault() => Err(ConnectionError::Protocol(reason.to_string())),
             _ => Ok(()),
         };
     };
-    let socket: OwnedFd = hand_over(stream).map_err(|error| error.to_string())?;
+    let socket: OwnedFd = hand_over(stream)?;
     let span = tracing::info_span!("nbd", tls = session.is_encrypted());
-    span.in_scope(|| lookups.serve(socket, session, info))
+    Ok(span.in_scope(|| lookups.serve(socket, session, info))?)
 }
 
 async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
@@ -258,7 +267,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
         let asked = Instant::now();
         match entry.identify(session) {
             Ok(identity) => lookups.identity = identity,
-            Err(reason) => refuse(session, &reason),
+            Err(refusal) => refuse(session, &refusal.to_string()),
         }
         match session.question().cloned() {
             Some(Question::List) => {

@@ -6,41 +6,51 @@ use std::sync::Arc;
 use cairn_api::block::DeviceInfo;
 use cairn_nbd::Session;
 
-use super::exports::{Lookups, Source};
+use super::exports::{Lookups, Refusal, ServeError, Source};
 use crate::relay::transfer::{self, Connection, Inbox};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
+
+#[derive(Debug, thiserror::Error)]
+enum ResumeError {
+    #[error("{0}: it is inside a request")]
+    InsideRequest(String),
+    #[error("{0}: {1:?}")]
+    Refused(String, Refusal),
+    #[error(transparent)]
+    Serve(#[from] ServeError),
+}
 
 /// Takes them until it is dropped. The engine serves without that, too.
 pub(super) async fn serve(engine: Arc<Engine>, nbd_socket: PathBuf) {
     let inbox: Inbox = match Inbox::open(transfer::of_engine(&nbd_socket)) {
         Ok(inbox) => inbox,
-        Err(problem) => return tracing::warn!(problem, "a relay cannot give connections back"),
+        Err(problem) => return tracing::warn!(problem = problem.to_string(), "a relay cannot give connections back"),
     };
     loop {
         let (connection, engine) = (inbox.next().await, Arc::clone(&engine));
         spawn_boxed(async move {
             if let Err(problem) = resume(&engine, connection).await {
-                tracing::warn!(problem, "a connection that the relay gave back is closed");
+                tracing::warn!(
+                    problem = problem.to_string(),
+                    "a connection that the relay gave back is closed"
+                );
             }
         });
     }
 }
 
 /// The export is looked up as for a new client: one that has lost the volume meanwhile does not get it again.
-async fn resume(engine: &Arc<Engine>, connection: Connection) -> Result<(), String> {
+async fn resume(engine: &Arc<Engine>, connection: Connection) -> Result<(), ResumeError> {
     let export: &str = &connection.route.export;
     if !connection.unread.is_empty() {
-        return Err(format!("{export}: it is inside a request"));
+        return Err(ResumeError::InsideRequest(export.to_owned()));
     }
     let mut lookups = Lookups::new(engine, Source::Socket);
     let info: DeviceInfo = lookups
         .lookup(export)
         .await
-        .map_err(|refusal| format!("{export}: {refusal:?}"))?;
-    lookups.serve(
-        connection.socket.into(),
-        Session::resumed(info.clone(), connection.route.agreement),
-        info,
-    )
+        .map_err(|refusal| ResumeError::Refused(export.to_owned(), refusal))?;
+    let session = Session::resumed(info.clone(), connection.route.agreement);
+    Ok(lookups.serve(connection.socket.into(), session, info)?)
 }

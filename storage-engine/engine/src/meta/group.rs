@@ -135,7 +135,7 @@ impl ApplyQueue {
 type CommandResult = Result<Outcome, Refusal>;
 type Waiters = Arc<Mutex<HashMap<u64, oneshot::Sender<CommandResult>>>>;
 /// Runs before each commit, and fails if an engine of the cluster is too old.
-type CommitGuard = Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+type CommitGuard = Box<dyn Fn() -> BoxFuture<'static, Result<(), MetaError>> + Send + Sync>;
 
 /// The meta group as this engine sees it.
 pub struct Meta {
@@ -513,7 +513,7 @@ impl Meta {
     /// On the leader: commits a command, whatever the view says, and returns its verdict.
     pub async fn commit(&self, command: &Command) -> Result<Outcome, MetaError> {
         if let Some(guard) = self.commit_guard.get() {
-            guard().await.map_err(MetaError::OldEngine)?;
+            guard().await?;
         }
         let thread = self.thread().ok_or(MetaError::NotLeader)?;
         let request = uuid::Uuid::new_v4().as_u64_pair().0;

@@ -25,7 +25,9 @@ async fn nothing_is_proposed_while_the_guard_refuses() {
     let directory = tempfile::tempdir().unwrap();
     let meta: Meta = Meta::start(open(&directory.path().join("store")), drop).unwrap();
     assert_eq!(meta.commit(&found(3)).await, Err(MetaError::NotLeader));
-    meta.set_commit_guard(Box::new(|| Box::pin(async { Err("too old".to_owned()) })));
+    meta.set_commit_guard(Box::new(|| {
+        Box::pin(async { Err(MetaError::OldEngine("too old".to_owned())) })
+    }));
     assert_eq!(
         meta.commit(&found(3)).await,
         Err(MetaError::OldEngine("too old".to_owned()))

@@ -28,6 +28,7 @@ use cairn_catalogue::{Catalogue, NodeRecord};
 use futures::future::join_all;
 
 use super::{feature_gates, route};
+use crate::meta::group::MetaError;
 use crate::state::Engine;
 use crate::state::feature_gates::KnownRules;
 
@@ -51,11 +52,11 @@ pub(crate) fn guard_commits(engine: &Arc<Engine>) {
 }
 
 /// Fails with the name of an engine of this catalogue that answers, and is too old.
-pub(crate) async fn check(engine: &Arc<Engine>, catalogue: &Catalogue) -> Result<(), String> {
+pub(crate) async fn check(engine: &Arc<Engine>, catalogue: &Catalogue) -> Result<(), MetaError> {
     ask(engine, in_doubt(&engine.rules, catalogue, engine.node())).await
 }
 
-async fn ask(engine: &Arc<Engine>, nodes: Vec<&NodeRecord>) -> Result<(), String> {
+async fn ask(engine: &Arc<Engine>, nodes: Vec<&NodeRecord>) -> Result<(), MetaError> {
     let mut probes = Vec::with_capacity(nodes.len());
     for node in &nodes {
         probes.push(probe(engine, node));
@@ -92,10 +93,11 @@ fn due_at_commit<'a>(known: &KnownRules, catalogue: &'a Catalogue, own: NodeId, 
 }
 
 /// Another engine may have the node's address by now.
-fn judge(node: &NodeRecord, answer: Option<&api::NodeInfo>) -> Result<(), String> {
+fn judge(node: &NodeRecord, answer: Option<&api::NodeInfo>) -> Result<(), MetaError> {
     answer
         .filter(|info| info.node_id == node.id.to_string())
         .map_or(Ok(()), |info| require_supported(&node.name, info.rules))
+        .map_err(MetaError::OldEngine)
 }
 
 #[cfg(test)]
@@ -143,7 +145,9 @@ mod tests {
         assert_eq!(judge(&node, None), Ok(()));
         assert_eq!(judge(&node, Some(&info(&node, OLDEST_RULES))), Ok(()));
         assert_eq!(judge(&node, Some(&info(&other, OLDEST_RULES - 1))), Ok(()));
-        let refusal: String = judge(&node, Some(&info(&node, OLDEST_RULES - 1))).unwrap_err();
+        let refusal: String = judge(&node, Some(&info(&node, OLDEST_RULES - 1)))
+            .unwrap_err()
+            .to_string();
         assert!(refusal.contains(&format!("'{}'", node.name)), "{refusal}");
     }
 }

@@ -1,5 +1,6 @@
 //! Why a reconciliation loop could not take a step. The loop logs the message once, and tries again in its next pass.
 
+use cairn_api::ids::ReplicaId;
 use cairn_core::event::CommandReply;
 use tonic::Status;
 
@@ -28,4 +29,13 @@ pub(super) enum StepError {
     UnexpectedReply(Box<CommandReply>),
     #[error("the snapshot is not there any more")]
     SnapshotGone,
+}
+
+/// A failed step, with the name of the group that it was for.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DutyError {
+    #[error("replica {0} of {1}: {2}")]
+    Replica(ReplicaId, String, StepError),
+    #[error("the members of {0}: {1}")]
+    Members(String, StepError),
 }

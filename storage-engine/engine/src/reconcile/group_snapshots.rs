@@ -24,7 +24,7 @@ use cairn_api::ids::{GroupId, LogIndex};
 use cairn_catalogue::{
     Catalogue, Command, Made, Outcome, Refusal, SnapshotCommand, SnapshotPhase, SnapshotRecord, VolumeRecord,
 };
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -48,7 +48,26 @@ enum Failure {
     /// Another one would not either.
     Final(Status),
     /// What was in the way may be gone soon.
-    Again(String),
+    Again(AttemptError),
+}
+
+/// Why an attempt failed that is worth repeating.
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error("an earlier attempt is not abandoned yet")]
+    EarlierAttempt,
+    #[error("snapshot '{0}' of {1} is still being made")]
+    EarlierSnapshot(String, String),
+    #[error("a volume was deleted meanwhile")]
+    VolumeDeleted,
+    #[error(transparent)]
+    NotQuiesced(write_barrier::NotQuiesced),
+    #[error("{0}")]
+    NotTaken(String),
+    #[error(transparent)]
+    Task(JoinError),
+    #[error(transparent)]
+    Meta(MetaError),
 }
 
 impl From<Status> for Failure {
@@ -68,7 +87,11 @@ pub(crate) async fn create(
             Ok(snapshots) => return Ok(api::ListSnapshotsReply { snapshots }),
             Err(Failure::Final(status)) => return Err(status),
             Err(Failure::Again(why)) => {
-                tracing::info!(name = request.name, why, "a group snapshot is not taken yet");
+                tracing::info!(
+                    name = request.name,
+                    why = why.to_string(),
+                    "a group snapshot is not taken yet"
+                );
                 if Instant::now() >= deadline {
                     return Err(Status::aborted(format!(
                         "the group snapshot failed, and no snapshot was created: {why}; the same request tries again"
@@ -99,7 +122,9 @@ async fn attempt(
     match exempt::execute(engine, &command, request.actor()).await {
         Ok(Outcome::Snapshot(_)) => {}
         Ok(_) => return Err(Status::internal("snapshots were created without numbers").into()),
-        Err(error) if is_going(&catalogue, &wanted, &request.name) => return Err(Failure::Again(error.to_string())),
+        Err(error) if is_going(&catalogue, &wanted, &request.name) => {
+            return Err(Failure::Again(AttemptError::Meta(error)));
+        }
         Err(error) => return Err(Status::from(error).into()),
     }
     drop(turn);
@@ -108,13 +133,13 @@ async fn attempt(
     if records.iter().any(is_others) {
         return match records.iter().all(|record| record.phase == SnapshotPhase::Ready) {
             true => Ok(describe(&engine.meta.view(), &wanted, &records)),
-            false => Err(Failure::Again("an earlier attempt is not abandoned yet".to_owned())),
+            false => Err(Failure::Again(AttemptError::EarlierAttempt)),
         };
     }
     let done = match take(engine, &wanted, &records, token).await {
         Ok(made) => {
             let command = Command::Snapshot(SnapshotCommand::CompleteTogether { token, made });
-            engine.meta.execute(&command).await.map_err(|error| error.to_string())
+            engine.meta.execute(&command).await.map_err(AttemptError::Meta)
         }
         Err(why) => Err(why),
     };
@@ -163,9 +188,9 @@ async fn take(
     wanted: &[VolumeRecord],
     records: &[SnapshotRecord],
     token: u64,
-) -> Result<Vec<Made>, String> {
+) -> Result<Vec<Made>, AttemptError> {
     if records.len() != wanted.len() {
-        return Err("a volume was deleted meanwhile".to_owned());
+        return Err(AttemptError::VolumeDeleted);
     }
     wait_for_earlier(&engine.meta, records).await?;
     let began = Instant::now();
@@ -191,13 +216,13 @@ async fn take(
         match answer {
             Ok(Ok(one)) => made.push(one),
             Ok(Err(refused)) => failed.push(refused),
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(AttemptError::Task(error)),
         }
     }
     if let Some((_, _, why)) = failed.first().cloned() {
         let held = failed.into_iter().map(|(address, group, _)| (group, address));
         end_all(engine, held.collect(), token);
-        return Err(why);
+        return Err(AttemptError::NotTaken(why));
     }
     tracing::info!(token, volumes = made.len(), took = ?began.elapsed(), "created a group snapshot");
     Ok(made)
@@ -207,7 +232,7 @@ async fn take(
 type Leaders = Vec<(GroupId, Option<String>)>;
 
 /// Has every volume's leader hold its writes, all at the same time; none does any more if one does not.
-async fn hold_all(engine: &Arc<Engine>, wanted: &[VolumeRecord], token: u64) -> Result<Leaders, String> {
+async fn hold_all(engine: &Arc<Engine>, wanted: &[VolumeRecord], token: u64) -> Result<Leaders, AttemptError> {
     let catalogue = engine.meta.view();
     let mut asked = JoinSet::new();
     for volume in wanted {
@@ -225,8 +250,8 @@ async fn hold_all(engine: &Arc<Engine>, wanted: &[VolumeRecord], token: u64) -> 
             Ok((group, Ok(address))) => {
                 held.insert(group, address);
             }
-            Ok((_, Err(why))) => problem = Some(why),
-            Err(error) => problem = Some(error.to_string()),
+            Ok((_, Err(why))) => problem = Some(AttemptError::NotQuiesced(why)),
+            Err(error) => problem = Some(AttemptError::Task(error)),
         }
     }
     match problem {
@@ -255,14 +280,14 @@ fn end_all(engine: &Arc<Engine>, held: Leaders, token: u64) {
 }
 
 /// Snapshots with lower numbers are made first: made later, they would find theirs spent.
-async fn wait_for_earlier(meta: &Meta, records: &[SnapshotRecord]) -> Result<(), String> {
+async fn wait_for_earlier(meta: &Meta, records: &[SnapshotRecord]) -> Result<(), AttemptError> {
     let deadline = Instant::now() + EARLIER_TIMEOUT;
     loop {
         let Some((name, volume)) = earlier(&meta.view(), records) else {
             return Ok(());
         };
         if Instant::now() >= deadline {
-            return Err(format!("snapshot '{name}' of {volume} is still being made"));
+            return Err(AttemptError::EarlierSnapshot(name, volume));
         }
         tokio::time::sleep(PAUSE / 10).await;
     }

@@ -58,9 +58,7 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
         }
         None => {
             let catalogue = first_answer(engine, request, id).await?;
-            oldest_release::check(engine, &catalogue)
-                .await
-                .map_err(Status::failed_precondition)?;
+            oldest_release::check(engine, &catalogue).await?;
             come_back(engine, &catalogue, id, &request.directories).await?;
             check_newcomer(engine, &catalogue)?;
             engine.meta.keep_copy(catalogue);

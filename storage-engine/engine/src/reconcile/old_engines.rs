@@ -16,7 +16,8 @@ impl Task for OldEngineWatch {
     const IDLE_PAUSE: Duration = Duration::from_secs(2);
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
-        let problem: Option<String> = oldest_release::check(engine, &engine.meta.view()).await.err();
+        let checked = oldest_release::check(engine, &engine.meta.view()).await;
+        let problem: Option<String> = checked.err().map(|error| error.to_string());
         if problem != engine.rules.old_engine() {
             if let Some(problem) = &problem {
                 tracing::error!(%problem, "this engine is not ready, and commits nothing to the catalogue");

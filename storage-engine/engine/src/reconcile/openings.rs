@@ -28,8 +28,7 @@ use cairn_api::control::{self as api, OpenStage, OpenVerdict};
 use cairn_api::ids::DiskId;
 use cairn_core::event::Command as CoreCommand;
 
-use crate::disks::DiskSet;
-use crate::disks::{DiskState, DiskThread, ask};
+use crate::disks::{AskError, DiskSet, DiskState, DiskThread, ask};
 use crate::peers::{remains, route};
 use crate::state::Engine;
 use crate::state::openings::{Opening, judge};
@@ -41,6 +40,29 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses between attempts while somebody else asks for the same disk, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 50..400;
+/// Why a disk may not be opened, and what to do about it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error("the engine is stopping")]
+    Stopping,
+    #[error("the disk's thread has ended")]
+    ThreadEnded,
+    #[error("the disk was not opened: {0}")]
+    Core(#[from] AskError),
+    #[error(
+        "disk {disk} is open in another engine, at {address}: this machine, or the disk, is a copy of that one. Stop the \
+         one that is not meant to run. To let this machine join as one of its own, remove its data_dir, and format the \
+         disk (`cairn disk format --force`)"
+    )]
+    Elsewhere { disk: DiskId, address: String },
+    #[error(
+        "disk {disk} was opened {known} times before, and knows of {own} only: it was rolled back to an older copy, and \
+         has lost what it had acknowledged since. Replace it (`cairn disk replace`); the same device will do once it \
+         was formatted (`cairn disk format --force`)"
+    )]
+    RolledBack { disk: DiskId, known: u64, own: u64 },
+}
+
 /// Answers another engine.
 pub async fn answer(engine: &Arc<Engine>, request: &api::OpenDiskRequest) -> Result<api::OpenDiskReply, tonic::Status> {
     let disk: DiskId = request
@@ -99,8 +121,8 @@ async fn has_disk(engine: &Arc<Engine>, opening: &Opening, disk: DiskId) -> bool
     info.process == opening.process && info.disks.iter().any(has_it)
 }
 
-/// Asks everybody whether the disk may be opened, and opens it. An error says why it may not be, and what to do.
-pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Result<(), String> {
+/// Asks all engines whether the disk may be opened, and opens it.
+pub(crate) async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Result<(), OpenError> {
     let own = |stage: OpenStage| Opening {
         incarnation,
         process: engine.openings.process(),
@@ -119,7 +141,7 @@ pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Resul
             break;
         }
         if engine.signals.is_draining() {
-            return Err("the engine is stopping".to_owned());
+            return Err(OpenError::Stopping);
         }
         let random = uuid::Uuid::new_v4().as_u64_pair().0;
         let pause = PAUSE_MS.start + random % (PAUSE_MS.end - PAUSE_MS.start);
@@ -127,13 +149,9 @@ pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Resul
     }
     let openings = &engine.openings;
     openings.note(disk, openings.known(disk).as_ref(), own(OpenStage::Claim));
-    let thread = thread_of(&engine.disks, disk)
-        .await
-        .ok_or("the disk's thread has ended")?;
-    match ask(&thread, CoreCommand::Open, COMMAND_TIMEOUT).await {
-        Ok(_) => Ok(()),
-        Err(error) => Err(format!("the disk was not opened: {error}")),
-    }
+    let thread = thread_of(&engine.disks, disk).await.ok_or(OpenError::ThreadEnded)?;
+    ask(&thread, CoreCommand::Open, COMMAND_TIMEOUT).await?;
+    Ok(())
 }
 
 /// The disk's thread. It may have asked before the engine has noted that it runs.
@@ -162,7 +180,7 @@ pub async fn opened(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) {
 }
 
 /// The least that anybody allows; an error is final. Engines that do not answer, or know no such question, say nothing.
-async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) -> Result<OpenVerdict, String> {
+async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) -> Result<OpenVerdict, OpenError> {
     let request = api::OpenDiskRequest {
         disk_id: disk.to_string(),
         incarnation: opening.incarnation,
@@ -193,8 +211,14 @@ async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) ->
         match reply.verdict() {
             OpenVerdict::Granted | OpenVerdict::Unspecified => {}
             OpenVerdict::Wait => is_to_wait = true,
-            OpenVerdict::Elsewhere => return Err(elsewhere(disk, &reply.holder_address)),
-            OpenVerdict::Forgotten => return Err(forgotten(disk, opening.incarnation, reply.incarnation)),
+            OpenVerdict::Elsewhere => {
+                let address: String = reply.holder_address;
+                return Err(OpenError::Elsewhere { disk, address });
+            }
+            OpenVerdict::Forgotten => {
+                let (known, own): (u64, u64) = (reply.incarnation, opening.incarnation.saturating_sub(1));
+                return Err(OpenError::RolledBack { disk, known, own });
+            }
         }
     }
     Ok(if is_to_wait {
@@ -202,20 +226,4 @@ async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) ->
     } else {
         OpenVerdict::Granted
     })
-}
-
-fn elsewhere(disk: DiskId, address: &str) -> String {
-    format!(
-        "disk {disk} is open in another engine, at {address}: this machine, or the disk, is a copy of that one. Stop the one that is not meant \
-         to run. To let this machine join as one of its own, remove its data_dir, and format the disk (`cairn disk format --force`)"
-    )
-}
-
-fn forgotten(disk: DiskId, incarnation: u64, known: u64) -> String {
-    format!(
-        "disk {disk} was opened {known} times before, and knows of {} only: it was rolled back to an older copy, and \
-         has lost what it had acknowledged since. Replace it (`cairn disk replace`); the same device will do once it \
-         was formatted (`cairn disk format --force`)",
-        incarnation.saturating_sub(1)
-    )
 }

@@ -12,13 +12,26 @@ use cairn_catalogue::{Catalogue, codec, salvage};
 use cairn_core::event::Command;
 
 use super::init;
-use crate::disks::ask;
+use crate::disks::{AskError, ask};
+use crate::meta::group::MetaError;
 use crate::state::Engine;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RefoundError {
+    #[error("the fenced replica of the meta group is not dropped: {0}")]
+    NotDropped(AskError),
+    #[error("the meta group is not refounded yet: its disk does not serve")]
+    DiskNotServing,
+    #[error("the meta group is not refounded yet: {0}")]
+    Core(#[from] AskError),
+    #[error("the meta group is not refounded yet: {0}")]
+    Meta(#[from] MetaError),
+}
+
 /// Takes the next step, if there is one.
-pub(crate) async fn follow(engine: &Arc<Engine>) -> Result<(), String> {
+pub(super) async fn follow(engine: &Arc<Engine>) -> Result<(), RefoundError> {
     for (disk, thread) in engine
         .meta
         .fenced()
@@ -26,7 +39,7 @@ pub(crate) async fn follow(engine: &Arc<Engine>) -> Result<(), String> {
         .filter(|(_, thread)| !thread.is_unresponsive())
     {
         let dropped = ask(&thread, Command::DropGroup(GroupId::META), TIMEOUT).await;
-        dropped.map_err(|error| format!("the fenced replica of the meta group is not dropped: {error}"))?;
+        dropped.map_err(RefoundError::NotDropped)?;
         engine.meta.detach(disk);
         tracing::warn!(%disk, "dropped a replica of the meta group from before its salvage");
     }
@@ -34,29 +47,20 @@ pub(crate) async fn follow(engine: &Arc<Engine>) -> Result<(), String> {
     let (Some(cluster), Some(own)) = (&view.cluster, salvage::founding(&view, engine.node())) else {
         return Ok(());
     };
-    let refuse = |error: &dyn std::fmt::Display| format!("the meta group is not refounded yet: {error}");
+
     if !engine.meta.is_on(own.disk) {
-        let thread = engine
-            .disks
-            .thread_of(own.disk)
-            .ok_or_else(|| refuse(&"its disk does not serve"))?;
+        let thread = engine.disks.thread_of(own.disk).ok_or(RefoundError::DiskNotServing)?;
         let create = Command::CreateGroup {
             spec: cluster.meta_spec(),
             replica: own.replica,
         };
-        ask(&thread, create, TIMEOUT).await.map_err(|error| refuse(&error))?;
-        init::attach_meta_group(engine, own.disk, &thread)
-            .await
-            .map_err(|error| refuse(&error))?;
+        ask(&thread, create, TIMEOUT).await?;
+        init::attach_meta_group(engine, own.disk, &thread).await?;
     }
     // After a restart the log may have the state already.
-    if engine.meta.is_leader() && engine.meta.barrier().await.map_err(|error| refuse(&error))?.applied == view.applied {
+    if engine.meta.is_leader() && engine.meta.barrier().await?.applied == view.applied {
         let state: Vec<u8> = codec::encode_catalogue(&view);
-        engine
-            .meta
-            .write_state(&state, view.applied)
-            .await
-            .map_err(|error| refuse(&error))?;
+        engine.meta.write_state(&state, view.applied).await?;
         tracing::warn!(generation = view.generation(), "the meta group is refounded");
     }
     Ok(())

@@ -9,7 +9,7 @@ use cairn_catalogue::duties::{self, Duty};
 use cairn_catalogue::{Catalogue, MoveStep, VolumeRecord, salvage};
 use cairn_core::event::{Command as CoreCommand, GroupStatus, Member};
 
-use super::error::StepError;
+use super::error::{DutyError, StepError};
 use super::init;
 use crate::disks::ask;
 use crate::peers::{report, route};
@@ -38,12 +38,12 @@ impl LocalReplicas {
         disk: DiskId,
         groups: &[GroupStatus],
         only: Option<&BTreeSet<GroupId>>,
-    ) -> Vec<(GroupId, Result<(), String>)> {
+    ) -> Vec<(GroupId, Result<(), DutyError>)> {
         let present: BTreeSet<(GroupId, ReplicaId)> = groups
             .iter()
             .map(|status| (status.spec.group, status.replica))
             .collect();
-        let mut results: Vec<(GroupId, Result<(), String>)> = Vec::new();
+        let mut results: Vec<(GroupId, Result<(), DutyError>)> = Vec::new();
         for (duty, group, replica) in duties_of(view, disk, &present, only) {
             let (is_present, name) = (present.contains(&(group, replica)), view.group_name(group));
             // A disk shows a creation or a drop before it is durable. Repeating the command waits for that.
@@ -80,22 +80,15 @@ impl LocalReplicas {
             };
             results.push((
                 group,
-                result.map_err(|problem| format!("replica {replica} of {name}: {problem}")),
+                result.map_err(|problem| DutyError::Replica(replica, name, problem)),
             ));
         }
         for status in groups {
             let member = Member::data(status.replica, engine.node(), disk);
             if let Some(remains) = salvage::correction(view, member, status) {
-                let (name, result) = (
-                    view.group_name(status.spec.group),
-                    report::correction(engine, &remains)
-                        .await
-                        .map_err(StepError::NotReported),
-                );
-                results.push((
-                    status.spec.group,
-                    result.map_err(|problem| format!("the members of {name}: {problem}")),
-                ));
+                let group: GroupId = status.spec.group;
+                let failed = |status| DutyError::Members(view.group_name(group), StepError::NotReported(status));
+                results.push((group, report::correction(engine, &remains).await.map_err(failed)));
             }
         }
         results

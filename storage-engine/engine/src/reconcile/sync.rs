@@ -142,7 +142,7 @@ async fn led_as_member(meta: &Meta) {
 impl Task {
     async fn pass(&mut self, engine: &Arc<Engine>) {
         if let Err(problem) = super::refound::follow(engine).await {
-            self.problem(&problem);
+            self.problem(&problem.to_string());
         }
         // The founder of a salvaged meta group needs nobody, and calls to lost nodes would hold it up until they time out.
         let mut view = engine.meta.watch_view();
@@ -327,7 +327,7 @@ impl Task {
             {
                 self.unfinished.insert(group);
                 if let Err(problem) = result {
-                    self.problem(&problem);
+                    self.problem(&problem.to_string());
                 }
             }
         }

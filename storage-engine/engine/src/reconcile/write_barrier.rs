@@ -22,6 +22,11 @@ use crate::tasks::SpawnBoxed as _;
 /// How long a core, or another engine, may take. A hold lasts no longer, so that waiting for more is of no use.
 const TIMEOUT: Duration = cairn_core::event::BARRIER_TIME_MAX;
 
+/// No engine has quiesced the named volume, for these reasons.
+#[derive(Debug, thiserror::Error)]
+#[error("no leader of volume '{0}' has paused its writes: {1}")]
+pub(crate) struct NotQuiesced(String, String);
+
 /// On the engine that was asked: has it done if a replica here leads the volume.
 pub(crate) async fn serve(
     engine: &Arc<Engine>,
@@ -124,7 +129,7 @@ pub(crate) async fn begin(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
     token: u64,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, NotQuiesced> {
     let mut asked = JoinSet::new();
     for address in holders(engine, catalogue, volume) {
         let engine = Arc::clone(engine);
@@ -143,9 +148,5 @@ pub(crate) async fn begin(
         };
     }
     let reasons: Vec<String> = reasons.into_iter().collect();
-    Err(format!(
-        "no leader of volume '{}' has paused its writes: {}",
-        volume.name,
-        reasons.join("; ")
-    ))
+    Err(NotQuiesced(volume.name.clone(), reasons.join("; ")))
 }

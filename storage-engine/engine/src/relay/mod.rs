@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result};
 use cairn_client::{Engines, nbd, tunnel};
 use cairn_nbd::wire::Agreement;
 use cairn_tls::{Connector, Credentials};
@@ -56,7 +56,7 @@ pub async fn run(config: &Config, stop: impl Future<Output = &'static str>) -> R
         credentials.map(Arc::new),
         config.unprotected.contains(&Listener::Control),
     );
-    let inbox = Inbox::open(transfer::of_relay(&nbd_socket)).map_err(|problem| anyhow!(problem))?;
+    let inbox = Inbox::open(transfer::of_relay(&nbd_socket))?;
     let relay = Arc::new(Relay { nbd_socket, connector });
     tracing::info!("the relay runs");
     let mut tasks: JoinSet<()> = JoinSet::new();

@@ -148,10 +148,19 @@ pub(crate) struct Inbox {
     path: PathBuf,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {reason}", path.display())]
+pub(crate) struct InboxError {
+    path: PathBuf,
+    reason: sockets::BindError,
+}
+
 impl Inbox {
-    pub(crate) fn open(path: PathBuf) -> Result<Self, String> {
-        let listener: UnixListener = sockets::bind(&path).map_err(|reason| format!("{}: {reason}", path.display()))?;
-        Ok(Self { listener, path })
+    pub(crate) fn open(path: PathBuf) -> Result<Self, InboxError> {
+        match sockets::bind(&path) {
+            Ok(listener) => Ok(Self { listener, path }),
+            Err(reason) => Err(InboxError { path, reason }),
+        }
     }
 
     /// The next one that arrives whole.

@@ -32,23 +32,37 @@ pub(crate) struct ClientNames {
     allows_unnamed: bool,
 }
 
+/// Why an NBD client may not name an export.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum ClientRefusal {
+    #[error("without a client certificate, only root and the engine's user may connect over TCP: use nbd.socket")]
+    NoCertificate,
+    #[error("{0} is not of cluster {1}")]
+    OtherCluster(Identity, String),
+    #[error(
+        "{0} is refused, because this engine does not know its cluster's name: configure [tls], or give [nbd.tls] a \
+         certificate with a URI like spiffe://CLUSTER/engine/NAME"
+    )]
+    UnknownCluster(Identity),
+    #[error(
+        "the client's certificate has no name: issue one with `cairn authority issue volume/NAME`, or set \
+         `allow_unnamed_clients` in [nbd.tls]"
+    )]
+    Unnamed,
+    #[error(transparent)]
+    Invalid(IdentityError),
+}
+
 impl ClientNames {
     /// Judges what was read from a client's certificate. `None` is a client without a name, which may use all volumes.
-    pub(crate) fn admit(&self, named: Result<Identity, IdentityError>) -> Result<Option<Identity>, String> {
+    pub(crate) fn admit(&self, named: Result<Identity, IdentityError>) -> Result<Option<Identity>, ClientRefusal> {
         match (named, &self.cluster) {
             (Ok(identity), Some(own)) if identity.cluster == *own => Ok(Some(identity)),
-            (Ok(identity), Some(own)) => Err(format!("{identity} is not of cluster {own}")),
-            (Ok(identity), None) => Err(format!(
-                "{identity} is refused, because this engine does not know its cluster's name: configure [tls], or give \
-                 [nbd.tls] a certificate with a URI like spiffe://CLUSTER/engine/NAME"
-            )),
+            (Ok(identity), Some(own)) => Err(ClientRefusal::OtherCluster(identity, own.clone())),
+            (Ok(identity), None) => Err(ClientRefusal::UnknownCluster(identity)),
             (Err(IdentityError::Nobody(0)), _) if self.allows_unnamed => Ok(None),
-            (Err(IdentityError::Nobody(0)), _) => Err(
-                "the client's certificate has no name: issue one with `cairn authority issue volume/NAME`, or set \
-                 `allow_unnamed_clients` in [nbd.tls]"
-                    .to_owned(),
-            ),
-            (Err(error), _) => Err(error.to_string()),
+            (Err(IdentityError::Nobody(0)), _) => Err(ClientRefusal::Unnamed),
+            (Err(error), _) => Err(ClientRefusal::Invalid(error)),
         }
     }
 }
