@@ -83,7 +83,7 @@ pub struct Args {
 }
 
 impl Args {
-    /// The flags that stand in the place of the file's values.
+    /// The flags that override values of the configuration file.
     pub fn overrides(&self) -> Overrides {
         Overrides {
             name: self.name.clone(),

@@ -11,13 +11,13 @@ use cairn_tls::{Authority, DAYS, Identity, JoinToken, Paths, Role, Standing, pem
 use crate::config::{ClusterTls, Config};
 use crate::state::Engine;
 
-/// How often a running engine looks whether its certificate is to be renewed, which it is when a third of its time is left.
-/// A clock that was put right should not be waited for.
+/// How often the engine checks whether its certificate is due for renewal, which it is with a third of its lifetime
+/// left. The interval is short so that a corrected clock takes effect soon.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
-/// How long the engine that made a token may take.
+/// The timeout for redeeming a join token at the engine that issued it.
 const ENROL_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Where the certificate is or will be, and the authority's key.
+/// The paths of the engine's certificate files, and of the CA's key.
 fn places(config: &Config) -> Result<(Paths, PathBuf)> {
     let tls = config.tls.clone().unwrap_or_else(|| ClusterTls::own(&config.data_dir));
     let key = tls.authority_key.context(
@@ -26,10 +26,8 @@ fn places(config: &Config) -> Result<(Paths, PathBuf)> {
     Ok((tls.paths, key))
 }
 
-/// `cairn-engine --new-authority`: makes the authority of a new cluster, and this engine's certificate. Says what to do next.
-///
-/// # Errors
-/// If there is one already, or the files cannot be written.
+/// `cairn-engine --new-authority`: creates a new cluster's CA and this engine's certificate, unless either exists.
+/// Returns the next step for the user.
 pub fn create_authority(config: &Config, cluster: &str) -> Result<String> {
     let (paths, key) = places(config)?;
     for there in [&key, &paths.certificate] {
@@ -47,10 +45,7 @@ pub fn create_authority(config: &Config, cluster: &str) -> Result<String> {
     ))
 }
 
-/// `cairn-engine --join`: gets this engine's certificate with a token. Says what to do next.
-///
-/// # Errors
-/// If the token is refused, or the files cannot be written.
+/// `cairn-engine --join`: obtains this engine's certificate with a join token. Returns the next step for the user.
 pub async fn join(config: &Config, token: &str) -> Result<String> {
     let (paths, key) = places(config)?;
     let token: JoinToken = token.parse()?;
@@ -63,10 +58,7 @@ pub async fn join(config: &Config, token: &str) -> Result<String> {
     Ok(format!("this engine is {who} now: start it"))
 }
 
-/// Renews the certificate if that is due. Says whether it was.
-///
-/// # Errors
-/// If the files cannot be used.
+/// Renews the certificate if that is due, and returns whether it did.
 fn renew(tls: &ClusterTls) -> Result<bool> {
     let Some(key) = tls.authority_key.as_ref().filter(|key| key.exists()) else {
         return Ok(false);
@@ -89,7 +81,7 @@ fn renew(tls: &ClusterTls) -> Result<bool> {
     Ok(true)
 }
 
-/// Renews the certificate if that is due, before it is needed and while the engine runs.
+/// Renews the certificate if that is due, and logs a failure.
 pub(crate) fn look(config: &Config) {
     if let Some(Err(error)) = config.tls.as_ref().map(renew) {
         tracing::error!(
@@ -99,7 +91,7 @@ pub(crate) fn look(config: &Config) {
     }
 }
 
-/// Looks for as long as the engine runs.
+/// Checks the certificate periodically, for as long as the engine runs.
 pub(crate) async fn keep(engine: Arc<Engine>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;

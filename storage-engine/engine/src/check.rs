@@ -45,7 +45,7 @@ pub fn problems(config: &Config) -> Vec<String> {
     problems
 }
 
-/// What an engine with this configuration would start without.
+/// Problems with this configuration that would not prevent a start.
 pub fn warnings(config: &Config) -> Vec<String> {
     let portal = config.portal_address().err();
     let portal: Option<String> = portal.map(|error| format!("this engine would serve no iSCSI: {error}"));
@@ -56,7 +56,7 @@ pub fn warnings(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// Peers link only to the engine that a certificate names. An engine without peers works all the same.
+/// Warns if the certificate does not name this engine. Peers would refuse it, but a single engine would still work.
 fn foreign_certificate(config: &Config) -> Option<String> {
     let paths = &config.tls.as_ref()?.paths;
     let identity: Identity = Credentials::load(paths.clone()).ok()?.current().identity.clone();
@@ -69,7 +69,7 @@ fn foreign_certificate(config: &Config) -> Option<String> {
     })
 }
 
-/// Master keys, and what Vault is reached with.
+/// Checks the file of master keys, and Vault's token and CA files.
 fn keys(config: &Config) -> Vec<String> {
     let Some(encryption) = &config.encryption else {
         return Vec::new();
@@ -85,7 +85,7 @@ fn keys(config: &Config) -> Vec<String> {
     in_file.chain(missing).collect()
 }
 
-/// Disks that are none, or another node's.
+/// Finds configured disks that are not formatted, or that belong to another node.
 fn disks(config: &Config) -> Vec<String> {
     let mut problems = Vec::new();
     let mut labels = Vec::new();
@@ -110,7 +110,7 @@ fn disks(config: &Config) -> Vec<String> {
     problems
 }
 
-/// Whether an engine has the directory.
+/// Whether a running engine has locked the data directory.
 fn is_running(data_dir: &Path) -> bool {
     let lock = File::open(data_dir.join(identity::LOCK_FILE));
     lock.is_ok_and(|lock| Flock::lock(lock, FlockArg::LockSharedNonblock).is_err())

@@ -35,58 +35,48 @@ use crate::state::{Addresses, Engine};
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 use crate::{certificate, limits};
 
-/// How long leaderships may take to move away before the engine stops all the same.
+/// How long a stopping engine waits for its Raft leaderships to be transferred.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the disks' threads may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long the catalogue may take to reach the media.
+/// How long a stopping engine waits for the catalogue to be flushed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between two looks for the address to listen on.
+/// The pause between attempts to bind an address that this machine does not have yet.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(500);
 
-/// The longest request in bytes: that which founds a cluster of a thousand nodes is the longest of all.
+/// The size limit of a request. The largest is the one that bootstraps a cluster of a thousand nodes.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// Requests of one connection at a time: another engine's are a few for each volume that is being changed.
+/// Concurrent requests per connection. Another engine makes a few for each volume that is being changed.
 const STREAMS_MAX: u32 = 1024;
-/// How often a silent client is asked whether it is still there, and how long it may take to say so.
+/// The interval and the timeout of HTTP/2 keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// Why the engine could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
 pub enum DaemonError {
-    /// The runtime cannot be had.
     #[error("cannot start the control plane's threads: {0}")]
     Runtime(std::io::Error),
-    /// A listener cannot be opened.
     #[error("cannot listen on {address} for {what}: {source}")]
     Listen {
-        /// Where.
         address: SocketAddr,
-        /// What for.
         what: &'static str,
-        /// Why not.
         source: std::io::Error,
     },
-    /// NBD cannot be served.
     #[error(transparent)]
     Nbd(#[from] nbd::NbdError),
-    /// The engine cannot prove who it is.
     #[error("[tls] cannot be used: {0}")]
     Tls(#[from] CredentialsError),
-    /// The engine does not know who it is.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The catalogue cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// No disk can be used.
     #[error("no disk can be used: {0}")]
     NoDisk(String),
-    /// Something that the engine cannot do without has ended.
+    /// A task that the engine cannot run without has ended.
     #[error("{0}")]
     Fatal(String),
-    /// The machine does not fit its configuration.
     #[error(transparent)]
     Config(#[from] crate::config::ConfigError),
 }
@@ -103,7 +93,7 @@ struct Listeners {
     nbd_tls: NbdTls,
 }
 
-/// Listens there. Where the machine does not have the address yet, as often while it starts, that is waited for.
+/// Binds a TCP listener. If the machine does not have the address yet, as is common during boot, it waits for it.
 async fn bind(address: SocketAddr, what: &'static str) -> Result<TcpListener, DaemonError> {
     let mut is_told = false;
     loop {
@@ -145,7 +135,8 @@ impl Listeners {
         })
     }
 
-    /// What others are told: the address in a listener's network, else what is configured, else where it really is (port 0 picks one).
+    /// The advertised addresses: each is the one in the listener's network, else the configured one, else the bound
+    /// one.
     fn addresses(&self, config: &Config, replication: Option<IpAddr>, portal: Option<IpAddr>) -> Addresses {
         let told = |listener: Option<&TcpListener>, own: Option<IpAddr>, advertise: &Option<String>| {
             let bound = listener.and_then(|listener| listener.local_addr().ok());
@@ -170,7 +161,7 @@ impl Listeners {
     }
 }
 
-/// Ends when the process is asked to.
+/// Waits for SIGTERM or SIGINT, and returns its name.
 pub async fn signalled() -> &'static str {
     use tokio::signal::unix::{SignalKind, signal};
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
@@ -184,8 +175,8 @@ pub async fn signalled() -> &'static str {
     }
 }
 
-/// SIGHUP asks a daemon to read its files anew, or tells it that a terminal is gone: the engine goes on. From the call on, not from when what it returns
-/// is waited for.
+/// Keeps SIGHUP from ending the engine. The handler is installed by this call, and the returned future logs each
+/// signal.
 pub fn outlive_hangups() -> impl Future<Output = ()> {
     let hangups = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
     async {
@@ -257,7 +248,8 @@ pub async fn run(
     result
 }
 
-/// The catalogue has CHAP secrets and tenants' names. Its directory is the engine's own even where `data_dir` is another user's.
+/// Closes the data directory and the catalogue, which has CHAP secrets and tenants' names, to other users. The
+/// catalogue's directory is the engine's even if another user owns `data_dir`.
 fn restrict_files(config: &Config) {
     for path in [config.data_dir.clone(), Engine::database_path(config)] {
         let restricted =
@@ -339,13 +331,13 @@ fn assemble(
     Ok((engine, events))
 }
 
-/// An engine that has no disk to serve with gets a small file for that.
+/// Gives a diskless engine a small file, on which a core runs as the gateway to other nodes' volumes.
 fn open_gateway(config: &Config, disks: &DiskSet) -> Result<(), DaemonError> {
     gateway::open(&config.data_dir, config.disk_defaults, disks).map_err(|error| DaemonError::NoDisk(error.to_string()))
 }
 
-/// Whether the file that this engine served with before it had disks is still needed: a cluster that began without any has its meta
-/// group there. Without a catalogue nobody can tell.
+/// Whether an engine that has disks must still open its gateway file. A cluster that began without disks has its meta
+/// group there. Without a catalogue, the answer is yes to be safe.
 fn is_gateway_member(config: &Config, disks: &DiskSet, meta: &Meta) -> bool {
     let path = gateway::path(&config.data_dir);
     if !path.exists() || disks.views().iter().any(DiskView::is_gateway) {
@@ -367,7 +359,7 @@ fn is_gateway_member(config: &Config, disks: &DiskSet, meta: &Meta) -> bool {
     })
 }
 
-/// An engine that can serve nothing can only mislead those who ask it.
+/// Fails if no disk is usable, since such an engine could only mislead its clients.
 fn require_disk(disks: &DiskSet) -> Result<(), DaemonError> {
     if disks.any_usable() {
         return Ok(());
@@ -388,7 +380,8 @@ fn control_server() -> tonic::transport::Server {
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
 }
 
-/// Starts everything that runs beside the disks. The sender closes the control API, which stays open while the engine drains.
+/// Starts the listeners and background tasks. The returned sender closes the control API, which stays open while the
+/// engine drains.
 fn spawn(
     engine: &Arc<Engine>,
     listeners: Listeners,
@@ -418,7 +411,7 @@ fn spawn(
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let service = Gate::new(service, engine.audit.clone(), REQUEST_BYTES_MAX);
     if let Some((listener, _)) = listeners.control_socket {
-        // It ends with the process: whoever asks here lives on the same machine.
+        // This server needs no graceful shutdown, since its clients are local. It ends with the process.
         let served = control_server()
             .add_service(service.clone())
             .serve_with_incoming(UnixListenerStream::new(listener));
@@ -435,7 +428,7 @@ fn spawn(
     tasks.spawn_boxed(async move {
         let server = control_server().add_service(service);
         let end = async {
-            // An error means that the sender is gone, which is as good as its word.
+            // An error means that the sender was dropped, which also asks for the shutdown.
             let _ = closed.await;
         };
         let problem = tokio::select! {
@@ -460,7 +453,7 @@ async fn serve_metrics(engine: Arc<Engine>, listener: TcpListener, fatal: mpsc::
     }
 }
 
-/// Carries out what the disks' threads report.
+/// Handles the events that the disks' threads report.
 async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Sender<String>) {
     let mut takeovers: HashMap<(GroupId, ClientId), JoinHandle<Option<()>>> = HashMap::new();
     let mut reports: HashMap<GroupId, JoinHandle<()>> = HashMap::new();
@@ -518,8 +511,9 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
     }
 }
 
-/// A disk serves no more, or never will. An engine without any ends, since a restart may open it again. That is no use for a disk that
-/// has failed while it was opened: an engine without configured disks then goes on with its gateway file, so that a disk can be added.
+/// Marks a disk as failed. An engine without usable disks exits, since a restart may reopen them. That is useless if
+/// the disk failed while it was being opened, so an engine without configured disks then continues on its gateway file,
+/// and a disk can be added.
 async fn give_up(engine: &Arc<Engine>, disk: DiskId, reason: &str, fatal: &mpsc::Sender<String>) {
     tracing::error!(%disk, reason, "the disk failed");
     let was_opening = |region: &DiskView| !region.is_gateway() && region.state == DiskState::Recovering;
@@ -540,7 +534,8 @@ async fn give_up(engine: &Arc<Engine>, disk: DiskId, reason: &str, fatal: &mpsc:
     }
 }
 
-/// Hands every leadership over, so that clients elsewhere see a short pause rather than an election, and makes the disks fit to start.
+/// Transfers all Raft leaderships, so that clients see a short pause instead of an election, and prepares the disks for
+/// the next start.
 async fn drain(disks: &DiskSet) {
     let asked: Vec<_> = disks
         .serving()

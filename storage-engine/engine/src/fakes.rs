@@ -72,7 +72,7 @@ impl State {
         self.disks.values_mut().find(|disk| disk.label.disk == id).unwrap()
     }
 
-    /// The first voter that runs, once a majority does.
+    /// The first voter that runs, once a quorum does.
     fn leader(&self, group: GroupId) -> Option<Member> {
         let (_, membership) = self.specs.get(&group)?;
         let runs = |member: &&Member| {

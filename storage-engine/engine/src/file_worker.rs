@@ -10,26 +10,26 @@ const JOBS_MAX: usize = 1024;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The way to the thread, which ends when this is dropped and its jobs are done.
+/// The handle of the thread, which ends when this is dropped and all jobs are done.
 #[derive(Debug)]
 pub(crate) struct FileWorker {
     jobs: SyncSender<Job>,
-    /// Jobs that somebody has stopped waiting for, and that have not ended.
+    /// The number of jobs that have timed out and are still running.
     overdue: Arc<AtomicU64>,
 }
 
 /// Why a job has no result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Unanswered {
-    /// It is done as soon as the filesystem answers.
+    /// The job is queued, and runs as soon as the filesystem responds.
     #[error("its filesystem does not answer")]
     Queued,
-    /// It never will be.
+    /// The queue was full, so the job never runs.
     #[error("its filesystem has not answered for a long time")]
     Dropped,
 }
 
-/// Counts a job as overdue for as long as it lives.
+/// Counts a job as overdue until this guard is dropped.
 struct Overdue(Arc<AtomicU64>);
 
 impl Drop for Overdue {
@@ -51,12 +51,12 @@ impl FileWorker {
         }
     }
 
-    /// Whether a job has outlasted its caller's patience, and still runs.
+    /// Whether a job has exceeded its caller's timeout, and still runs.
     pub(crate) fn is_stuck(&self) -> bool {
         self.overdue.load(Ordering::Relaxed) > 0
     }
 
-    /// Runs a job behind all earlier ones. Waits for its result, unless the thread is stuck.
+    /// Runs a job after all earlier ones. Waits for its result, unless the thread is stuck.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         patience: Duration,

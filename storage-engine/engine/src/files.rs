@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 
-/// Writes a file durably: a new one takes the old one's place.
+/// Replaces a file atomically and durably, by writing a temporary one and renaming it.
 pub(crate) fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");

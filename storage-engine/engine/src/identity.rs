@@ -19,60 +19,41 @@ pub(crate) const LOCK_FILE: &str = "lock";
 /// The version of `node.toml`; a file of a later version is refused.
 const VERSION: u32 = 1;
 
-/// Who this engine is.
+/// The node and cluster that this engine belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
     /// The cluster; none before `cairn cluster init`.
     pub cluster: Option<ClusterId>,
-    /// This engine has made its replica of the meta group, once and for all.
+    /// This engine has created its replica of the meta group, and must never create it again.
     pub meta_made: bool,
 }
 
 /// A claimed disk that is not this engine's, and why.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stranger {
-    /// The disk.
+    /// The id of the refused disk.
     pub disk: DiskId,
-    /// Why it is refused.
+    /// The message for the user.
     pub reason: String,
 }
 
-/// Why the engine does not know who it is.
+/// Why the engine's identity cannot be determined.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
 pub enum IdentityError {
-    /// A file of the data directory cannot be used.
     #[error("{}: {source}", path.display())]
-    File {
-        /// Which.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// The identity's file is damaged.
+    File { path: PathBuf, source: std::io::Error },
     #[error("{} cannot be read ({reason}); if it is lost, remove it: the identity is taken from the disks", path.display())]
-    Damaged {
-        /// Which.
-        path: PathBuf,
-        /// Why not.
-        reason: String,
-    },
-    /// The disks name several owners, and there is no file to say who is right.
+    Damaged { path: PathBuf, reason: String },
     #[error(
         "the data directory does not say which node this is, and the disks disagree: {details}. Configure only this \
          node's disks, or restore the data directory"
     )]
-    DisksDisagree {
-        /// Each disk with what it says.
-        details: String,
-    },
-    /// Another engine runs on the same directory.
+    DisksDisagree { details: String },
     #[error("{} is in use by another engine: each engine needs a data_dir of its own", path.display())]
-    Locked {
-        /// The lock's file.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -86,7 +67,7 @@ struct NodeFile {
     meta_made: bool,
 }
 
-/// Keeps other engines out of the data directory for as long as it lives.
+/// Keeps other engines out of the data directory until it is dropped.
 #[derive(Debug)]
 pub struct DataDirLock {
     _file: nix::fcntl::Flock<fs::File>,
@@ -153,7 +134,7 @@ pub fn save(data_dir: &Path, identity: &Identity) -> Result<(), IdentityError> {
         .map_err(|source| IdentityError::File { path, source })
 }
 
-/// Settles who this engine is from what the data directory and the disks say, and names the disks that are not its own.
+/// Determines the engine's identity from the data directory and the disks, and lists the disks that belong to others.
 pub fn choose(
     file: Option<Identity>,
     disks: &[(PathBuf, DiskLabel)],
@@ -161,7 +142,7 @@ pub fn choose(
     let claimed: Vec<&(PathBuf, DiskLabel)> = disks.iter().filter(|(_, label)| !label.cluster.is_nil()).collect();
     let identity = match file {
         Some(identity) if identity.cluster.is_some() => identity,
-        // An identity without a cluster was never known to anybody else: the disks' word counts for more.
+        // An identity without a cluster was never known to anybody else, so the disks' identity takes precedence.
         weak => match agreed(&claimed)? {
             Some((cluster, node)) => Identity {
                 node,

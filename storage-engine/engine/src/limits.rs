@@ -5,11 +5,11 @@ use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
 use crate::config::Config;
 
-/// Descriptors that are not NBD clients': peers' links, the control API, disks, the catalogue.
+/// The file descriptors reserved for all but NBD clients: peers' links, the control API, disks, the catalogue.
 const OTHERS: u64 = 1024;
 
-/// Raises the limit of open descriptors as far as is allowed, and takes fewer clients where that is not enough: services get 1,024 unless
-/// they ask, and clients must never take those that links to peers need.
+/// Raises the limit of open files to the hard limit, and lowers `nbd.connections_max` if that is not enough. Services
+/// get 1,024 by default, and clients must never use up the descriptors that links to peers need.
 pub(crate) fn raise_descriptors(config: &mut Config) {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         if soft < hard {
@@ -21,7 +21,7 @@ pub(crate) fn raise_descriptors(config: &mut Config) {
     match raised {
         Ok(hard) if hard >= wanted => {}
         Ok(hard) => {
-            // Half of little is for peers.
+            // Under a low limit, half of the descriptors are reserved for peers.
             let left = hard.saturating_sub(OTHERS.min(hard / 2));
             config.nbd.connections_max = usize::try_from(left)
                 .unwrap_or(usize::MAX)

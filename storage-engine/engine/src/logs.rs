@@ -8,8 +8,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::config::{LogConfig, LogFormat};
 
-/// Starts logging as configured, and the traces of calls if somebody wants them: until what this returns is dropped. A second call changes
-/// nothing.
+/// Starts logging, and the export of traces if that is configured. Traces are exported until the result is dropped. A
+/// second call changes nothing.
 #[must_use = "traces end with it"]
 pub fn start(config: &LogConfig) -> Option<Traces> {
     // The configuration has been checked; should the filter be refused all the same, everything at `info` is better
@@ -25,7 +25,7 @@ pub fn start(config: &LogConfig) -> Option<Traces> {
     };
     let traces = Traces::begin("cairn-engine");
     let sent = traces.as_ref().ok().and_then(Option::as_ref).map(Traces::layer);
-    // An error means that a subscriber stands already, as in tests.
+    // An error means that a subscriber is already installed, as in tests.
     let _ = tracing_subscriber::registry()
         .with(sent)
         .with(layer.with_filter(targets))

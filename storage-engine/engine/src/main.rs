@@ -16,16 +16,17 @@ use nix::sys::stat::{Mode, umask};
 /// The configuration or the command line is wrong.
 const EXIT_USAGE: u8 = 2;
 
-/// With that of glibc a seventh of a write's instructions are allocation.
+/// With glibc's allocator, a seventh of a write's instructions are spent on allocation.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     cairn_tls::private::forbid_core_dumps();
-    // Whatever an engine creates is its own, unless it says otherwise.
+    // Files that the engine creates are private, unless it sets their mode explicitly.
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
     let args = Args::parse();
-    // The allocator does without huge pages, and has switched them off for the whole process. The disks' buffers want them, but work without.
+    // mimalloc has disabled transparent huge pages for the whole process. The disks' buffers benefit from them, but
+    // work without.
     let _ = nix::sys::prctl::set_thp_disable(false);
     if args.print_config || args.print_manual {
         let mut out = std::io::stdout();
@@ -91,7 +92,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Makes or gets the engine's certificate, if that is asked for.
+/// Handles `--new-authority` and `--join`. `None` if neither was given.
 fn enrol(args: &Args, config: &Config) -> Option<anyhow::Result<String>> {
     if let Some(cluster) = &args.new_authority {
         return Some(certificate::create_authority(config, cluster));
@@ -128,7 +129,7 @@ fn run(config: Config, is_relay: bool) -> anyhow::Result<()> {
         }
         Ok(daemon::run(config, disks, daemon::signalled()).await?)
     });
-    // What still runs has nothing left to do; waiting for it could only delay the end.
+    // The remaining tasks have nothing left to do, so waiting for them would only delay the exit.
     runtime.shutdown_background();
     result
 }

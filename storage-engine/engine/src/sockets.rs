@@ -24,7 +24,8 @@ pub enum BindError {
     Listen(#[from] io::Error),
 }
 
-/// Listens there. A socket file that nobody listens on is left over from a crash and is replaced; anything else at that path is left alone.
+/// Binds a Unix socket. A socket file that nobody listens on is left over from a crash and is replaced; anything else
+/// at that path is left alone.
 pub(crate) fn bind(path: &Path) -> Result<UnixListener, BindError> {
     if let Ok(metadata) = fs::symlink_metadata(path) {
         if !metadata.file_type().is_socket() {

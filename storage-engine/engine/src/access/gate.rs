@@ -20,10 +20,9 @@ use crate::audit::{AuditLog, Entry, HeldBack};
 use crate::peers::hops;
 use crate::peers::route;
 
-/// What stands before a message: whether it is compressed, and its length.
+/// The gRPC prefix of each message: a compression flag and the length.
 const FRAME_BYTES: usize = 5;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct Gate<S> {
     service: S,
@@ -33,7 +32,7 @@ pub(crate) struct Gate<S> {
 }
 
 impl<S> Gate<S> {
-    /// Before `service`, whose requests have at most so many bytes. Nothing is written without a log.
+    /// Wraps `service`. Without a `log`, calls are not audited.
     pub(crate) fn new(service: S, log: Option<Arc<AuditLog>>, request_bytes_max: usize) -> Self {
         Self {
             service,
@@ -84,7 +83,8 @@ where
         }
         let identity = caller.identity.clone();
         request.extensions_mut().insert(caller);
-        // The one that was found ready is used up; its clone is asked next.
+        // Only the instance that `poll_ready` was called on is ready, so that one takes this call and its clone the
+        // next.
         let next = self.service.clone();
         let mut service = std::mem::replace(&mut self.service, next);
         let limit = self.request_bytes_max + FRAME_BYTES;
@@ -123,7 +123,7 @@ where
     }
 }
 
-/// Notes in a call's trace how it ended.
+/// Records the call's status code in its trace.
 fn note(span: &Span, answer: &http::Response<Body>) {
     let status = Status::from_header_map(answer.headers());
     cairn_telemetry::answered(span, status.map_or(Code::Ok, |status| status.code()));

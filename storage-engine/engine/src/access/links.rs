@@ -10,19 +10,20 @@ use rustls::ClientConnection;
 use crate::config::Listener;
 use crate::state::Engine;
 
-/// How links to the disks of one node are made safe.
+/// The TLS settings for links to the disks of one node.
 struct NodeLinks {
     credentials: Arc<Credentials>,
     node: String,
     may_be_plain: bool,
 }
 
-/// How a link to `address` is begun, where the node of this name listens. `None` without certificates: plainly.
+/// The TLS settings for a link to the named node at `address`. `None`, for plaintext, if this engine has no
+/// certificate.
 pub(crate) fn links_to(engine: &Engine, node: &str, address: SocketAddr) -> Option<Arc<dyn LinkTls>> {
     let links = NodeLinks {
         credentials: Arc::clone(engine.credentials.as_ref()?),
         node: node.to_owned(),
-        // What may come in plainly may go out so.
+        // Outgoing links may use plaintext to the addresses from which incoming ones may.
         may_be_plain: engine.config.plain(Listener::Data).takes(address),
     };
     Some(Arc::new(links))

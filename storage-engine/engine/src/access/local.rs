@@ -12,7 +12,7 @@ use cairn_tls::local_sockets::{client_owner, is_trusted};
 use nix::unistd::Uid;
 use tokio::net::TcpStream;
 
-/// Who may be at the other end of `stream` without a certificate, if the configuration says `configured`.
+/// Narrows the `configured` plaintext policy for one connection: a local client must be root or the engine's user.
 pub(crate) fn plain_from(configured: PlainFrom, stream: &TcpStream) -> PlainFrom {
     static WARNING: Once = Once::new();
     if configured != PlainFrom::ThisMachine {

@@ -22,12 +22,12 @@ pub(crate) use gate::Gate;
 pub(crate) use links::links_to;
 pub(crate) use local::{is_own_user, plain_from};
 
-/// Who asks.
+/// The client that makes a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// Who he is, if he has said so.
+    /// The identity in the client's certificate, if it presented one.
     identity: Option<Identity>,
-    /// Where he is, for the audit log.
+    /// The client's address, or its uid and pid, for the audit log.
     from: Value,
 }
 
@@ -46,7 +46,7 @@ impl Caller {
         }
     }
 
-    /// For the audit log.
+    /// Describes the caller for the audit log.
     pub(crate) fn told(&self, headers: &HeaderMap) -> Value {
         let mut told = self.from.clone();
         let agent: Option<&str> = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
@@ -59,14 +59,14 @@ impl Caller {
         told
     }
 
-    /// Whether he may speak as an engine does.
+    /// Whether the caller may set the headers that are reserved for engines.
     pub(crate) fn may_be_engine(&self) -> bool {
         self.identity
             .as_ref()
             .is_none_or(|identity| identity.role == Role::Engine)
     }
 
-    /// Refuses what is not for him.
+    /// Refuses a call that the caller's role does not allow.
     pub(crate) fn check(&self, call: &str) -> Result<(), Status> {
         match &self.identity {
             Some(identity) if !calls::nature(call).is_for(identity.role) => {
@@ -89,7 +89,7 @@ pub(crate) fn calling_node<T>(request: &tonic::Request<T>) -> Option<&str> {
     (identity.role == Role::CsiNode).then_some(&identity.name)
 }
 
-/// Refuses a node's CSI driver that speaks for another client than its own node.
+/// Refuses a CSI node plugin that acts for a client other than its own node.
 pub(crate) fn check_client<T>(request: &tonic::Request<T>, client: &str) -> Result<(), Status> {
     match identity_of(request) {
         Some(identity) if identity.role == Role::CsiNode && identity.name != client => {

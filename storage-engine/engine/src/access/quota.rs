@@ -15,21 +15,20 @@ use tonic::codegen::http;
 
 use crate::mutex::locked;
 
-/// Calls at a time: as many as the sidecars of a CSI controller ask for together.
+/// Concurrent calls per identity: as many as all sidecars of a CSI controller make together.
 const CALLS_MAX: usize = 128;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     callers: Mutex<BTreeMap<String, Weak<Semaphore>>>,
 }
 
 impl Quotas {
-    /// Waits until another call of `identity` may begin. `None` for whom is not counted.
+    /// Waits until `identity` may begin another call. Returns `None` for callers that are exempt.
     pub(super) async fn enter(&self, identity: Option<&Identity>) -> Option<OwnedSemaphorePermit> {
         let identity = identity.filter(|identity| identity.role != Role::Engine)?;
         let calls = self.calls(identity.to_string());
-        // It is never closed.
+        // The semaphore is never closed, so this cannot fail.
         calls.acquire_owned().await.ok()
     }
 
@@ -45,7 +44,7 @@ impl Quotas {
     }
 }
 
-/// An answer that counts until it has been sent, or nobody wants it any more.
+/// Makes a response hold `permit` until its body has been sent or dropped.
 pub(super) fn counted(answer: http::Response<Body>, permit: Option<OwnedSemaphorePermit>) -> http::Response<Body> {
     let Some(permit) = permit else { return answer };
     answer.map(|body| {

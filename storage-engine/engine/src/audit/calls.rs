@@ -5,7 +5,7 @@ use prost::Message;
 use serde::Serialize;
 use serde_json::Value;
 
-/// What was asked for, without what was left at its default. `None` if that cannot be told.
+/// The request as JSON, without fields that have their default. `None` if the call is unknown or does not decode.
 pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
     match call {
         "AddDisk" => told::<api::AddDiskRequest>(message),

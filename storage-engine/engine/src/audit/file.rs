@@ -5,12 +5,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Rotated {
     path: PathBuf,
     bytes_max: u64,
-    /// Files that are kept, with the one that is written.
+    /// How many files are kept, including the current one.
     files_max: u32,
     open: Option<(File, u64)>,
 }
@@ -25,7 +24,7 @@ impl Rotated {
         }
     }
 
-    /// Appends a line, whole and in one write.
+    /// Appends a complete line in one write.
     pub(super) fn write(&mut self, line: &str) -> io::Result<()> {
         let length = line.len() as u64;
         let (mut file, mut bytes) = match self.open.take() {
@@ -37,7 +36,7 @@ impl Rotated {
             (file, bytes) = open(&self.path)?;
         }
         if let Err(error) = file.write_all(line.as_bytes()) {
-            // Half a line would spoil the next one. Making a file shorter needs no room.
+            // A partial line would corrupt the next one. Truncating works even on a full filesystem.
             file.set_len(bytes)?;
             return Err(error);
         }
@@ -59,7 +58,7 @@ impl Rotated {
     }
 }
 
-/// The file that was written so many before the one at `path`.
+/// The path of the rotated file with this number. Number 0 is the current file.
 pub(super) fn numbered(path: &Path, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     if number > 0 {

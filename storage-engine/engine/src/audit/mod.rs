@@ -1,8 +1,8 @@
 //! The audit log: one JSON line for each mutating call of the control API, with the caller, the request and the result.
 //!
 //! The engine that received the call writes the line. Calls between engines that follow from it are not logged again. A call is logged even
-//! if its caller disconnected before the end, because it may have taken effect. What an engine takes from the bin
-//! unasked has a line too, in the form of a call.
+//! if its caller disconnected before the end, because it may have taken effect. Automatic purges of the recycle bin are
+//! logged too, in the form of calls.
 
 mod calls;
 mod file;
@@ -23,21 +23,21 @@ pub(crate) use read::newest;
 /// How long a call waits for its line to be written.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The call in the line for an entry of the bin that has expired.
+/// The name under which the log records the purge of an expired entry of the recycle bin.
 pub(crate) const PURGE_EXPIRED: &str = "PurgeExpired";
 
 /// Where the audit log is, and how much of it is kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditConfig {
-    /// The file that is written.
+    /// The path of the current log file.
     pub path: PathBuf,
-    /// After so many bytes a new one is begun.
+    /// The size at which the file is rotated.
     pub bytes_max: u64,
-    /// Files that are kept, with the one that is written.
+    /// How many files are kept, including the current one.
     pub files_max: u32,
 }
 
-/// See the module.
+/// The writer of the audit log.
 #[derive(Debug)]
 pub struct AuditLog {
     file: Arc<Mutex<Rotated>>,
@@ -45,7 +45,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// As configured. The file is made when something is to be written.
+    /// Creates the writer. The file itself is created with the first line.
     pub fn new(config: &AuditConfig) -> Self {
         let file = Rotated::new(config.path.clone(), config.bytes_max, config.files_max);
         Self {
@@ -54,14 +54,14 @@ impl AuditLog {
         }
     }
 
-    /// Logs what this engine has done of its own accord.
+    /// Logs an action that the engine has taken automatically, without a caller.
     pub(crate) fn record(self: &Arc<Self>, call: &str, what: Value) {
         let mut entry: Entry = Entry::new(Arc::clone(self), call.to_owned(), json!({"identity": "cairn"}));
         entry.asked = Some(what);
         entry.end(None);
     }
 
-    /// A line that cannot be written must not keep anybody from mending the disk that it cannot be written to.
+    /// A failed write is only logged: a full disk must not block the calls that would free space on it.
     fn write(&self, line: &Value) {
         let (file, text): (Arc<Mutex<Rotated>>, String) = (Arc::clone(&self.file), format!("{line}\n"));
         let written = self.worker.run(WRITE_TIMEOUT, move || {
@@ -79,7 +79,7 @@ impl AuditLog {
 #[derive(Clone, Debug)]
 pub(crate) struct HeldBack(pub(crate) String);
 
-/// A call under way.
+/// The audit record of a call in progress. It is written when it is dropped.
 pub(crate) struct Entry {
     log: Arc<AuditLog>,
     call: String,
@@ -90,7 +90,6 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Somebody has asked.
     pub(crate) fn new(log: Arc<AuditLog>, call: String, from: Value) -> Self {
         Self {
             log,
@@ -102,7 +101,7 @@ impl Entry {
         }
     }
 
-    /// For this.
+    /// Records the call's encoded request.
     pub(crate) fn asked(&mut self, message: &[u8]) {
         self.asked = calls::asked(&self.call, message);
     }
@@ -111,7 +110,7 @@ impl Entry {
         self.result = Some(format!("held back: {why}"));
     }
 
-    /// It was refused, or done.
+    /// Records the call's result. No status means success.
     pub(crate) fn end(&mut self, status: Option<&Status>) {
         let refusal = status.filter(|status| status.code() != Code::Ok);
         self.result = Some(refusal.map_or_else(

@@ -14,10 +14,10 @@ use super::AuditConfig;
 use super::file::numbered;
 
 const CHUNK_BYTES: u64 = 64 << 10;
-/// What one look reads at most: all of a log with the default settings.
+/// The most that one query reads: the entire log, with the default settings.
 const READ_BYTES_MAX: u64 = 64 << 20;
 
-/// The newest changes that are wanted, the newest first.
+/// The logged changes that match the request, newest first.
 pub(crate) fn newest(config: &AuditConfig, wanted: &api::ListChangesRequest) -> io::Result<Vec<api::Change>> {
     let (mut changes, mut read_bytes, now): (Vec<api::Change>, u64, Timestamp) = (Vec::new(), 0, Timestamp::now());
     let mut take = |line: &[u8]| {
@@ -73,7 +73,7 @@ fn backwards(file: &File, take: &mut impl FnMut(&[u8]) -> ControlFlow<()>) -> io
 fn change(line: &Value, now: Timestamp) -> Option<api::Change> {
     let (time, from): (&str, &Value) = (line["time"].as_str()?, &line["from"]);
     let text = |value: &Value| value.as_str().map(str::to_owned);
-    // The port is another one at each call.
+    // Without the port, which differs from call to call.
     let host = || Some(from["address"].as_str()?.rsplit_once(':')?.0.to_owned());
     let user = || Some(format!("uid {}", from["uid"].as_u64()?));
     Some(api::Change {
@@ -99,7 +99,7 @@ pub(super) fn result_prefix(code: Code) -> String {
     format!("{code:?}: ")
 }
 
-/// What drivers and the operator ask for all day. What was refused for want of a right is never that.
+/// Whether the line is of a call that CSI drivers and the operator make all the time. A denied call never counts.
 fn is_routine(line: &Value) -> bool {
     let lacks = |field: &str| line["asked"][field].is_null();
     let is_usual: bool = match line["call"].as_str().unwrap_or_default() {
@@ -120,7 +120,7 @@ fn is_routine(line: &Value) -> bool {
 }
 
 fn names(asked: &Value, volume: &str) -> bool {
-    // With one of these, `name` is that of a snapshot.
+    // If the request has `volume` or `volumes`, its `name` is that of a snapshot.
     let own: &Value = [&asked["volume"], &asked["volumes"]]
         .into_iter()
         .find(|field| !field.is_null())

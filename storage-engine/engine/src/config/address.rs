@@ -2,10 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// The longest name of a host.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Splits `HOST:PORT`; `None` if it is none. An IPv6 address stands in brackets, which are taken off.
+/// Splits `HOST:PORT`, or returns `None` if it is malformed. The brackets of an IPv6 address are removed.
 pub(crate) fn split(text: &str) -> Option<(&str, u16)> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         let host = text.rsplit_once(':')?.0;
@@ -16,22 +15,22 @@ pub(crate) fn split(text: &str) -> Option<(&str, u16)> {
     is_host_name(host).then_some((host, port))
 }
 
-/// Whether it is the name of a host, and no address in another notation.
+/// Whether `host` is a valid DNS name, as opposed to an IP address.
 fn is_host_name(host: &str) -> bool {
     let is_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let labels = host.strip_suffix('.').unwrap_or(host).split('.');
     let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(is_byte);
     let last = labels.clone().next_back().unwrap_or_default();
-    // Four numbers that are no address are a mistake, not a name.
+    // A numeric last label means a mistyped IP address, not a name.
     host.len() <= HOST_BYTES_MAX && labels.clone().all(is_label) && !last.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Whether it is an address or the name of a host, without a port.
+/// Whether `host` is an IP address or a DNS name, without a port.
 pub(super) fn is_host(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok() || is_host_name(host)
 }
 
-/// The two as one address.
+/// Formats `HOST:PORT`, with brackets around an IPv6 address.
 pub(crate) fn join(host: &str, port: u16) -> String {
     match host.parse::<IpAddr>() {
         Ok(address) => SocketAddr::new(address, port).to_string(),

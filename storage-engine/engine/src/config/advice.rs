@@ -4,9 +4,9 @@
 
 use super::COMMENTED_DEFAULT;
 
-/// A key as the commented default has it.
+/// A key and its value from the commented default configuration.
 struct Example {
-    /// With its brackets; empty above the first section.
+    /// The section's header with its brackets; empty above the first section.
     section: &'static str,
     key: &'static str,
     value: &'static str,
@@ -66,7 +66,7 @@ fn of_value(Example { key, value, .. }: &Example, given: &str) -> Option<String>
         _ if *key == "allow_insecure_network" => {
             format!("`{key}` is true or false, without quotes, or a list of listeners: write {key} = [\"nbd\"]")
         }
-        // A text that is refused for what it says has its own message.
+        // A correctly quoted string with an invalid value has an error message of its own.
         b'"' if given.starts_with(['"', '\'']) => return None,
         b'"' if !is_plain || (bare.parse::<u64>().is_ok() && value.contains(':')) => {
             format!("`{key}` is text in quotes, such as {value}")
@@ -95,7 +95,7 @@ fn of_value(Example { key, value, .. }: &Example, given: &str) -> Option<String>
     })
 }
 
-/// A duration such as `10m`.
+/// Parses a duration such as `10m`.
 fn milliseconds(text: &str) -> Option<u64> {
     let (digits, unit): (&str, &str) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit())?);
     let factor: u64 = match unit.trim() {

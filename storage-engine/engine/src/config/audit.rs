@@ -14,7 +14,7 @@ const SIZE_MAX: u64 = 1 << 30;
 const FILES: u32 = 4;
 const FILES_MAX: u32 = 1000;
 
-/// `None` if there is to be none.
+/// Validates `[audit]`. Returns `None` if the audit log is disabled.
 pub(super) fn check(file: FileAudit, data_dir: &Path) -> Result<Option<AuditConfig>, ConfigError> {
     let text = file.size.as_deref().unwrap_or(SIZE);
     let bytes_max = size("audit.size", text)?.0;

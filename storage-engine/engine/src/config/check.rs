@@ -14,7 +14,7 @@ use super::network::{check_ports, unprotected};
 use super::value::{invalid, seconds, size};
 use super::{ClusterTls, Config, ConfigError, ControlConfig, DataConfig, IscsiConfig, LogConfig, NbdConfig, TlsConfig};
 
-/// NBD connections at a time: each takes a file descriptor and buffers.
+/// The upper bound of `nbd.connections_max`. Each connection takes a file descriptor and buffers.
 pub const NBD_CONNECTIONS_MAX: usize = 65_536;
 /// The longest path of a unix socket in bytes: `sun_path` is 108 with its terminating zero.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -23,12 +23,10 @@ const CONTROL_LISTEN: &str = "127.0.0.1:7400";
 const DATA_LISTEN: &str = "127.0.0.1:7401";
 /// How long writes wait on a full disk if nothing is set. A refused write can shut a filesystem down.
 const FULL_WAIT_S: u64 = 60;
-/// The longest that they may be made to wait.
 const FULL_WAIT_S_MAX: u64 = 3600;
 const LEVEL: &str = "info";
 const CONNECTIONS: usize = 1024;
 
-/// Checks the whole file.
 pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
     let name = file.name.ok_or(ConfigError::Missing {
         key: "name",
@@ -98,7 +96,7 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
     Ok(config)
 }
 
-/// Those of `[tls]`, or else those that the engine manages itself, if it has any.
+/// The certificate files named in `[tls]`, or else those in the data directory if they exist.
 pub(super) fn own_certificates(
     file: Option<FileCredentials>,
     data_dir: &std::path::Path,
@@ -108,7 +106,7 @@ pub(super) fn own_certificates(
         .or_else(|| Some(ClusterTls::own(data_dir)).filter(|own| own.paths.certificate.exists()))
 }
 
-/// One file can serve all nodes: `{name}` stands for the node's name.
+/// Replaces `{name}` in the paths with the node's name, so that all nodes can share one configuration file.
 fn certificates(file: FileCredentials, name: &str) -> ClusterTls {
     let of_node = |path: PathBuf| match path.to_str() {
         Some(text) => PathBuf::from(text.replace("{name}", name)),
@@ -159,7 +157,7 @@ fn optional_address(key: &'static str, text: Option<&str>) -> Result<Option<Sock
     text.map(|text| address(key, text)).transpose()
 }
 
-/// An address that others dial, or that is dialled: the host may be a name.
+/// Validates an advertised address or a seed, whose host may be a DNS name.
 fn told(key: &'static str, text: String) -> Result<String, ConfigError> {
     if split(&text).is_some() {
         return Ok(text);

@@ -11,18 +11,18 @@ use super::{ConfigError, DiskConfig, Thresholds};
 
 /// Disks of one engine. Each has a thread and its own registered memory; more belong in a second engine.
 pub const DISKS_MAX: usize = 64;
-/// The least memory of a disk's thread, in bytes: room for two requests of the longest length with a few small ones.
+/// The minimum buffer memory of a disk's thread: enough for two maximum-size requests and a few small ones.
 pub const MEMORY_BYTES_MIN: u64 = 8 << 20;
-/// The most memory of a disk's thread, in bytes: the kernel registers no longer buffer.
+/// The maximum buffer memory of a disk's thread: io_uring does not register a larger buffer.
 pub const MEMORY_BYTES_MAX: u64 = 1 << 30;
-/// With less, next to nothing would stay in memory; and more than any machine has.
+/// The bounds of `map_memory`. A smaller cache would be useless, and no machine has more than the maximum.
 const MAP_MEMORY_MIN: u64 = 256 << 10;
 const MAP_MEMORY_MAX: u64 = 1 << 40;
-/// The slowest pace of scrubbing that is worth the name, and more than any disk gives, in bytes a second.
+/// The bounds of the scrub and flatten rates, in bytes per second.
 const RATE_MIN: u64 = 64 << 10;
 const RATE_MAX: u64 = 4 << 30;
 
-/// The settings of a disk without a section.
+/// The settings of a disk that has no `[[disk]]` section to override them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskDefaults {
     memory: ByteSize,
@@ -45,7 +45,7 @@ impl Default for DiskDefaults {
 }
 
 impl DiskDefaults {
-    /// These, with what a section says instead.
+    /// Returns these defaults, overridden by the values that `section` sets.
     pub(super) fn with(self, section: &str, file: &FileDiskDefaults) -> Result<Self, ConfigError> {
         let rate_or = |key: &str, text: &Option<String>, usual: ByteSize, zero: &str| {
             text.as_deref()
@@ -73,7 +73,7 @@ impl DiskDefaults {
         })
     }
 
-    /// A disk with these settings. Nothing is placed on one of no pool.
+    /// The configuration of a disk with these settings. An empty `pool` means that no replicas are placed on it.
     pub(crate) const fn disk(self, path: PathBuf, pool: String) -> DiskConfig {
         DiskConfig {
             path,
@@ -117,7 +117,7 @@ fn same_place(one: &std::path::Path, other: &std::path::Path) -> bool {
     resolve(one) == resolve(other)
 }
 
-/// So much a second; 0 stands for something else.
+/// Parses a rate in bytes per second. `zero` says, for the error message, what a rate of 0 means.
 fn rate(key: &str, text: &str, zero: &str) -> Result<ByteSize, ConfigError> {
     let rate = size(key, text)?;
     if rate.0 == 0 || (RATE_MIN..=RATE_MAX).contains(&rate.0) {

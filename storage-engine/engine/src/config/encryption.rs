@@ -14,8 +14,8 @@ use crate::keys::{EncryptionConfig, Endpoint, VaultConfig, is_key_name};
 const KEY_NAME: &str = "main";
 const MOUNT: &str = "transit";
 const TIMEOUT_MS: u64 = 3000;
-/// What one request may take: an NBD client that waits for a volume to open gives up after half a minute, and there are
-/// three attempts.
+/// The upper bound for one request to Vault. There are three attempts, and an NBD client waits only half a minute for a
+/// volume to open.
 const TIMEOUT_MS_MAX: u64 = 8000;
 
 pub(super) fn check(file: FileEncryption) -> Result<EncryptionConfig, ConfigError> {
@@ -76,7 +76,7 @@ fn kms(
         endpoint.unwrap_or_else(|| format!("https://kms.{region}.{}", cairn_backup_store::aws_domain(&region)));
     Endpoint::parse(&endpoint).map_err(|rule| invalid("encryption.kms.endpoint", &endpoint, rule))?;
     if !["instance", "workload"].contains(&credentials.as_str()) && !credentials.starts_with('/') {
-        // It may be a secret.
+        // The value is left out of the message, because it may be a secret.
         return Err(invalid(
             "encryption.kms.credentials",
             "...",

@@ -54,7 +54,7 @@ pub struct FileConfig {
     pub allow_insecure_network: Allowed,
     /// The memory that the engine plans with; half of the machine's if absent.
     pub memory_budget: Option<String>,
-    /// Seconds that writes wait on a full disk before they are refused; 2 if absent.
+    /// Seconds that writes wait on a full disk before they are refused; 60 if absent.
     pub full_wait_s: Option<u64>,
     /// Seconds after which a missing disk is lost; 600 if absent, 0 for never.
     pub lost_after_s: Option<u64>,
@@ -337,7 +337,7 @@ pub struct FileVault {
 }
 
 impl FileConfig {
-    /// Puts the flags' values in the place of the file's.
+    /// Replaces the file's values with those of the flags that are set.
     pub fn apply(&mut self, overrides: &Overrides) {
         fn put<T: Clone>(target: &mut Option<T>, value: &Option<T>) {
             if value.is_some() {

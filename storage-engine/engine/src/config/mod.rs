@@ -38,20 +38,20 @@ pub use network::{Listener, address_in};
 /// A commented configuration with every key and its default: what `--print-config` prints.
 pub const COMMENTED_DEFAULT: &str = include_str!("default.toml");
 
-/// What the engine runs on.
+/// The validated configuration, with all defaults filled in.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
     /// The node's name.
     pub name: String,
-    /// Another name that it was given, and has not taken.
+    /// A different name that was passed to this node, which kept its stored name instead.
     pub refused_name: Option<String>,
-    /// The host part of all addresses that others are told, instead of what is written there.
+    /// Overrides the host part of all advertised addresses.
     pub host: Option<String>,
-    /// Where sled and the node's identity live.
+    /// The directory of the catalogue's database and the node's identity.
     pub data_dir: PathBuf,
     /// The control API.
     pub control: ControlConfig,
-    /// The peers' listener.
+    /// The listener for replication traffic from other engines.
     pub data: DataConfig,
     /// The NBD listeners.
     pub nbd: NbdConfig,
@@ -59,53 +59,53 @@ pub struct Config {
     pub iscsi: IscsiConfig,
     /// The metrics and probes listener; none if off.
     pub metrics: Option<SocketAddr>,
-    /// The file with the token for which metrics name tenants and PVCs.
+    /// The file with the bearer token that a scraper needs to see the names of tenants and PVCs.
     pub metrics_token_file: Option<PathBuf>,
     /// The disks that are configured; others are added while the engine runs.
     pub disks: Vec<DiskConfig>,
-    /// The settings of the others.
+    /// The settings of disks that are added at run time.
     pub disk_defaults: DiskDefaults,
-    /// The log.
+    /// The format and level of the engine's log.
     pub log: LogConfig,
     /// The key services of encrypted volumes; none if they are not used.
     pub encryption: Option<EncryptionConfig>,
     /// The audit log; none if off.
     pub audit: Option<AuditConfig>,
-    /// With what it proves who it is; none if it does not.
+    /// The engine's certificate for mutual TLS, if it has one.
     pub tls: Option<ClusterTls>,
-    /// Listeners that others may reach though nothing protects them.
+    /// The listeners that other machines may use without authentication.
     pub unprotected: Vec<Listener>,
-    /// The memory that the engine plans with; none to follow the machine.
+    /// The memory that the engine sizes its caches for; `None` for half of the machine's.
     pub memory_budget: Option<ByteSize>,
     /// How long writes that need new blocks wait on a full disk before they are refused.
     pub full_wait: Duration,
-    /// How patient it is with missing disks and with the balance, while it leads the meta group.
+    /// The planner's delays before it rebuilds or rebalances. They apply while this engine leads the meta group.
     pub planner: Settings,
-    /// How long the bin keeps what was deleted.
+    /// How long the recycle bin keeps deleted volumes and snapshots.
     pub bin_retention_s: u64,
     /// How often usage is sampled; 0 for never.
     pub usage_interval_s: u64,
     /// The most that a pool's replicas may be provisioned with, in percent of its capacity.
     pub overcommit_percent: Option<u32>,
-    /// Its zone and rack, as far as they are said here.
+    /// The node's zone and rack, if the configuration names them.
     pub domain: Domain,
-    /// Whether Cairn's operator has started it.
+    /// Whether the Kubernetes operator has started this engine.
     pub has_operator: bool,
 }
 
 /// TLS of the control API, and of calls to other engines.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterTls {
-    /// The certificate, its key, and the authorities of others.
+    /// The files of the certificate, its key, and the trusted CAs.
     pub paths: cairn_tls::Paths,
-    /// The authority's key, where this engine looks after its certificate itself.
+    /// The CA's private key, if this engine renews its own certificate.
     pub authority_key: Option<PathBuf>,
     /// Processes of this machine need a certificate, too.
     pub required: bool,
 }
 
 impl ClusterTls {
-    /// Where the files are of an engine that looks after them itself.
+    /// The default paths in the data directory, for an engine that manages its own certificate.
     pub(crate) fn own(data_dir: &Path) -> Self {
         let folder = data_dir.join("tls");
         Self {
@@ -121,7 +121,7 @@ impl ClusterTls {
 pub struct ControlConfig {
     /// Where to listen.
     pub listen: SocketAddr,
-    /// What others are told; the bound address if none.
+    /// The address advertised to clients and other engines; the bound address if `None`.
     pub advertise: Option<String>,
     /// Control addresses of other engines to ask for the catalogue when this one has lost its own copy.
     pub seeds: Vec<String>,
@@ -129,12 +129,12 @@ pub struct ControlConfig {
     pub socket: Option<PathBuf>,
 }
 
-/// The peers' listener.
+/// The listener for replication traffic from other engines.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DataConfig {
     /// Where to listen.
     pub listen: SocketAddr,
-    /// What others are told; the bound address if none.
+    /// The address advertised to other engines; the bound address if `None`.
     pub advertise: Option<String>,
     /// Prefixes of the replication network.
     pub network: Vec<ipnet::IpNet>,
@@ -145,11 +145,11 @@ pub struct DataConfig {
 pub struct NbdConfig {
     /// Where to listen on TCP; none if off.
     pub listen: Option<SocketAddr>,
-    /// What others are told; the bound address if none.
+    /// The address advertised to clients; the bound address if `None`.
     pub advertise: Option<String>,
     /// The unix socket; none if off.
     pub socket: Option<PathBuf>,
-    /// Connections at a time, on both listeners together.
+    /// The limit of concurrent connections, on TCP and the Unix socket together.
     pub connections_max: usize,
     /// Whether leadership of a volume moves to this engine when the volume is used here.
     pub move_leadership: bool,
@@ -162,7 +162,7 @@ pub struct NbdConfig {
 pub struct IscsiConfig {
     /// Where to listen; none if off.
     pub listen: Option<SocketAddr>,
-    /// What initiators are told; the bound address if none.
+    /// The address advertised to initiators; the bound address if `None`.
     pub advertise: Option<String>,
     /// Prefixes of the storage network. They override `advertise`.
     pub network: Vec<ipnet::IpNet>,
@@ -175,7 +175,7 @@ pub struct TlsConfig {
     pub certificate: PathBuf,
     /// PEM file of its private key.
     pub key: PathBuf,
-    /// PEM file of the authority that clients' certificates must come from.
+    /// PEM file of the CA that must have issued clients' certificates.
     pub client_ca: Option<PathBuf>,
     /// Let client certificates without a SPIFFE URI use all volumes.
     pub allow_unnamed_clients: bool,
@@ -183,37 +183,37 @@ pub struct TlsConfig {
     pub required: bool,
 }
 
-/// One disk.
+/// The settings of one disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskConfig {
     /// A block device, partition or file that `cairn disk format` has prepared.
     pub path: PathBuf,
-    /// Volumes of this pool are placed on it.
+    /// The pool that the disk belongs to.
     pub pool: String,
     /// Registered I/O buffers of the disk's thread.
     pub memory: ByteSize,
-    /// How fast it is read through for damage, a second; 0 for only when that is asked for.
+    /// The scrub rate in bytes per second; 0 to scrub only on demand.
     pub scrub_rate: ByteSize,
-    /// How fast clones that are led on it copy what they still read from their sources, a second; 0 for as fast as they can.
+    /// The rate at which clones are flattened, in bytes per second; 0 for no limit.
     pub flatten_rate: ByteSize,
-    /// Whether freed space is discarded, if the device can; none for all but loop devices.
+    /// Whether freed space is discarded, if the device supports it. `None` means yes, except on loop devices.
     pub discard: Option<bool>,
-    /// How much memory the maps of all volumes on it take; 0 for as much as they need, and none for a share of the engine's.
+    /// The size of the block map cache; 0 for no limit, and `None` for a share of the engine's memory budget.
     pub map_memory: Option<ByteSize>,
-    /// When to tell that it is filling up.
+    /// The fill levels at which the engine warns.
     pub thresholds: Thresholds,
 }
 
-/// The log.
+/// The settings of the engine's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogConfig {
-    /// For people or for programs.
+    /// Human-readable lines, or JSON.
     pub format: LogFormat,
     /// A `tracing` filter: a level, or `target=level` pairs separated by commas.
     pub level: String,
 }
 
-/// How a line of the log looks.
+/// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
@@ -224,79 +224,44 @@ pub enum LogFormat {
     Json,
 }
 
-/// What flags put in the place of the file's values.
+/// The command-line flags that override the configuration file.
 #[derive(Clone, Default, Debug)]
+#[allow(missing_docs, reason = "each field is the flag of its name")]
 pub struct Overrides {
-    /// `--name`
     pub name: Option<String>,
-    /// `--host`
     pub host: Option<String>,
-    /// `--data-dir`
     pub data_dir: Option<PathBuf>,
-    /// `--control-listen`
     pub control_listen: Option<String>,
-    /// `--data-listen`
     pub data_listen: Option<String>,
-    /// `--nbd-listen`
     pub nbd_listen: Option<String>,
-    /// `--nbd-socket`
     pub nbd_socket: Option<PathBuf>,
-    /// `--metrics-listen`
     pub metrics_listen: Option<String>,
-    /// `--metrics-token-file`
     pub metrics_token_file: Option<PathBuf>,
-    /// `--memory-budget`
     pub memory_budget: Option<String>,
-    /// `--log-format`
     pub log_format: Option<LogFormat>,
-    /// `--log-level`
     pub log_level: Option<String>,
-    /// `--has-operator`
     pub has_operator: bool,
-    /// The engine is only to get its certificate: that a listener needs one is no fault yet.
+    /// The engine runs only to obtain its certificate, so a listener that needs one is not an error yet.
     pub is_enrolling: bool,
 }
 
 /// Why a configuration is refused.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
 pub enum ConfigError {
-    /// The file cannot be read.
     #[error("cannot read the configuration {}: {source}", path.display())]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// The file is not valid TOML, or has a key that the engine does not know or a value of the wrong type.
+    Unreadable { path: PathBuf, source: std::io::Error },
     #[error("{}: {source}{advice}", path.display())]
     Syntax {
-        /// What to write instead; may be empty.
+        /// A suggested fix; may be empty.
         advice: String,
-        /// The file.
         path: PathBuf,
-        /// What and where: the message has line, column and, for an unknown key, the list of allowed ones.
         source: Box<toml::de::Error>,
     },
-    /// A value is missing.
     #[error("the configuration has no `{key}`: {remedy}")]
-    Missing {
-        /// The key, with its section.
-        key: &'static str,
-        /// What to write.
-        remedy: &'static str,
-    },
-    /// A value breaks a rule.
+    Missing { key: &'static str, remedy: &'static str },
     #[error("`{key}` is '{value}': {rule}")]
-    Invalid {
-        /// The key, with its section.
-        key: String,
-        /// What was given.
-        value: String,
-        /// What it must be.
-        rule: String,
-    },
-    /// A listener would be open to the network without protection.
+    Invalid { key: String, value: String, rule: String },
     #[error(
         "`{}` is {address}, which other machines can reach, and it has no authentication: anyone could read and \
          overwrite volumes. Listen on 127.0.0.1 or [::1], {}or write `allow_insecure_network = [\"{}\"]` if the \
@@ -305,23 +270,18 @@ pub enum ConfigError {
         listener.remedy(),
         listener.name()
     )]
-    InsecureNetwork {
-        /// Which.
-        listener: Listener,
-        /// Where it is.
-        address: SocketAddr,
-    },
+    InsecureNetwork { listener: Listener, address: SocketAddr },
 }
 
 impl FileConfig {
-    /// Its key services, for a command that needs nothing else of a configuration to be valid.
+    /// Validates only `[encryption]`, for a command that needs nothing else of the configuration.
     pub(crate) fn key_services(&self) -> Result<Option<EncryptionConfig>, ConfigError> {
         self.encryption.clone().map(encryption::check).transpose()
     }
 }
 
 impl Config {
-    /// Where it listens on TCP, and what for.
+    /// The TCP listeners that are enabled, with their addresses.
     pub(crate) fn listeners(&self) -> Vec<(Listener, SocketAddr)> {
         let all = [
             (Listener::Control, Some(self.control.listen)),
@@ -335,7 +295,7 @@ impl Config {
             .collect()
     }
 
-    /// Who may use a listener of engines without saying who he is.
+    /// Which clients may use a listener without a certificate.
     pub(crate) fn plain(&self, listener: Listener) -> PlainFrom {
         match &self.tls {
             Some(tls) if tls.required => PlainFrom::Nobody,
@@ -344,7 +304,7 @@ impl Config {
         }
     }
 
-    /// What others are told of a listener on `port`, of which they are to be told `advertise`, if anything is said of it.
+    /// The advertised address of a listener on `port`. `advertise` overrides the port, and `host` overrides its host.
     pub(crate) fn told(&self, port: u16, advertise: Option<&str>) -> String {
         let advertised = advertise.and_then(address::split);
         let port = advertised.map_or(port, |(_, port)| port);
@@ -361,7 +321,7 @@ impl Config {
         Self::parse(path, &text, overrides)
     }
 
-    /// As [`Self::load`], of `text` that came from `path`.
+    /// Like [`Self::load`], for `text` that was already read from `path`.
     pub fn parse(path: &Path, text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
         let mut file: FileConfig = toml::from_str(text).map_err(|source| ConfigError::Syntax {
             path: path.to_owned(),
@@ -383,10 +343,10 @@ impl Config {
     }
 }
 
-/// Above which part of its capacity a disk is filling up, and nearly full, in percent.
+/// The fill levels at which the engine warns about a disk, in percent of its capacity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Thresholds {
-    /// Filling up: somebody should make room, or add a disk.
+    /// The disk is filling up: somebody should free space, or add a disk.
     pub warning: u8,
     /// Nearly full: writes will be refused soon.
     pub alarm: u8,

@@ -20,14 +20,14 @@ use crate::files::replace_file;
 
 const FILE: &str = "name";
 
-/// Puts the node's name into `file`, to which `overrides` are applied. `written` is the name that it had before. Returns the name that
-/// was asked for, if that is not taken.
+/// Decides the node's name, and stores it in `file`, which already has the `overrides`. `written` is the name from the
+/// configuration file. Returns the requested name if the node keeps another one.
 pub(super) fn settle(
     file: &mut FileConfig,
     written: Option<&str>,
     overrides: &Overrides,
 ) -> Result<Option<String>, ConfigError> {
-    // Host names have no case.
+    // Host names are case-insensitive.
     let passed: Option<String> = overrides.name.as_deref().map(str::to_ascii_lowercase);
     let Some(wanted) = passed.clone().or_else(|| written.map(str::to_owned)) else {
         return Ok(None);
@@ -40,7 +40,7 @@ pub(super) fn settle(
     Ok(kept.and(Some(wanted)))
 }
 
-/// The name that a member has, unless `wanted` is deliberate.
+/// The stored name of a cluster member, unless the change to `wanted` is deliberate.
 fn kept(file: &FileConfig, wanted: &str, written: Option<&str>) -> Option<String> {
     let data_dir: &Path = file.data_dir.as_deref()?;
     let node: toml::Table = fs::read_to_string(data_dir.join("node.toml")).ok()?.parse().ok()?;
@@ -64,7 +64,7 @@ fn kept(file: &FileConfig, wanted: &str, written: Option<&str>) -> Option<String
 }
 
 impl Config {
-    /// Says why a node does not have the name that it was given.
+    /// A warning if the node has kept its stored name instead of the one that was passed to it.
     pub(crate) fn name_warning(&self) -> Option<String> {
         let (name, other): (&str, &str) = (&self.name, self.refused_name.as_deref()?);
         let remedy: &str = if self.tls.is_some() {

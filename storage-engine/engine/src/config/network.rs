@@ -13,7 +13,7 @@ use super::{Config, ConfigError, TlsConfig};
 pub enum Listener {
     /// Calls of the control API.
     Control,
-    /// Peers' links.
+    /// Replication links from other engines.
     Data,
     /// NBD clients.
     Nbd,
@@ -26,7 +26,7 @@ pub enum Listener {
 impl Listener {
     const ALL: [Self; 5] = [Self::Control, Self::Data, Self::Nbd, Self::Iscsi, Self::Metrics];
 
-    /// Its section in the file, and its name in `allow_insecure_network`.
+    /// The listener's section in the configuration file, and its name in `allow_insecure_network`.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Control => "control",
@@ -37,12 +37,12 @@ impl Listener {
         }
     }
 
-    /// The key that says where it is.
+    /// The configuration key of the listener's address.
     pub(crate) fn key(self) -> String {
         format!("{}.listen", self.name())
     }
 
-    /// How to ask who connects, as the beginning of a choice; empty if nothing can.
+    /// Advice on enabling authentication, as the first alternative in an error message; empty if there is none.
     pub(super) const fn remedy(self) -> &'static str {
         match self {
             Self::Control | Self::Data => {
@@ -54,7 +54,7 @@ impl Listener {
         }
     }
 
-    /// Whether everybody who is not on this machine is asked who he is.
+    /// Whether the listener authenticates all remote clients.
     fn asks(self, config: &Config) -> bool {
         let asks_clients = |tls: &TlsConfig| tls.required && tls.client_ca.is_some();
         match self {
@@ -66,7 +66,7 @@ impl Listener {
         }
     }
 
-    /// Whether others are told where it is, or need not be.
+    /// Whether the listener has an address to advertise, or needs none.
     const fn is_told(self, config: &Config) -> bool {
         config.host.is_some()
             || match self {
@@ -79,7 +79,7 @@ impl Listener {
     }
 }
 
-/// Which listeners may be open though nothing protects them.
+/// The listeners that `allow_insecure_network` exempts from authentication.
 pub(super) fn unprotected(allowed: Allowed) -> Result<Vec<Listener>, ConfigError> {
     let names = match allowed {
         Allowed::Whether(true) => return Ok(Listener::ALL.to_vec()),
@@ -94,7 +94,7 @@ pub(super) fn unprotected(allowed: Allowed) -> Result<Vec<Listener>, ConfigError
     names.into_iter().map(named).collect()
 }
 
-/// Two listeners on one port: the second would stop the start.
+/// Refuses two listeners on one port, since the second could not bind.
 pub(super) fn check_ports(config: &Config) -> Result<(), ConfigError> {
     let listeners = config.listeners();
     for (place, (listener, address)) in listeners.iter().enumerate() {
@@ -111,7 +111,7 @@ pub(super) fn check_ports(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Listeners that others can reach are refused unless something protects them, or the operator has said that he knows.
+/// Refuses a remotely reachable listener without authentication, unless `allow_insecure_network` exempts it.
 pub(super) fn check_network(config: &Config) -> Result<(), ConfigError> {
     for (listener, address) in config.listeners() {
         let may_be_reached = listener.asks(config) || config.unprotected.contains(&listener);
@@ -156,10 +156,8 @@ impl Config {
     }
 }
 
-/// This machine's first address in these networks that reaches a listener on `listen`.
-///
-/// # Errors
-/// If it has none. The error names the setting `key`.
+/// This machine's first address in these networks that reaches a listener on `listen`. The error names the setting
+/// `key`.
 pub fn address_in(key: &str, networks: &[IpNet], listen: IpAddr) -> Result<IpAddr, ConfigError> {
     let addresses = nix::ifaddrs::getifaddrs()
         .into_iter()

@@ -10,16 +10,16 @@ use cairn_catalogue::planner::Settings;
 use super::ConfigError;
 use super::value::{invalid, seconds};
 
-/// Longer than a machine takes to start again.
+/// The default wait before a missing disk is declared lost: longer than a reboot takes.
 const LOST_AFTER_S: u64 = 600;
-/// Machines are added and replaced several at a time; the balance waits for the last.
+/// The default wait before rebalancing. Machines are often added several at a time, so it waits for the last.
 const BALANCE_AFTER_S: u64 = 1800;
 const FOLLOW_AFTER_S: u64 = 600;
 const USAGE_INTERVAL_S_MAX: u64 = 3600;
 const OVERCOMMIT_PERCENT_MAX: u32 = 10_000;
-/// Who would wait for more than a week means never.
+/// The upper bound of the planner's delays. For more than a week, 0 (never) is the setting to use.
 const WAIT_S_MAX: u64 = 7 * 24 * 3600;
-/// Volumes fill and empty with the day.
+/// The planner's pause between moves for balance. Usage rises and falls over a day, which should move nothing.
 const MOVE_PAUSE: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn settings(

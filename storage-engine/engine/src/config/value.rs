@@ -4,7 +4,7 @@ use cairn_api::units::ByteSize;
 
 use super::ConfigError;
 
-/// A value that cannot be, and what it must be instead.
+/// The error for a value that breaks `rule`.
 pub(super) fn invalid(key: impl Into<String>, value: impl std::fmt::Display, rule: impl Into<String>) -> ConfigError {
     ConfigError::Invalid {
         key: key.into(),

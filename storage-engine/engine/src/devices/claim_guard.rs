@@ -17,23 +17,23 @@ use std::time::{Duration, SystemTime};
 use cairn_client::sysfs::{KernelDevice, Places, text};
 use tokio::time::Instant;
 
-/// How long a device has to have been there, blank. A pod's volume is used or formatted sooner, also where a node attaches many.
+/// How long a device must have been present and blank. A pod's volume is used or formatted sooner, even on a busy node.
 const SETTLED: Duration = Duration::from_secs(300);
-/// How soon after the first device nodes a machine's own disks are there. No volume is attached and given to a pod before that.
+/// Devices that appear this soon after boot are the machine's own disks. No pod's volume is attached so early.
 const START: Duration = Duration::from_secs(15);
 
-/// What was seen of a device under its name.
+/// The history of the device with one kernel name.
 #[derive(Clone, Debug)]
 struct Sight {
-    /// The device's sequence number and its number: another device has others.
+    /// The device's `diskseq` and its major and minor number. They change if another device gets the name.
     device: (String, String),
-    /// Since when it is blank; `None` while it is not.
+    /// Since when the device has been blank; `None` while it is not.
     blank_since: Option<Instant>,
-    /// It was blank when it was first seen: perhaps for longer.
+    /// The device has been blank ever since this engine first saw it, and so perhaps for longer.
     always: bool,
 }
 
-/// What was seen of all devices so far.
+/// The history of each device, by kernel name.
 #[derive(Default, Debug)]
 pub(super) struct Sights(BTreeMap<String, Sight>);
 
@@ -43,7 +43,7 @@ impl Sights {
         self.0.retain(|name, _| there.contains(name));
     }
 
-    /// Notes what a device looks like `now`; says how long it has been blank while this engine looked, and whether always.
+    /// Records whether a device is blank. Returns for how long it has been, and whether ever since it was first seen.
     fn note(&mut self, known: &KernelDevice, is_blank: bool, now: Instant) -> (Duration, bool) {
         let device = (known.sequence.clone(), known.number.clone());
         let fresh = || Sight {
@@ -68,7 +68,7 @@ impl Sights {
         )
     }
 
-    /// Why a device that may be used may be somebody's. `is_blank` tells whether it may be used.
+    /// The reason why a blank device may still belong to somebody else, if there is one.
     pub(super) fn doubt(
         &mut self,
         places: &Places,
@@ -109,7 +109,7 @@ impl Age {
     fn of(places: &Places, node: &Path) -> Self {
         let made = |path: &Path| {
             let facts = fs::metadata(path).ok()?;
-            // Kernels that do not know when a node was made know when it was written to, which is no earlier.
+            // Without a creation time, the modification time is a safe substitute, since it is no earlier.
             facts.created().or_else(|_| facts.modified()).ok()
         };
         let uptime = text(&places.proc.join("uptime"));
@@ -123,7 +123,7 @@ impl Age {
         )
     }
 
-    /// `first` is when the first nodes were made, `device` when this one was.
+    /// `first` is the creation time of the device nodes at boot, and `device` that of the node in question.
     fn from_times(first: Option<SystemTime>, device: SystemTime, now: SystemTime, uptime: Duration) -> Self {
         let between = first.map(|first| {
             let later = device.duration_since(first);

@@ -12,15 +12,15 @@ use cairn_format::superblock::DEVICE_BYTES_MIN;
 use crate::disks::{DiskBackend, DiskLabel};
 use crate::identity::Identity;
 
-/// What this engine has, for telling its own disks from others.
+/// This engine's identity and disks, to tell its own disks from those of others.
 #[derive(Clone, Debug)]
 pub(crate) struct Own {
     pub identity: Identity,
-    /// Its disks, each with its pool.
+    /// The id and pool of each of the engine's disks.
     pub disks: Vec<(DiskId, String)>,
 }
 
-/// What was found out of a device.
+/// The result of checking a device.
 #[derive(Default)]
 pub(super) struct DeviceCheck {
     pub label: Option<DiskLabel>,
@@ -36,7 +36,7 @@ impl DeviceCheck {
     }
 }
 
-/// Judges the device whose node is `node`. What can be told without reading the device comes first.
+/// Checks whether the device at `node` may become a disk. The checks that need no read come first.
 pub(super) fn judge(
     places: &Places,
     backend: &dyn DiskBackend,
@@ -50,7 +50,7 @@ pub(super) fn judge(
     if !known.partitions.is_empty() {
         return DeviceCheck::refuse(format!("is partitioned: {}", known.partitions.join(", ")));
     }
-    // Before its users: an engine has its own disks open.
+    // The superblock is checked before the device's users, because an engine has its own disks open.
     let label = match backend.peek(node) {
         Ok(label) => label,
         Err(error) => return DeviceCheck::refuse(format!("cannot be read: {error}")),
@@ -76,7 +76,7 @@ pub(super) fn judge(
     }
 }
 
-/// Whose disk it is, unless it is anybody's.
+/// Describes the owner of a Cairn disk. `None` if this engine may take it.
 pub(crate) fn whose(own: &Own, label: &DiskLabel) -> Option<String> {
     if let Some((_, pool)) = own.disks.iter().find(|(disk, _)| *disk == label.disk) {
         return Some(format!("is a disk of this node in pool {pool}"));
@@ -89,12 +89,12 @@ pub(crate) fn whose(own: &Own, label: &DiskLabel) -> Option<String> {
     } else if label.node != own.identity.node {
         format!("is a disk of another node of this cluster ({})", label.node)
     } else {
-        // It was one of this engine's and is not configured any more: it may be added again.
+        // The disk was this engine's and is not configured any more, so it may be added again.
         return None;
     })
 }
 
-/// Who uses the device now.
+/// Describes what uses the device, if anything does.
 fn in_use(places: &Places, known: &KernelDevice, node: &Path) -> Option<String> {
     if known.read_only {
         return Some("is read-only".to_owned());
@@ -117,8 +117,8 @@ fn in_use(places: &Places, known: &KernelDevice, node: &Path) -> Option<String> 
     if let Some(upper) = &known.loop_on_it {
         return Some(format!("is used through {upper}"));
     }
-    // Nobody else can open it so while it is mounted, part of an array, or taken by another program. Reading only, since closing
-    // after writing makes udev look at the device anew.
+    // An exclusive open fails while the device is mounted, in an array, or held by another program. It is read-only,
+    // because closing a writable descriptor makes udev probe the device again.
     let opened = OpenOptions::new()
         .read(true)
         .custom_flags(nix::libc::O_EXCL | nix::libc::O_CLOEXEC)
@@ -133,7 +133,7 @@ fn in_use(places: &Places, known: &KernelDevice, node: &Path) -> Option<String> 
     }
 }
 
-/// Another partition of the same disk that is mounted, or that a device stands on, as the verified root of an immutable system does.
+/// Another partition of the same disk that is mounted or has a holder, such as the dm-verity root of an immutable OS.
 pub(super) fn system_partition(places: &Places, known: &KernelDevice) -> Option<String> {
     let is_used = |(number, folder): &&(String, PathBuf)| {
         mounted(places, number).is_some() || !names(&folder.join("holders")).is_empty()
@@ -142,8 +142,8 @@ pub(super) fn system_partition(places: &Places, known: &KernelDevice) -> Option<
     Some(folder.file_name()?.display().to_string())
 }
 
-/// Says where a device is mounted, as the first process sees it if that may be looked at, else as this one does. A container sees
-/// only directories of the node's filesystems, at places that mean nothing there.
+/// Describes where a device is mounted, by the mount table of PID 1 if that is readable, and by this process's. A
+/// container's bind mounts are reported without their paths, which mean nothing on the node.
 fn mounted(places: &Places, number: &str) -> Option<String> {
     let tables = ["1/mountinfo", "self/mountinfo"].map(|table| text(&places.proc.join(table)));
     let mounts = tables.iter().flat_map(|table| table.lines()).filter_map(|line| {

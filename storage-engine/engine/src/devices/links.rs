@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The folder of the names that belong to the device itself. Others change with what is on it, or with its place.
+/// The directory of links that identify the device itself. Other links change with its content or its slot.
 const BY_ID: &str = "disk/by-id";
-/// Folders whose links are no names of a device. Labels are not unique, and whoever writes to any device can choose them. Any process
-/// can write to `shm`. The others only have numbers.
+/// Directories below `/dev` whose links are ignored. Labels are not unique, and anyone who writes to a device can
+/// choose them. Any process can write to `shm`. The others only have numbers.
 const SKIPPED: [&str; 7] = [
     "disk/by-label",
     "disk/by-partlabel",
@@ -17,12 +17,12 @@ const SKIPPED: [&str; 7] = [
     "disk/by-diskseq",
     "pts",
 ];
-/// Enough for ZFS volumes in nested datasets.
+/// How deep links are searched for below `/dev`: enough for ZFS volumes in nested datasets.
 const DEPTH_MAX: usize = 8;
-/// Names by id that say nothing to people: one without such a beginning is preferred.
+/// Prefixes of `by-id` names that are not human-readable. Other names are preferred.
 const DULL: [&str; 6] = ["wwn-", "nvme-eui.", "nvme-nvme.", "scsi-3", "dm-uuid-", "lvm-pv-uuid-"];
 
-/// The other names of each device, by the place that they lead to.
+/// The symlinks of each device, by the path of its node.
 pub(super) struct Links(BTreeMap<PathBuf, Vec<PathBuf>>);
 
 impl Links {
@@ -50,14 +50,14 @@ impl Links {
         }
     }
 
-    /// The other names of the device at `node`.
+    /// The symlinks that lead to the device at `node`.
     pub(super) fn of(&self, node: &Path) -> Vec<PathBuf> {
         let node = node.canonicalize().unwrap_or_else(|_| node.to_owned());
         self.0.get(&node).cloned().unwrap_or_default()
     }
 }
 
-/// The name by which to remember a device: the best one by id.
+/// The most readable `by-id` link, which stays the same across reboots.
 pub(super) fn lasting(links: &[PathBuf]) -> Option<&PathBuf> {
     let by_id = links
         .iter()

@@ -22,26 +22,26 @@ pub use probe::Prober;
 /// A whole disk or a partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Device {
-    /// A name that stays the same where there is one, else the kernel's, below `/dev`.
+    /// A stable path below `/dev` if there is one, else that of the kernel's name.
     pub path: PathBuf,
     /// The kernel's name: `sdb`, `nvme0n1p2`, `loop7`.
     pub name: String,
-    /// What its maker calls it; the file behind a loop device.
+    /// The manufacturer's model name, or the file behind a loop device.
     pub model: String,
-    /// Its serial number, if it has one.
+    /// The serial number; empty if there is none.
     pub serial: String,
-    /// Its size.
+    /// The capacity of the device.
     pub size_bytes: u64,
-    /// Whether it has platters.
+    /// Whether the device is a spinning disk.
     pub rotational: bool,
-    /// Its other names below `/dev`.
+    /// The symlinks below `/dev` that lead to the device.
     pub links: Vec<PathBuf>,
-    /// What its superblock says, if it is a Cairn disk.
+    /// The content of the superblock, if the device is a Cairn disk.
     pub label: Option<DiskLabel>,
-    /// Why it may not become a disk; `None` if nothing is on it and nobody uses it.
+    /// Why the device may not become a disk; `None` if it is blank and unused.
     pub problem: Option<String>,
-    /// Why it may be somebody's, though there is no problem: it is not to be taken unless somebody names it.
+    /// Why a usable device may still belong to somebody else. It is then claimed only if a user names it.
     pub doubt: Option<String>,
-    /// Of a partition: another one of its disk that the machine uses.
+    /// For a partition: another partition of the same disk that the machine uses.
     pub system_partition: Option<String>,
 }

@@ -15,24 +15,24 @@ use super::links::{Links, lasting};
 use crate::disks::DiskBackend;
 use crate::mutex::locked;
 
-/// How long a device may take to show its first blocks. One that is broken may take minutes.
+/// The timeout for reading a device's first blocks. A broken device may take minutes.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The name of the look at loop devices among those of devices.
+/// The key of the probe of all loop devices, among the device names in `Prober::pending`.
 const LOOPS: &str = "all loops";
 
-/// Knows where to look, and which devices have not answered yet.
+/// Probes the machine's block devices, and remembers which of them hang.
 #[derive(Debug, Default)]
 pub struct Prober {
     places: Places,
-    /// Each costs a thread until it answers, so that none is asked a second time meanwhile.
+    /// Devices whose probe has not returned. Each blocks a thread, so none is probed again meanwhile.
     silent: Arc<Mutex<BTreeSet<String>>>,
-    /// What was seen of devices so far. One look at a time: what a look that has just begun asks is not silent.
+    /// The devices' history. The lock serialises scans, so that one does not take the other's running probes for hung.
     sights: tokio::sync::Mutex<Sights>,
 }
 
 impl Prober {
-    /// Looks in `places`.
+    /// Creates a prober that finds sysfs, `/dev` and `/proc` at `places`.
     pub fn new(places: Places) -> Self {
         Self {
             places,
@@ -40,7 +40,7 @@ impl Prober {
         }
     }
 
-    /// All devices of this machine, as an engine sees them that has `own`.
+    /// Lists and checks all devices of this machine. `own` identifies this engine's disks.
     pub(crate) async fn look(&self, backend: Arc<dyn DiskBackend>, own: &Own) -> std::io::Result<Vec<Device>> {
         let mut sights = self.sights.lock().await;
         let deadline = Instant::now() + TIMEOUT;
@@ -74,7 +74,7 @@ impl Prober {
         let mut devices = Vec::with_capacity(looks.len());
         for (known, node, looked) in looks {
             let is_elsewhere = known.backing.is_some() && !node.exists();
-            // A loop device of another container has no node here, and is no concern of anybody here.
+            // A loop device of another container has no node here, and is left out.
             if is_elsewhere {
                 continue;
             }
@@ -101,7 +101,7 @@ impl Prober {
         Ok(devices)
     }
 
-    /// Looks at something on a thread of its own, unless it has kept one busy since an earlier look.
+    /// Runs a probe on a thread of its own, unless the previous probe of that name is still running.
     fn start<T: Send + 'static>(&self, name: &str, look: impl FnOnce() -> T + Send + 'static) -> Option<JoinHandle<T>> {
         if !locked(&self.silent).insert(name.to_owned()) {
             return None;
@@ -115,7 +115,7 @@ impl Prober {
     }
 }
 
-/// What was found, if that was in time.
+/// The probe's result, if it arrives before the deadline.
 async fn answer<T>(look: Option<JoinHandle<T>>, deadline: Instant) -> Option<T> {
     tokio::time::timeout_at(deadline, look?).await.ok()?.ok()
 }

@@ -13,18 +13,17 @@ use crate::files;
 
 const HOUR_S: u64 = 3600;
 const KEPT_S: u64 = 7 * 24 * HOUR_S;
-/// A disk is failing with so many blocks, or with so many bursts.
+/// A disk counts as failing once it has this many bad blocks, or this many bursts of them.
 const FAILING_BLOCKS: u64 = 100;
 const FAILING_BURSTS: usize = 3;
 
-/// What was found within an hour.
+/// The bad blocks that were found within one hour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Burst {
     began_unix_s: u64,
     blocks: u64,
 }
 
-/// See the module.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BadBlocks {
     #[serde(default)]

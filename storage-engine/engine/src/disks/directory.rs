@@ -1,4 +1,5 @@
-//! The filesystem side of a disk in a directory: which filesystems will do, whether there is room, and the creation of the file.
+//! The filesystem side of a disk in a directory: which filesystems are suitable, the check of free space, and the
+//! creation of the file.
 //!
 //! All of the file is allocated at once, so other users of the filesystem cannot take its space later, and the reserve needs checking
 //! only when it is created or enlarged. It gets its name only when it is formatted, so a crash leaves no half of a disk.
@@ -25,7 +26,7 @@ const DURABLE: [(u32, &str); 6] = [
     (0xF2F5_2010, "F2FS"),
     (0xCA45_1A4E, "bcachefs"),
 ];
-/// Others that people try.
+/// Unsuitable filesystems that users commonly try, each with its explanation.
 const REFUSED: [(u32, &str); 2] = [
     (0x6969, "NFS, which is not this node's own storage"),
     (0x6573_5546, "FUSE, which may ignore flushes"),
@@ -51,11 +52,10 @@ pub(crate) enum Unsuitable {
     },
 }
 
-/// The space of a filesystem.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
     pub(crate) size_bytes: u64,
-    /// As the kubelet counts it: without what is reserved for root.
+    /// Without the space that is reserved for root, as the kubelet counts it.
     free_bytes: u64,
 }
 
@@ -114,7 +114,7 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
-    /// The one that a path is on, or would be on.
+    /// The mount that a path is on, or would be on if it existed.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         let examine = |path: &Path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok();
         path.ancestors().find_map(examine).map(|status| Self {
@@ -141,7 +141,7 @@ pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
     missing.iter().try_for_each(|path| disk::sync_directory_of(path))
 }
 
-/// Removes what an interrupted [`create`] has left, since that takes as much space as a disk.
+/// Removes the temporary file of an interrupted [`create`], which takes as much space as a disk.
 pub(crate) fn remove_unfinished(file: &Path) -> io::Result<()> {
     match fs::remove_file(unfinished(file)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -15,13 +15,13 @@ use crate::ram::LEAST_BYTES;
 
 const FILE: &str = "gateway.disk";
 
-/// Where the file is.
+/// The path of the gateway file.
 pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE)
 }
 
-/// Takes the gateway's file in, making it if it is not there. A blank one is formatted. One that has lost its superblocks
-/// is refused: it may have a replica of the meta group.
+/// Adds the gateway file to `disks`, and creates or formats it if necessary. A file that has lost its superblocks is
+/// refused, because it may contain a replica of the meta group.
 pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> Result<(), DiskError> {
     let path = path(data_dir);
     let refuse = |error: &dyn std::fmt::Display| {
@@ -33,7 +33,7 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> Result<
     let backend = disks.backend();
     let is_made = match backend.peek(&path) {
         Ok(label) => label.is_some(),
-        // What cannot be read now may hold a replica of the meta group.
+        // A file that cannot be read now may contain a replica of the meta group, so it is not formatted.
         Err(error) if path.exists() => return Err(refuse(&error)),
         Err(_) => false,
     };

@@ -9,10 +9,10 @@ use cairn_core::event::Command;
 
 use super::{DiskError, DiskSet, DiskThread, ask};
 
-/// For one read and two writes. The command can be repeated if its answer is missed.
+/// The timeout of the expansion, which is one read and two writes. The command is safe to repeat.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Makes a disk with one region so large. Its device must be; a file is extended.
+/// Expands a disk with one region to `size_bytes`. A device must already be that large; a file is extended.
 pub(crate) async fn grow(disks: &DiskSet, disk: DiskId, path: PathBuf, size_bytes: u64) -> Result<(), DiskError> {
     let refuse = |error: &dyn std::fmt::Display| DiskError(error.to_string());
     let thread: Arc<dyn DiskThread> = disks.thread_of(disk).ok_or_else(|| refuse(&"it is not online"))?;

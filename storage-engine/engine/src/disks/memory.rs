@@ -20,15 +20,15 @@ const FILE: &str = "disks.toml";
 /// The version of `disks.toml`; a file of a later version is refused.
 const VERSION: u32 = 1;
 
-/// A disk that was added.
+/// A disk that was added at run time.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Added {
-    /// Its id.
+    /// The id in the disk's superblock.
     pub id: DiskId,
-    /// Where it was last.
+    /// The path at which the disk was last seen.
     pub path: PathBuf,
-    /// Volumes of this pool are placed on it.
+    /// The pool that the disk belongs to.
     pub pool: String,
 }
 
@@ -40,7 +40,7 @@ struct DisksFile {
     disk: Vec<Added>,
 }
 
-/// The disks that were added, in the order in which they were.
+/// Reads the list of added disks, oldest first.
 pub fn load(data_dir: &Path) -> std::io::Result<Vec<Added>> {
     let text = match std::fs::read_to_string(data_dir.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -54,7 +54,7 @@ pub fn load(data_dir: &Path) -> std::io::Result<Vec<Added>> {
     Ok(file.disk)
 }
 
-/// Remembers a disk, durably. One that is known already takes the new path and pool.
+/// Records an added disk durably. If it is known already, its path and pool are updated.
 pub fn remember(data_dir: &Path, added: Added) -> std::io::Result<()> {
     let mut disk = load(data_dir)?;
     if disk.contains(&added) {
@@ -90,7 +90,7 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io
         if disks.views().iter().any(|view| view.id() == Some(added.id)) {
             continue;
         }
-        // First, since a filesystem may be mounted during the search.
+        // Determined before the search, because a filesystem may be mounted during it.
         let absent_on: Option<Mount> = searched_on(backend.as_ref(), &added.path).filter(|_| !added.path.exists());
         let place: Result<PathBuf, Missing> = find(backend.as_ref(), &added);
         let config = defaults.disk(place.clone().unwrap_or(added.path), added.pool);
@@ -105,8 +105,8 @@ pub fn open(data_dir: &Path, defaults: DiskDefaults, disks: &DiskSet) -> std::io
     Ok(())
 }
 
-/// The mount on which a disk's path is, unless that is a device which is not there. A disk that appears on the mount where it was
-/// missing was copied there, and so was one that appears on a device that held something else.
+/// The mount that a disk's path is on; `None` for a device that is absent. This detects copies: a disk that appears on
+/// the mount where it was missing was copied there, and so was one that appears on a device that held something else.
 pub(crate) fn searched_on(backend: &dyn DiskBackend, path: &Path) -> Option<Mount> {
     let has_content = || {
         File::open(path)
@@ -116,14 +116,16 @@ pub(crate) fn searched_on(backend: &dyn DiskBackend, path: &Path) -> Option<Moun
     Mount::of(path).filter(|_| !path.starts_with(backend.places().dev) || has_content())
 }
 
-/// A device that was there. The kernel gives a freed name to the next device, but no sequence number twice; before Linux 5.15 it has none.
+/// Identifies a device that was seen. The kernel reuses names, but never a sequence number (which exists since Linux
+/// 5.15).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Sighting {
     path: PathBuf,
     sequence: String,
 }
 
-/// The devices that may be a disk. One that another stands on, such as a path of a multipath device, shows that one's content.
+/// The devices that may be a disk. Those with a holder, such as the paths of a multipath device, only mirror its
+/// content.
 fn devices(backend: &dyn DiskBackend) -> Vec<Sighting> {
     let places: Places = backend.places();
     sysfs::list(&places)
@@ -132,7 +134,7 @@ fn devices(backend: &dyn DiskBackend) -> Vec<Sighting> {
         .filter(|device| sysfs::names(&device.folder.join("holders")).is_empty())
         .map(|device| Sighting {
             path: places.node(&device.name),
-            // A partition has that of its disk.
+            // A partition has the sequence number of its disk.
             sequence: ["diskseq", "../diskseq"]
                 .map(|file| sysfs::text(&device.folder.join(file)))
                 .concat(),
@@ -141,7 +143,8 @@ fn devices(backend: &dyn DiskBackend) -> Vec<Sighting> {
         .collect()
 }
 
-/// Whether another device stands on the one at this path. That may begin after the disk was first seen there.
+/// Whether the device at this path has a holder, such as a multipath device, which may appear after the disk was first
+/// seen.
 pub(crate) fn is_covered(backend: &dyn DiskBackend, path: &Path) -> bool {
     let places: Places = backend.places();
     path.canonicalize().is_ok_and(|node| {
@@ -152,7 +155,8 @@ pub(crate) fn is_covered(backend: &dyn DiskBackend, path: &Path) -> bool {
     })
 }
 
-/// Gives a missing disk the path of a device that has appeared with its id. If a device was there without it, it is a copy.
+/// Points a missing disk at a new device that has its id. A device that was seen without the id before is a copy, and
+/// is ignored.
 pub(crate) fn follow_device(disks: &DiskSet, id: DiskId, slot: &DiskView) {
     let backend = disks.backend();
     if !slot.config.path.starts_with(backend.places().dev) {
@@ -197,7 +201,7 @@ enum Missing {
     Ambiguous(DiskId, String),
 }
 
-/// Where the disk is: where it was, or behind the one device that has its id. Otherwise the reason why it is missing.
+/// Finds a disk at its recorded path, or else on the only device that has its id.
 fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, Missing> {
     let is_it = |path: &Path| {
         let label = backend.peek(path).ok().flatten();
@@ -210,7 +214,7 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Result<PathBuf, Missing> {
     let mut found: Vec<PathBuf> = Vec::from_iter(devices(backend).into_iter().map(|device| device.path));
     found.retain(|path| is_it(path));
     match found.len() {
-        // Opening it will say who uses it.
+        // The device has a holder. Opening it will fail with an error that names its user.
         0 if is_in_place => Ok(added.path.clone()),
         0 => Err(Missing::Gone(added.id)),
         1 => Ok(found.remove(0)),

@@ -1,6 +1,7 @@
 //! The engine's disks: one thread each, with a core and an io_uring of its own.
 //!
-//! [`DiskBackend`] and [`DiskThread`] are what the engine asks of them; [`real`] answers with reactor threads, tests with fakes.
+//! The engine uses disks through [`DiskBackend`] and [`DiskThread`]. [`real`] implements them with reactor threads, and
+//! tests with fakes.
 //! [`DiskSet`] knows the state of each configured disk.
 
 pub(crate) mod bad_blocks;
@@ -33,28 +34,28 @@ pub use space::Fullness;
 use crate::config::DiskConfig;
 use crate::ram;
 
-/// A disk that leaves an operation unanswered for so long is reported, gets no replicas, and counts as missing.
+/// A disk with an operation outstanding for this long is reported, gets no replicas, and counts as missing.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
-/// How long a thread that seems blocked gets to show that it is not: the whole process may have been stopped.
+/// How long a thread that seems blocked still gets to answer, since the whole process may just have been suspended.
 const BLOCKED_GRACE: Duration = Duration::from_millis(250);
 
-/// What a disk's superblock says of it.
+/// The identity and size in a disk's superblock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskLabel {
-    /// Its id.
+    /// The id of the disk or region.
     pub disk: DiskId,
-    /// The cluster it belongs to; NIL while unclaimed.
+    /// The cluster that the disk belongs to; NIL while unclaimed.
     pub cluster: ClusterId,
-    /// The node it belongs to; NIL while unclaimed.
+    /// The node that the disk belongs to; NIL while unclaimed.
     pub node: NodeId,
     /// Bytes, from the superblock's geometry.
     pub size_bytes: u64,
-    /// Of the whole disk.
+    /// The number of regions of the whole disk.
     pub regions: u8,
 }
 
 impl DiskLabel {
-    /// Of a whole disk: one for each region.
+    /// Splits the label of a whole disk into one for each region.
     fn of_regions(&self) -> impl Iterator<Item = Self> {
         let before = |number: u8| self.size_bytes * u64::from(number) / u64::from(self.regions);
         (0..self.regions).map(move |number| Self {
@@ -70,19 +71,19 @@ impl DiskLabel {
 #[error("{0}")]
 pub struct DiskError(pub String);
 
-/// What becomes of a command.
+/// The result of a command to a disk's core.
 pub type CommandResult = Result<CommandReply, CommandError>;
-/// Called once, on the disk's thread, so it must not block.
+/// Receives a command's result. It is called once, on the disk's thread, so it must not block.
 pub type CommandCallback = Box<dyn FnOnce(CommandResult) + Send>;
 
-/// What a disk's thread counts.
+/// The counters and gauges of a disk's thread.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DiskStats {
     /// Bytes written to the disk, headers included.
     pub written_bytes: u64,
-    /// Bytes that the device was told it need not keep.
+    /// Bytes discarded (TRIM) on the device.
     pub discarded_bytes: u64,
-    /// Bytes that were copied first, because they were not aligned as the disk needs.
+    /// Bytes copied to a bounce buffer, because they were not aligned for the disk.
     pub bounced_bytes: u64,
     /// Bytes read from the disk.
     pub read_bytes: u64,
@@ -102,27 +103,27 @@ pub struct DiskStats {
     pub free_bytes: u64,
     /// Bytes of data that are in use.
     pub used_bytes: u64,
-    /// Bytes of data in the bin, which count as free.
+    /// Bytes of data in the recycle bin, which count as free.
     pub bin_bytes: u64,
     /// Bytes of data that the disk takes at most.
     pub capacity_bytes: u64,
-    /// Segments that may be written to at once.
+    /// Free segments that are immediately writable.
     pub segments_free: u64,
     /// Replicas that cannot keep up because the disk is full.
     pub starved: u64,
     /// Bytes that writes need, and that unreadable blocks keep from being freed.
     pub pinned_bytes: u64,
-    /// Bytes of memory of the maps' leaves.
+    /// The memory that the cached leaves of the block maps take.
     pub map_bytes: u64,
     /// The size of the block map cache; 0 for no limit.
     pub map_bytes_max: u64,
-    /// Leaves that were read back since the start.
+    /// Block map pages read from the disk after a cache miss, since the start.
     pub map_pages_read: u64,
     /// Replicas that do not hibernate.
     pub awake: u64,
     /// How full the disk is.
     pub fullness: Fullness,
-    /// Frontends' connections.
+    /// Open connections of NBD and iSCSI clients.
     pub streams: u64,
 }
 
@@ -138,17 +139,17 @@ impl DiskStats {
 
 /// Opens disks.
 pub trait DiskBackend: Send + Sync {
-    /// Where the kernel tells of devices.
+    /// The locations of sysfs, `/dev` and `/proc`.
     fn places(&self) -> Places {
         Places::default()
     }
     /// Reads a disk's superblock.
     fn inspect(&self, path: &Path) -> Result<DiskLabel, DiskError>;
-    /// What a disk's superblock says, also while an engine uses it; `None` if it is no Cairn disk.
+    /// Reads a disk's superblock without locking the disk; `None` if it is not a Cairn disk.
     fn peek(&self, path: &Path) -> Result<Option<DiskLabel>, DiskError>;
-    /// What a disk holds that is no Cairn disk; `None` if nothing is on it.
+    /// Describes the foreign content of a device, such as a filesystem; `None` if it is blank.
     fn recognise(&self, path: &Path) -> Result<Option<String>, DiskError>;
-    /// The number of the device that a loop device stands on, if it stands on one.
+    /// The device number of a loop device's backing device, if it is backed by one.
     fn below_loop(&self, _device: &Path) -> Option<String> {
         None
     }
@@ -160,11 +161,11 @@ pub trait DiskBackend: Send + Sync {
     fn health_log(&self, _path: &Path) -> std::io::Result<Option<HealthLog>> {
         Ok(None)
     }
-    /// Makes a disk of a device or a file that holds nothing; refuses one that holds anything or is in use.
+    /// Formats a blank device or file. Refuses one that contains data or is in use.
     fn format(&self, path: &Path, regions: Option<u8>) -> Result<DiskLabel, DiskError>;
-    /// Writes cluster and node into an unclaimed disk's superblock. Claimed by them already is done.
+    /// Writes cluster and node into an unclaimed disk's superblock. Succeeds if they own the disk already.
     fn claim(&self, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DiskLabel, DiskError>;
-    /// Extends a disk that is open, and not started, over what its device has grown by.
+    /// Expands an open disk to the size of its device. Its thread must not be started yet.
     fn grow(&self, _path: &Path, label: &DiskLabel) -> Result<DiskLabel, DiskError> {
         Ok(label.clone())
     }
@@ -178,29 +179,30 @@ pub trait DiskBackend: Send + Sync {
     ) -> Result<Arc<dyn DiskThread>, DiskError>;
 }
 
-/// A disk's thread.
+/// The handle of the thread that runs a disk's core.
 pub trait DiskThread: Send + Sync {
-    /// Where the core of `disk` listens, and how a link to it is made safe. Whether it was taken; if not, it is to be said again.
+    /// Sets the address and TLS settings of a peer disk. Returns `false` if the thread did not take them, so the caller
+    /// must retry.
     fn set_peer(&self, disk: DiskId, address: SocketAddr, tls: Option<Arc<dyn LinkTls>>, dialling: Dialling) -> bool;
-    /// The peers that it is connected to, or dials.
+    /// The peer disks that the thread is connected to, or is dialling.
     fn linked_peers(&self) -> Vec<DiskId>;
-    /// A connection that the core of `from` dialled, after the hello; with its TLS if it has any.
+    /// Hands over an incoming link from the disk `from` after its handshake, with its TLS state if it has any.
     fn adopt_peer(&self, socket: OwnedFd, from: DiskId, tls: Option<Box<ServerConnection>>);
-    /// A frontend's connection, after its negotiation.
+    /// Hands over a client's connection after its negotiation.
     fn adopt_stream(&self, socket: OwnedFd, session: Box<dyn FrontendSession>, opening: Opening);
     /// Closes the frontends' connections to a volume, and to its snapshots unless `keeps_snapshots`.
     fn close_streams_of(&self, group: GroupId, keeps_snapshots: bool);
     /// Polls the sessions of a volume's connections.
     fn wake_streams_of(&self, group: GroupId);
-    /// A control command; the callback is dropped uncalled if the thread ends first.
+    /// Sends a command to the core. The callback is dropped uncalled if the thread ends first.
     fn command(&self, command: Command, callback: CommandCallback);
-    /// Asks it to resize its block map cache. [`Self::stats`] shows the new size once it has.
+    /// Asks the core to resize its block map cache. [`Self::stats`] shows the new size once it has.
     fn set_map_memory(&self, bytes: u64);
-    /// Has [`Self::stats`] count so many of the bytes in `space` as free, because they are in the bin.
+    /// Makes [`Self::stats`] count `bytes` of the used `space` as free, because they are in the recycle bin.
     fn set_bin_bytes(&self, _bytes: u64, _space: SpaceStatus) {}
-    /// What it counts.
+    /// The current counters and gauges.
     fn stats(&self) -> DiskStats;
-    /// For how long its disk has left the oldest operation unanswered, or the thread has been blocked.
+    /// The age of the disk's oldest outstanding operation, or for how long the thread has been blocked.
     fn wait(&self) -> Duration {
         Duration::ZERO
     }
@@ -222,30 +224,28 @@ pub trait DiskThread: Send + Sync {
 
     /// Asks the thread to end.
     fn stop(&self);
-    /// Waits for its end.
+    /// Waits for the thread to end.
     fn join(&self);
 }
 
-/// Who is told what a disk's core tells of itself, on the disk's thread, so it must not block.
+/// Receives the reports of a disk's core. It runs on the disk's thread, so it must not block.
 pub type DiskObserver = Arc<dyn Fn(Report) + Send + Sync>;
 
 /// Why a command got no answer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
 pub enum AskError {
-    /// The core's own answer.
     #[error(transparent)]
     Core(#[from] CommandError),
-    /// The disk's thread ended first.
     #[error("the disk's thread has ended")]
     Gone,
-    /// It took too long.
     #[error("the disk's thread did not answer in time")]
     TimedOut,
 }
 
-/// Asks a disk's thread and waits for the answer.
+/// Sends a command to a disk's thread, and waits for the result.
 pub async fn ask(thread: &Arc<dyn DiskThread>, command: Command, patience: Duration) -> Result<CommandReply, AskError> {
-    // A thread that has been blocked for longer than the caller would wait does not get all that time again.
+    // A thread that has already been blocked for longer than the timeout gets only a short grace period.
     let patience: Duration = if thread.blocked_for() > patience {
         BLOCKED_GRACE
     } else {
@@ -255,7 +255,7 @@ pub async fn ask(thread: &Arc<dyn DiskThread>, command: Command, patience: Durat
     thread.command(
         command,
         Box::new(move |result| {
-            // Whoever asked may have given up: then nobody misses the answer.
+            // The caller may have timed out, so a failed send is ignored.
             let _ = sender.send(result);
         }),
     );

@@ -20,7 +20,7 @@ impl MountTable {
         Self(text(&Places::default().proc.join("self/mountinfo")))
     }
 
-    /// The mount that a path without links is on. Of several at one place, the last hides the others.
+    /// The mount that a canonical path is on. Of several at one mount point, the last hides the others.
     fn of(&self, path: &Path) -> Option<Entry<'_>> {
         let entries = self.0.lines().filter_map(|line| {
             let mut fields = line.split(' ').skip(2);

@@ -28,8 +28,8 @@ use super::{CommandCallback, DiskBackend, DiskError, DiskLabel, DiskObserver, Di
 use crate::config::DiskConfig;
 use crate::mutex::locked;
 
-/// Real disks. Each is opened, and with that locked, when it is first looked at, and stays so until its thread owns it: no
-/// second engine can slip in between.
+/// The backend for real disks. A disk is opened and locked when it is first inspected, and stays locked until its
+/// thread owns it, so that no second engine can take it in between.
 pub struct Reactors {
     held: Mutex<BTreeMap<PathBuf, Disk>>,
     /// The device and inode of each disk that is a file, when it was opened.
@@ -39,8 +39,8 @@ pub struct Reactors {
 }
 
 impl Reactors {
-    /// None opened yet. `move_leadership`: whether leadership of a volume moves here when the volume is used here; `full_wait`: how long
-    /// writes wait on a full disk.
+    /// Creates the backend. `move_leadership` moves a volume's leader to the node that uses it, and `full_wait` is how
+    /// long writes wait on a full disk.
     pub fn new(move_leadership: bool, full_wait: Duration) -> Self {
         Self {
             held: Mutex::default(),
@@ -52,7 +52,6 @@ impl Reactors {
 }
 
 impl DiskLabel {
-    /// What a superblock says.
     pub(crate) const fn of(superblock: &Superblock) -> Self {
         Self {
             disk: superblock.disk,
@@ -151,7 +150,7 @@ impl DiskBackend for Reactors {
             .get(&config.path)
             .ok_or_else(|| refuse("it is not open"))?
             .region(number);
-        // They are started in order.
+        // Regions are started in order, so the last one releases the disk.
         if number + 1 == label.regions {
             held.remove(&config.path);
         }
@@ -226,7 +225,7 @@ struct ReactorThread {
 }
 
 impl ReactorThread {
-    /// A request that is not taken is lost with the thread, or asked again at the next look.
+    /// Logs a request that the thread did not take. Either the thread has ended, or the next reconciliation repeats it.
     fn note(&self, what: &str, result: Result<(), HandleError>) {
         if let Err(error) = result {
             tracing::warn!(disk = %self.disk, %error, what, "the disk's thread did not take a request");
@@ -260,7 +259,7 @@ impl DiskThread for ReactorThread {
     }
 
     fn wake_streams_of(&self, group: GroupId) {
-        // The next tick repeats it.
+        // A failure is harmless, since the next tick wakes the sessions again.
         let _ = self.handle.wake_streams_of(group);
     }
 
@@ -341,7 +340,7 @@ impl DiskThread for ReactorThread {
     }
 
     fn join(&self) {
-        // How it ended was reported when it did.
+        // The reason for the thread's end was reported when it ended.
         let _ = self.handle.join();
     }
 }

@@ -16,26 +16,26 @@ use crate::config::DiskConfig;
 use crate::mutex::locked;
 use crate::ram::{self, Allowance, Region};
 
-/// How long a disk may take to show its superblock at a start. One that is spun down takes some seconds.
+/// The timeout for reading a disk's superblock at start-up. A disk that is spun down takes some seconds.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a disk is up to.
+/// The stage of a disk's lifecycle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskState {
     /// Formatted, and in no cluster yet.
     Unclaimed,
-    /// Claimed, its thread is not started.
+    /// Claimed for the cluster, but its thread is not started.
     Claimed,
-    /// Its thread reads the log.
+    /// The disk's thread is replaying the log.
     Recovering,
-    /// It serves.
+    /// The disk serves I/O.
     Ok,
-    /// It does not, for this reason.
+    /// The disk cannot be used, for this reason.
     Failed(String),
 }
 
 impl DiskState {
-    /// As the control API says it.
+    /// The state as the control API shows it.
     pub fn describe(&self) -> String {
         match self {
             Self::Unclaimed => "unclaimed".to_owned(),
@@ -46,40 +46,40 @@ impl DiskState {
     }
 }
 
-/// A disk as it is now.
+/// The current state of one disk or region.
 #[derive(Clone)]
 pub struct DiskView {
-    /// As configured.
+    /// The disk's settings.
     pub config: DiskConfig,
-    /// What its superblock says, if that could be read.
+    /// The content of the superblock, if it could be read.
     pub label: Option<DiskLabel>,
-    /// What it is up to.
+    /// The stage of the disk's lifecycle.
     pub state: DiskState,
-    /// Its thread, while it runs.
+    /// The disk's thread, while it runs.
     pub thread: Option<Arc<dyn DiskThread>>,
-    /// Groups that recovery found.
+    /// The Raft groups that recovery found on the disk.
     pub recovered: Vec<GroupId>,
-    /// Without a label: the disk that was added at this path.
+    /// For a missing disk: the id of the disk that was added at this path.
     pub expected: Option<DiskId>,
-    /// With `expected`: the mount on which its file was last seen to be absent, if it ever was.
+    /// For a missing disk: the mount on which its file was last seen to be absent.
     pub(crate) absent_on: Option<Mount>,
-    /// With `expected`: the devices that were there when it was last looked for.
+    /// For a missing disk: the devices that existed at the last search for it.
     pub(crate) searched: Vec<super::memory::Sighting>,
-    /// The size of its device, if that has grown since it was formatted.
+    /// The size of the device, if it is larger than the formatted disk.
     pub grown_to_bytes: Option<u64>,
-    /// Of a file: the size of its filesystem, as it was last found.
+    /// For a disk in a file: the last measured size of its filesystem.
     pub filesystem_bytes: Option<u64>,
-    /// As it was last found while the disk served.
+    /// The result of the last health check.
     pub health: Option<DiskHealth>,
 }
 
 impl DiskView {
-    /// Whether nothing is placed on it: it only serves volumes of other disks.
+    /// Whether this is a diskless engine's gateway file, which has no volumes and only forwards requests.
     pub fn is_gateway(&self) -> bool {
         self.config.pool.is_empty()
     }
 
-    /// Its id, if its superblock could be read.
+    /// The disk's id, if its superblock could be read.
     pub fn id(&self) -> Option<DiskId> {
         self.label.as_ref().map(|label| label.disk)
     }
@@ -95,7 +95,7 @@ impl DiskView {
         })
     }
 
-    /// One for each region, of one that was just looked at.
+    /// Splits the view of a freshly inspected disk into one for each region.
     fn regions(self) -> Vec<Self> {
         let Some(whole) = &self.label else { return vec![self] };
         whole
@@ -107,23 +107,23 @@ impl DiskView {
             .collect()
     }
 
-    /// Whether it is a region of the same disk as this one.
+    /// Whether this view and `disk` are regions of the same physical disk.
     pub fn is_of(&self, disk: DiskId) -> bool {
         self.id().is_some_and(|own| own.whole() == disk.whole())
     }
 
-    /// Whether it stands for its whole disk.
+    /// Whether this is the first region, which represents the whole disk.
     pub fn is_first(&self) -> bool {
         self.id().is_none_or(|own| own.region_number() == 0)
     }
 
-    /// For how long it has not answered, if it counts as hung.
+    /// For how long the disk has not answered, if it counts as hung.
     pub fn unresponsive_for(&self) -> Option<Duration> {
         let thread = self.thread.as_ref().filter(|thread| thread.is_unresponsive());
         thread.map(|thread| thread.wait())
     }
 
-    /// Its id and thread, if it serves.
+    /// The disk's id and thread, if it is online.
     pub fn serving(&self) -> Option<(DiskId, &Arc<dyn DiskThread>)> {
         match (&self.state, &self.label, &self.thread) {
             (DiskState::Ok, Some(label), Some(thread)) => Some((label.disk, thread)),
@@ -182,15 +182,16 @@ impl DiskSet {
         }
     }
 
-    /// What opens disks.
+    /// The backend that opens and formats disks.
     pub fn backend(&self) -> Arc<dyn DiskBackend> {
         Arc::clone(&self.backend)
     }
 
-    /// Takes one more disk in, which then waits to be claimed or started. One that is here already, and did not fail, stays as it is.
+    /// Adds a disk, which then waits to be claimed or started. Nothing changes if it is present and has not failed.
     pub fn add(&self, config: &DiskConfig) -> Result<DiskView, DiskError> {
         let label: Option<DiskLabel> = self.backend.peek(&config.path)?;
-        // A new disk takes a missing one's place. A claimed one has only got its name from the kernel.
+        // A new disk at a missing disk's path replaces it. A claimed disk does not, since it may only have got that
+        // kernel name.
         let is_claimed: bool = label.as_ref().is_some_and(|label| !label.cluster.is_nil());
         let known: Option<DiskId> = label.map(|label| label.disk);
         let is_it = |slot: &DiskView| match slot.id() {
@@ -213,7 +214,7 @@ impl DiskSet {
         Ok(view)
     }
 
-    /// Notes a disk that should be here and is not.
+    /// Records an added disk that cannot be found or opened.
     pub(crate) fn miss(&self, expected: DiskId, config: &DiskConfig, reason: String, absent_on: Option<Mount>) {
         self.slots().push(DiskView {
             absent_on,
@@ -233,7 +234,7 @@ impl DiskSet {
         self.slots().iter_mut().filter(|slot| slot.is_of(disk)).for_each(change);
     }
 
-    /// Forgets a disk, whether it is there or was missed. Its threads are asked to end, which closes it.
+    /// Forgets a disk, present or missing. Its threads are asked to end, which closes it.
     pub fn release(&self, disk: DiskId) -> Vec<DiskView> {
         let is_it = |slot: &mut DiskView| slot.is_of(disk) || slot.expected == Some(disk);
         let released: Vec<DiskView> = self.slots().extract_if(.., is_it).collect();
@@ -261,14 +262,14 @@ impl DiskSet {
             .collect()
     }
 
-    /// Whether none serves yet, and one is about to.
+    /// Whether no disk is online yet, but one is about to be.
     pub fn is_starting(&self) -> bool {
         let slots = self.slots();
         let is_coming = |slot: &DiskView| matches!(slot.state, DiskState::Claimed | DiskState::Recovering);
         slots.iter().all(|slot| slot.serving().is_none()) && slots.iter().any(is_coming)
     }
 
-    /// Every thread that was started and not given up.
+    /// The threads of all disks that were started and have not failed.
     pub fn threads(&self) -> Vec<(DiskId, Arc<dyn DiskThread>)> {
         self.slots()
             .iter()
@@ -319,7 +320,7 @@ impl DiskSet {
         self.slots().iter().filter(|slot| slot.is_of(disk)).cloned().collect()
     }
 
-    /// Gives up the disks that could not be claimed: the others need not wait for them.
+    /// Marks the disks that could not be claimed as failed, so that the others do not wait for them.
     pub fn fail_unclaimed(&self, reason: &str) {
         for slot in self.slots().iter_mut() {
             if slot.state == DiskState::Unclaimed {
@@ -328,7 +329,7 @@ impl DiskSet {
         }
     }
 
-    /// A disk's recovery is over.
+    /// Marks a disk as online after its recovery.
     pub fn recovered(&self, disk: DiskId, groups: &[GroupId]) {
         if let Some(slot) = self.slots().iter_mut().find(|slot| slot.id() == Some(disk))
             && slot.state == DiskState::Recovering
@@ -338,8 +339,8 @@ impl DiskSet {
         }
     }
 
-    /// Claims every unclaimed disk. The first that cannot be claimed is the error; those before it stay claimed, and asking
-    /// again goes on from there.
+    /// Claims every unclaimed disk, and stops at the first error. Disks that were claimed stay so, and a retry
+    /// continues with the rest.
     pub fn claim(&self, cluster: ClusterId, node: NodeId) -> Result<(), DiskError> {
         let unclaimed: Vec<DiskView> = self
             .views()
@@ -418,7 +419,7 @@ impl DiskSet {
         }
     }
 
-    /// A disk that cannot grow serves with the size that it has. The error is that of one that hangs.
+    /// Expands a disk to its device's size. If that fails, the disk keeps its size. Only a hung disk is an error.
     fn grow(&self, config: &DiskConfig, label: &DiskLabel) -> Result<(), DiskError> {
         if label.regions > 1 {
             return Ok(());

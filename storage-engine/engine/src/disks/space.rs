@@ -11,18 +11,18 @@ use cairn_core::event::SpaceStatus;
 use crate::config::Thresholds;
 use crate::mutex::locked;
 
-/// A disk is as full as before until it is so much below a threshold, in thousandths, so that nobody is told twice a second.
+/// The hysteresis of the fill level, in thousandths of the capacity, which keeps the warnings from flapping.
 const BACK_PERMILLE: u16 = 10;
 
 /// How full a disk is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Fullness {
-    /// Below both thresholds.
+    /// Below the warning threshold.
     #[default]
     Roomy,
-    /// Above the first.
+    /// Above the warning threshold.
     Filling,
-    /// Above the second.
+    /// Above the alarm threshold.
     NearlyFull,
     /// Writes that need space are refused. Reads, trims and deletions go on.
     Full,
@@ -43,7 +43,7 @@ impl Fullness {
         }
     }
 
-    /// How full it is now, if it was this full before.
+    /// The level that follows this one at a new usage, with hysteresis on the way down.
     fn next(self, permille: u16, thresholds: Thresholds) -> Self {
         let found = Self::of(permille, thresholds);
         found.max(self.min(Self::of(permille.saturating_add(BACK_PERMILLE).min(999), thresholds)))
@@ -61,12 +61,12 @@ impl fmt::Display for Fullness {
     }
 }
 
-/// The space of one disk, as its core told it last.
+/// The space usage of one disk, as its core last reported it.
 pub(super) struct SpaceWatch {
     disk: DiskId,
     thresholds: Thresholds,
     last: Mutex<(SpaceStatus, Fullness)>,
-    /// These do not count as used.
+    /// Bytes in the recycle bin, which do not count as used.
     pub(super) bin_bytes: AtomicU64,
 }
 
@@ -84,7 +84,7 @@ impl SpaceWatch {
         *locked(&self.last)
     }
 
-    /// The core has told what is used.
+    /// Takes the core's report of its usage, and logs a change of the fill level.
     pub(super) fn told(&self, mut status: SpaceStatus) {
         status.live_blocks = status
             .live_blocks

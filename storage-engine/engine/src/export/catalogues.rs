@@ -25,7 +25,7 @@ const DATABASE: &str = "catalogue";
 /// The copies of one cluster's catalogue.
 pub(super) struct Catalogues {
     pub(super) cluster: ClusterId,
-    /// A disk that has lost its superblocks. It is of the first cluster whose catalogue has it.
+    /// A disk that has lost its superblocks. It is assigned to the first cluster whose catalogue lists it.
     unplaced: Option<DiskId>,
     pub(super) all: Vec<Catalogue>,
     /// Why copies that were found cannot be read.
@@ -70,7 +70,7 @@ impl Catalogues {
                 Err(failure) => found.problems.push(failure.what),
             }
         }
-        // Reading a disk's log takes a while.
+        // Other disks are the last resort, because reading their logs is slow.
         for path in &surroundings.disks {
             if found.all.is_empty() && path.canonicalize().ok() != disk.path.canonicalize().ok() {
                 found.add(of_disk(path).unwrap_or_default());
@@ -79,7 +79,7 @@ impl Catalogues {
         Ok(found)
     }
 
-    /// Says whether any of the copies is of this cluster.
+    /// Keeps the copies that belong to this cluster, and returns whether there were any.
     fn add(&mut self, copies: impl IntoIterator<Item = Catalogue>) -> bool {
         let copies: Vec<Catalogue> = copies.into_iter().collect();
         let has_disk = |copy: &&Catalogue| self.unplaced.is_some_and(|disk| copy.node_of(disk).is_some());
@@ -92,12 +92,12 @@ impl Catalogues {
         self.all.len() > before
     }
 
-    /// What the copies say of a volume.
+    /// A volume's record in each copy that has one.
     pub(super) fn records(&self, group: GroupId) -> impl Iterator<Item = &VolumeRecord> {
         self.all.iter().filter_map(move |copy| copy.volumes.get(&group))
     }
 
-    /// Whether a volume is encrypted, if any copy knows. One in which a salvage has lost the key does not.
+    /// Whether a volume is encrypted, if any copy knows. A copy in which a salvage has lost the key does not count.
     pub(super) fn is_encrypted(&self, group: GroupId) -> Option<bool> {
         let known = self
             .records(group)
@@ -111,12 +111,12 @@ fn of_disk(path: &Path) -> Result<Vec<Catalogue>, Failure> {
     Ok(disk.regions()?.iter().filter_map(of_log).collect())
 }
 
-/// Applies the meta group's log. Behind a command that cannot be read nothing is applied until a complete state follows.
+/// Replays the meta group's log. After a command that does not decode, nothing is applied until the next snapshot.
 fn of_log(region: &Region<'_>) -> Option<Catalogue> {
     let member: ReplicaId = region.replicas.get(&GroupId::META)?.id;
     let first: LogIndex = generation::first_revision(generation::of(member.get()));
     let revision = |index: LogIndex| LogIndex(first.get() + index.get());
-    // A log that does not found the cluster begins with a state, as after a cut.
+    // A log that does not begin with the cluster's bootstrap begins with a snapshot, as after a compaction.
     [LogIndex(0), LogIndex(1)].into_iter().find_map(|missed: LogIndex| {
         let (mut catalogue, mut reader): (Catalogue, Reader) = Default::default();
         reader.skip(revision(missed));
@@ -134,7 +134,7 @@ fn of_log(region: &Region<'_>) -> Option<Catalogue> {
     })
 }
 
-/// `None` if something does not decode.
+/// Applies one step of the log. Returns `None` if something does not decode.
 fn apply(catalogue: &mut Catalogue, step: Step, index: LogIndex, data: &[u8]) -> Option<()> {
     match step {
         Step::Wait | Step::Pass => {}

@@ -32,14 +32,14 @@ const RISK_OF_FENCED: &str = "the catalogue says that this is a fenced primary, 
 const NAME_A_CATALOGUE: &str =
     "give a number, or --catalogue with the data_dir of any engine or a disk with a member of the meta group";
 
-/// A replica that the disk has.
+/// A volume of which the disk has a replica.
 #[derive(Serialize)]
 pub(super) struct Volume {
     volume_id: GroupId,
     name: Option<String>,
     region: u8,
     size_bytes: u64,
-    /// Not known without a catalogue.
+    /// `None` if no catalogue was found.
     encrypted: Option<bool>,
     deleted: bool,
     snapshots: Vec<Snapshot>,
@@ -52,7 +52,7 @@ struct Snapshot {
     size_bytes: u64,
 }
 
-/// What a disk has.
+/// The volumes and snapshots on a disk.
 #[derive(Serialize)]
 pub(super) struct Contents<'a> {
     path: &'a Path,
@@ -63,19 +63,19 @@ pub(super) struct Contents<'a> {
     catalogues: &'a Catalogues,
 }
 
-/// What is exported.
+/// The volume or snapshot that is exported.
 pub(super) struct Choice<'a> {
     pub(super) group: GroupId,
     pub(super) image: Image<'a>,
     pub(super) title: String,
-    /// What may always be missing.
+    /// The warning that applies to every export of this kind.
     pub(super) risk: &'static str,
     pub(super) caveats: Vec<String>,
     /// The largest size that a catalogue gives the volume; none for a snapshot.
     pub(super) catalogued_bytes: Option<u64>,
 }
 
-/// Whether a word of the user means what has this number and name.
+/// Whether the user's `word` selects the volume or snapshot with this id and name.
 fn means(word: &str, id: u64, name: Option<&str>) -> bool {
     match word.split_once(':') {
         Some(("id", number)) => number.parse() == Ok(id),
@@ -141,7 +141,7 @@ impl<'a> Contents<'a> {
         }
     }
 
-    /// For people.
+    /// The listing as human-readable text.
     pub(super) fn text(&self) -> String {
         let mut text: String = format!(
             "{} has{}",
@@ -224,7 +224,8 @@ impl<'a> Contents<'a> {
         })
     }
 
-    /// Refuses a volume whose data is in a backup. The newest catalogue may have missed its waking, so a replica with any data is read.
+    /// Refuses a volume that is archived in a backup. The catalogue may have missed its recall, so a replica with any
+    /// data is accepted.
     fn refuse_sleeper(&self, word: &str) -> Result<(), Failure> {
         let newest = self.catalogues.all.iter().max_by_key(|copy| copy.applied);
         let is_meant = |own: &&VolumeRecord| {
@@ -317,7 +318,7 @@ impl<'a> Contents<'a> {
         }
     }
 
-    /// Where the catalogues have the volume's replicas, as a remedy.
+    /// Advice that names the disks on which the catalogues have the volume's replicas.
     fn places_of(&self, group: GroupId) -> String {
         let mut places: BTreeSet<String> = BTreeSet::new();
         for copy in &self.catalogues.all {
@@ -357,7 +358,7 @@ impl<'a> Contents<'a> {
                 .rfind(|own| own.name.as_deref().map(Owner::of) == Some(owner))
         };
         let round: Option<&Snapshot> = newest(Owner::Round);
-        // A volume that is falling asleep is fenced too, after its backup.
+        // A volume that is being archived is fenced too, after its backup.
         let complete: [Option<&Snapshot>; 2] = [round.or_else(|| newest(Owner::Backup)), newest(Owner::Diverged)];
         let unnamed: Option<&Snapshot> = volume.snapshots.last().filter(|own| own.name.is_none());
         let (content, what, remedy): (Content, &str, String) = match history.revert_target() {
@@ -395,8 +396,9 @@ impl<'a> Contents<'a> {
         }
     }
 
-    /// Whether the newest catalogue says that no round was written into the volume. It counts only if it knows of the replica's
-    /// snapshots, and the replica has its last round: a replica that lags behind a promotion has half of one.
+    /// Whether the newest catalogue says that no sync round was written into the volume. It counts only if it knows the
+    /// replica's snapshots, and the replica has the last round: a replica that lags behind a promotion has half a
+    /// round.
     fn is_fenced_primary(&self, volume: &Volume, round: Option<&Snapshot>) -> bool {
         let group: GroupId = volume.volume_id;
         let Some(newest) = self.catalogues.all.iter().max_by_key(|copy| copy.applied) else {
@@ -410,7 +412,7 @@ impl<'a> Contents<'a> {
                     .is_some_and(|cluster| own.snapshot_id < cluster.next_snapshot)
         };
         let record: Option<&VolumeRecord> = newest.volumes.get(&group);
-        // Without a round to compare, the replica may lag behind a release.
+        // Without a round to compare, the replica may not have applied the volume's release from its copy.
         let is_comparable = |record: &&VolumeRecord| round.is_some() || record.policy.protection.rewrite.is_none();
         record
             .filter(is_comparable)

@@ -18,9 +18,10 @@ use super::catalogues::Catalogues;
 use super::surroundings::Surroundings;
 use crate::keys::{KeyFile, Keyring};
 
-/// A byte occurs 16 times in a random block on average, and this often in fewer than one of 10^60.
+/// A block with a byte value this frequent is plaintext. In a random block the mean is 16, and fewer than one in 10^60
+/// reach this.
 const OCCURRENCES_MIN: usize = 128;
-/// The search ends after 1 GiB. Filesystems and partition tables have such a block at their start.
+/// The search for a plaintext block ends after 1 GiB. Filesystems and partition tables have one at their start.
 const SEARCHED_BLOCKS_MAX: u32 = 1 << 18;
 
 fn is_plaintext(block: &[u8]) -> bool {
@@ -32,7 +33,7 @@ fn is_plaintext(block: &[u8]) -> bool {
 /// Refuses an image that may be ciphertext, for a volume that no catalogue knows.
 pub(super) fn require_plaintext(image: &Image<'_>, volume: GroupId) -> Result<(), Failure> {
     let mut random_blocks: u32 = 0;
-    // The search ends with whether it has found the proof.
+    // An error ends the search early: `true` if plaintext was found, `false` at the limit.
     let found: Result<(), bool> = image.read(&mut |_: Lba, piece: Piece| match piece {
         Piece::Data(block) if block.iter().any(|byte| *byte != 0) => {
             if is_plaintext(&block) {
@@ -55,7 +56,7 @@ pub(super) fn require_plaintext(image: &Image<'_>, volume: GroupId) -> Result<()
     ))
 }
 
-/// `None` if no catalogue says that the volume is encrypted.
+/// Unwraps the volume's data key. `None` if no catalogue says that the volume is encrypted.
 pub(super) fn open(
     request: &Request,
     surroundings: &Surroundings,

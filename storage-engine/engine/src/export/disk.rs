@@ -16,7 +16,7 @@ pub(super) struct OpenDisk {
     pub(super) path: PathBuf,
     device: Blocks,
     superblock: Superblock,
-    /// Both copies are lost, so the superblock is derived from the segments, and names no cluster.
+    /// Both superblocks are lost, so this one is derived from the segments, and names no cluster.
     pub(super) is_derived: bool,
 }
 
@@ -80,7 +80,7 @@ impl OpenDisk {
     }
 }
 
-/// Whether no superblock is left, rather than one that says something else.
+/// Whether the error means that no superblock is left, as opposed to one that is readable but not acceptable.
 fn is_erased(error: &DiskError) -> bool {
     match error {
         DiskError::NotFormatted { .. } | DiskError::Io { .. } => true,
@@ -102,7 +102,7 @@ fn refusal(error: &DiskError) -> Failure {
                 "stop its engine first, with --stop-engine on Kubernetes: a disk that changes cannot be exported",
             );
         }
-        // Its usual message suggests formatting.
+        // The error's own message would suggest formatting the disk.
         DiskError::NotFormatted { path, found } => {
             let what: String = format!("{} is not a Cairn disk: it holds {found}", path.display());
             return Failure::failed(what, "`cairn disk list PATH...` shows which devices are Cairn disks");

@@ -150,7 +150,7 @@ fn write(
         .map_err(|error| cannot_write(file, &error))?;
     let finished: Result<(), Failure> = report.finish(file, size_bytes);
     if request.linger {
-        // However the input ends, nobody waits any longer.
+        // Waits until standard input is closed. A read error counts as its end.
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
     }
     finished

@@ -21,17 +21,17 @@ pub(super) struct Report {
     is_stdout_taken: bool,
     warnings: Vec<String>,
     doubts: Vec<String>,
-    /// The lost range that may still grow: its offset and length in bytes.
+    /// The current range of lost blocks, which the next block may extend: offset and length in bytes, and the cause.
     open: Option<(u64, u64, Loss)>,
     ranges: Vec<Value>,
     lost_bytes: u64,
-    /// Whether some of that is still in a backup, and so on no other replica either.
+    /// Whether some of the lost data is only in a backup, and so on no other replica either.
     needs_backup: bool,
-    /// What a terminal was shown last.
+    /// The progress that was last shown on the terminal.
     percent: Option<u64>,
 }
 
-/// A closed stream must not end the export.
+/// Prints a line and ignores errors, since a closed stream must not end the export.
 fn print(is_stderr: bool, line: &str) {
     let _ = if is_stderr {
         writeln!(io::stderr(), "{line}")
@@ -73,13 +73,13 @@ impl Report {
         self.warnings.push(warning.to_owned());
     }
 
-    /// Something is missing at an unknown place.
+    /// Reports data that may be missing at an unknown offset.
     pub(super) fn doubt(&mut self, doubt: &str) {
         self.say(&format!("missing: {doubt}"));
         self.doubts.push(doubt.to_owned());
     }
 
-    /// The block at `offset` is missing.
+    /// Reports that the block at `offset` is missing.
     pub(super) fn lose(&mut self, offset: u64, loss: Loss) {
         self.lost_bytes += BLOCK_BYTES;
         self.needs_backup |= loss == Loss::Backup;
@@ -106,7 +106,7 @@ impl Report {
     pub(super) fn progress(&mut self, done: u64, all: u64) {
         let percent: u64 = done * 100 / all.max(1);
         if self.percent.replace(percent) != Some(percent) && io::stderr().is_terminal() {
-            // The next message overwrites it.
+            // The carriage return lets the next message overwrite the progress.
             let _ = write!(io::stderr(), "{percent} %\r");
         }
     }
@@ -122,7 +122,7 @@ impl Report {
         );
     }
 
-    /// The image is written; fails if it lacks anything.
+    /// Prints the result after the image is written. Fails if the image is incomplete.
     pub(super) fn finish(mut self, file: &Path, size_bytes: u64) -> Result<(), Failure> {
         self.close_range();
         let is_complete: bool = self.lost_bytes == 0 && self.doubts.is_empty();

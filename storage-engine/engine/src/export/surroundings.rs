@@ -14,18 +14,18 @@ use crate::config::FileConfig;
 use crate::keys::EncryptionConfig;
 use crate::{disks, identity};
 
-/// Where the Debian package and the operator put them.
+/// The paths that the Debian package and the operator use.
 const USUAL_CONFIG: &str = "/etc/cairn/engine.toml";
 const USUAL_DATA_DIR: &str = "/var/lib/cairn";
 
-/// No configuration is longer.
+/// Larger files are not taken for a configuration.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Surroundings {
-    /// Of engines of the disk's cluster.
+    /// The data directories of engines in the disk's cluster.
     pub(super) data_dirs: Vec<PathBuf>,
-    /// The disks of those engines.
+    /// The paths of those engines' disks.
     pub(super) disks: Vec<PathBuf>,
     pub(super) key_services: Vec<EncryptionConfig>,
 }
@@ -48,7 +48,7 @@ impl Surroundings {
                 if config.disk.iter().any(|own| is_listed(&own.path))
                     || config.data_dir.as_deref().is_some_and(is_of_cluster)
                 {
-                    // Nobody asked for this file, so that what is wrong with it stops nothing.
+                    // The user did not name this file, so its errors are ignored.
                     let _ = found.add(&config, &path);
                 }
             }
@@ -76,8 +76,8 @@ impl Surroundings {
     }
 }
 
-/// The TOML files in a directory that only their owner can change, if that is this user or the directory's owner: a configuration says
-/// where a token is sent.
+/// The TOML files in a directory that are not world-writable, and belong to this user or the directory's owner. Others
+/// are not trusted, because a configuration says where a Vault token is sent.
 fn beside(directory: &Path) -> Vec<PathBuf> {
     use std::os::unix::fs::MetadataExt as _;
     let owner: Option<u32> = directory.metadata().ok().map(|metadata| metadata.uid());

@@ -21,10 +21,10 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 pub(super) struct Target {
     out: BufWriter<File>,
-    /// Where the next byte goes.
+    /// The offset of the next byte to be written.
     position: u64,
     size_bytes: u64,
-    /// Of a new file: its temporary name, and its own.
+    /// For a new file: its temporary path, and its final one.
     names: Option<(TempPath, PathBuf)>,
     replaces: bool,
 }
@@ -104,7 +104,7 @@ impl Target {
         match fs::metadata(file) {
             _ if is_stdout(file) => Ok((stdout()?, None)),
             Ok(found) if found.file_type().is_block_device() => {
-                // Exclusively, which fails if it is mounted.
+                // An exclusive open fails if the device is mounted.
                 let mut device: File = OpenOptions::new()
                     .write(true)
                     .custom_flags(nix::libc::O_EXCL)
@@ -135,7 +135,7 @@ impl Target {
         }
     }
 
-    /// Writes a block behind all that were written before.
+    /// Writes a block. Offsets must increase from call to call.
     pub(super) fn write(&mut self, offset: u64, block: &[u8]) -> io::Result<()> {
         if *block == ZEROS[..block.len()] {
             return Ok(());

@@ -9,15 +9,15 @@ use cairn_crypto::Owner;
 
 use super::Keyring;
 
-/// Well within the five minutes for which a failed request keeps its alert.
+/// The pause between checks: well within the five minutes for which a failed request keeps its alert active.
 const PAUSE: Duration = Duration::from_secs(60);
-/// Key services charge for requests. With more versions in use, they take turns.
+/// Keys checked per pass, since key services charge for requests. With more key versions in use, they take turns.
 const TRIES_MAX: usize = 8;
 
 /// A wrapped key, with its owner and the name of its volume.
 type Sample<'a> = (Owner, &'a WrappedKey, &'a str);
 
-/// One for each version of a master key that these volumes use.
+/// One wrapped key for each version of a master key that the selected volumes use.
 fn samples(catalogue: &Catalogue, is_meant: impl Fn(&VolumeRecord) -> bool) -> Vec<Sample<'_>> {
     let mut all: BTreeMap<(ServiceKind, &str, u32), Sample<'_>> = BTreeMap::new();
     for volume in catalogue.volumes.values().filter(|own| !own.hidden && !own.deleting) {
@@ -36,7 +36,8 @@ fn samples(catalogue: &Catalogue, is_meant: impl Fn(&VolumeRecord) -> bool) -> V
 }
 
 impl Keyring {
-    /// Runs until it is dropped. It tries a key that has failed each time, so that the failed requests keep the alert up.
+    /// Checks the master keys periodically, until it is dropped. A key that has failed is retried in each pass, so that
+    /// its alert stays active.
     pub async fn keep_checking(&self, view: impl Fn() -> Arc<Catalogue>) {
         let (mut next, mut failing): (usize, Option<usize>) = (0, None);
         while !self.services().is_empty() {

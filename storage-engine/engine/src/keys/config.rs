@@ -11,7 +11,7 @@ use super::VaultConfig;
 pub struct EncryptionConfig {
     /// The master key of volumes that name none.
     pub key_name: String,
-    /// Which service wraps; the others only unwrap what they have wrapped.
+    /// The service that wraps new keys. The others only unwrap the keys that they have wrapped.
     pub service: ServiceKind,
     /// Master keys in a file.
     pub file: Option<PathBuf>,

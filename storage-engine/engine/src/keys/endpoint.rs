@@ -4,17 +4,17 @@ use std::net::IpAddr;
 
 use hyper::Uri;
 
-/// Where to ask.
+/// The host and port of a key service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Endpoint {
-    /// `https://host[:port]`, or `http://` on this machine.
+    /// The host's name or address, without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
 }
 
 impl Endpoint {
-    /// Reads an address, or says what it must be.
+    /// Parses `https://HOST[:PORT]`, or `http://` for a loopback address. The error describes the valid forms.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         const RULE: &str = "write https://HOST:PORT, or http://127.0.0.1:PORT for a service on this machine";
         let uri: Uri = text.parse().map_err(|_| RULE)?;

@@ -22,10 +22,10 @@ use super::text::decode;
 
 /// The longest file in bytes: thousands of keys.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Who may not read it: group and others.
+/// The permission bits of group and others, none of which may be set.
 const OTHERS: u32 = 0o077;
 
-/// See the module.
+/// A key service whose master keys are in a local file.
 #[derive(Clone, Debug)]
 pub struct KeyFile {
     path: PathBuf,
@@ -76,7 +76,7 @@ impl KeyFile {
         Ok(lines)
     }
 
-    /// Whether the key is there that new volumes are wrapped with.
+    /// Checks that the file has the master key for new volumes.
     pub(crate) fn check(&self, key_name: &str) -> Result<(), KeyError> {
         self.current(key_name).map(drop)
     }
@@ -95,13 +95,13 @@ impl KeyFile {
 
 enum Problem {
     Io(std::io::Error),
-    /// Others can read it; its mode.
+    /// The file's mode, which lets others read it.
     Open(u32),
     Long,
     NoText,
 }
 
-/// A file that only its owner can read. The mode is that of what was opened, not of what has the name by now.
+/// Reads a file that only its owner can read. The mode is checked on the open descriptor, which avoids a race.
 fn read_private(path: &Path) -> Result<Zeroizing<String>, Problem> {
     let file = std::fs::File::open(path).map_err(Problem::Io)?;
     let metadata = file.metadata().map_err(Problem::Io)?;
@@ -112,7 +112,7 @@ fn read_private(path: &Path) -> Result<Zeroizing<String>, Problem> {
     if metadata.len() > FILE_BYTES_MAX {
         return Err(Problem::Long);
     }
-    // All of it at once: a buffer that grows leaves what it held behind.
+    // The buffer is allocated once, because reallocating would leave a copy of the keys in freed memory.
     let length = usize::try_from(metadata.len()).unwrap_or(0);
     let mut bytes: Zeroizing<Vec<u8>> = Zeroizing::new(Vec::with_capacity(length + 1));
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(Problem::Io)?;
@@ -165,7 +165,7 @@ fn parse(text: &str) -> Result<Line, LineError> {
     })
 }
 
-/// What a wrapping is bound to, besides the key itself.
+/// The associated data that binds a wrapped key to the name and version of its master key.
 fn label(name: &str, version: u32) -> String {
     format!("cairn master key {name} {version}")
 }

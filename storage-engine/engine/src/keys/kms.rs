@@ -21,7 +21,7 @@ use super::text::decode;
 const TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSES_MS: [u64; 3] = [0, 200, 400];
 
-/// The service in one region.
+/// AWS KMS in one region.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Kms {
     pub(crate) region: String,
@@ -77,7 +77,8 @@ impl Kms {
         }
     }
 
-    /// `field` has the data, and `others` is the start of a JSON object's content.
+    /// Calls a KMS action, with retries. `data` is sent in the JSON field `field`, after the literal fields in
+    /// `others`.
     async fn ask(&self, action: &str, others: &str, field: &str, data: &[u8]) -> Result<Answer, KeyError> {
         let encoded: Zeroizing<String> = STANDARD.encode(data).into();
         let parts: [&str; 7] = [
@@ -170,7 +171,7 @@ impl KeyService for Kms {
             version: version.max(1),
             bytes: self.decode(&answer.ciphertext_blob)?,
         };
-        // A policy may allow only the first of the two.
+        // An IAM policy may allow `Encrypt` but not `Decrypt`, which must show before the key is used.
         self.unwrap(&wrapped).await?;
         Ok(wrapped)
     }

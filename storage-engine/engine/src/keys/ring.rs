@@ -32,12 +32,12 @@ fn refuse_erased(wrapped: &WrappedKey) -> Result<(), KeyError> {
     Ok(())
 }
 
-/// What became of a wrapping.
+/// The result of rewrapping a data key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rewrapped {
-    /// It is as asked for already.
+    /// The key is already wrapped under the requested master key and version.
     AsItIs,
-    /// This is to take its place.
+    /// The new wrapped key, which is to replace the old one.
     Anew(WrappedKey),
 }
 
@@ -45,20 +45,20 @@ pub enum Rewrapped {
 #[derive(Debug, Default)]
 pub struct Keyring {
     services: Vec<Arc<dyn KeyService>>,
-    /// Which of them wraps.
+    /// The service that wraps new keys.
     preferred: Option<ServiceKind>,
     key_name: String,
-    /// The ciphers of volumes that are open: a client that comes back needs no key service while another one, or its own old
-    /// connection, still holds the volume's.
+    /// The ciphers of open volumes. A client that reconnects needs no key service while any connection still has the
+    /// volume's cipher.
     opened: Mutex<BTreeMap<GroupId, Weak<VolumeCipher>>>,
     done: AtomicU64,
     failed: AtomicU64,
-    /// When the first of the services' tokens ends.
+    /// The earliest expiry among the services' tokens.
     pub(super) token_end: Mutex<Option<super::TokenEnd>>,
 }
 
 impl Keyring {
-    /// Of a configuration. Nothing is asked yet.
+    /// Creates the configured services, without contacting them.
     pub fn new(config: Option<&EncryptionConfig>) -> Self {
         let Some(config) = config else { return Self::default() };
         let mut services: Vec<Arc<dyn KeyService>> = Vec::new();
@@ -74,7 +74,7 @@ impl Keyring {
         Self::with(services, config.service, config.key_name.clone())
     }
 
-    /// Of these services.
+    /// Creates a keyring with these services, of which `preferred` wraps new keys.
     pub fn with(services: Vec<Arc<dyn KeyService>>, preferred: ServiceKind, key_name: String) -> Self {
         Self {
             services,
@@ -89,14 +89,14 @@ impl Keyring {
         &self.key_name
     }
 
-    /// The services, the one that wraps first.
+    /// All services, beginning with the one that wraps new keys.
     pub fn services(&self) -> Vec<Arc<dyn KeyService>> {
         let mut services = self.services.clone();
         services.sort_by_key(|service| Some(service.kind()) != self.preferred);
         services
     }
 
-    /// Requests that key services have done and failed.
+    /// The numbers of successful and of failed requests to key services.
     pub fn requests(&self) -> (u64, u64) {
         (self.done.load(Ordering::Relaxed), self.failed.load(Ordering::Relaxed))
     }
@@ -107,8 +107,8 @@ impl Keyring {
         result
     }
 
-    /// The same for a master key that a user may have `asked` for. The refusal of such a name is no fault of the engine: keys that
-    /// volumes use are tried regularly.
+    /// Counts a request, unless it was refused for a master key that a user `asked` for. That is no fault of the
+    /// engine, and the keys that volumes use are checked regularly anyway.
     fn counted_for<T>(&self, asked: Option<&str>, result: Result<T, KeyError>) -> Result<T, KeyError> {
         if asked.is_some_and(|name| name != self.key_name) && matches!(result, Err(KeyError::Refused { .. })) {
             return result;
@@ -136,7 +136,7 @@ impl Keyring {
         self.of_kind(kind)
     }
 
-    /// A fresh key for a volume, wrapped under `key_name`, or under the usual master key.
+    /// Generates a volume's data key, and wraps it under `key_name` or the default master key.
     pub async fn create(&self, owner: Owner, key_name: Option<&str>) -> Result<WrappedKey, KeyError> {
         let service = self.preferred()?;
         let key = DataKey::generate(fill_random)?;
@@ -155,7 +155,7 @@ impl Keyring {
             .map_err(|error| KeyError::Invalid(error.to_string()))
     }
 
-    /// What a volume's gateway encrypts with.
+    /// Unwraps a volume's data key, and returns the cipher for its gateway.
     pub async fn open(&self, owner: Owner, wrapped: &WrappedKey) -> Result<Arc<VolumeCipher>, KeyError> {
         refuse_erased(wrapped)?;
         if let Some(cipher) = locked(&self.opened).get(&owner.volume).and_then(Weak::upgrade) {
@@ -175,8 +175,8 @@ impl Keyring {
             .is_some_and(|cipher| cipher.strong_count() > 0)
     }
 
-    /// Wraps the key of the volume `source` for another volume, a clone of it: they share blocks, so they share the data key. Under `key_name`, or
-    /// the master key that it has. Each wrapping is of use in its own record only, and is rewrapped and erased by itself.
+    /// Wraps the data key of `source` for its clone, which shares its blocks, under `key_name` or the source's master
+    /// key. Each wrapped key is valid only for its own volume, and is rewrapped and erased separately.
     pub async fn share(
         &self,
         source: Owner,
@@ -194,8 +194,8 @@ impl Keyring {
         self.counted_for(key_name, shared)
     }
 
-    /// Wraps a volume's key under the current version of `key_name`, or of the master key that it has, by the service that
-    /// wraps now. What comes out is unwrapped and compared first: once it is committed the old wrapping is gone.
+    /// Wraps a volume's key under the current version of `key_name`, or of its present master key, with the preferred
+    /// service. The result is unwrapped and compared first, because the old wrapped key is gone once it is committed.
     pub async fn rewrap(
         &self,
         owner: Owner,

@@ -9,27 +9,16 @@ use super::TokenLife;
 
 /// Why a key service did not do what it was asked. Every message names the service and never contains a key.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
 pub enum KeyError {
-    /// It cannot be reached, or does not answer in time: later it may.
+    /// The service is unreachable or too slow; a retry may succeed.
     #[error("the key service ({service}) cannot be used now: {reason}")]
-    Unavailable {
-        /// Which.
-        service: String,
-        /// What happened.
-        reason: String,
-    },
-    /// It refuses, or what it says makes no sense: asking again changes nothing.
+    Unavailable { service: String, reason: String },
+    /// The service refuses, or its response is invalid; a retry would not help.
     #[error("the key service ({service}) refuses: {reason}")]
-    Refused {
-        /// Which.
-        service: String,
-        /// Why.
-        reason: String,
-    },
-    /// The engine's configuration names no such service.
+    Refused { service: String, reason: String },
     #[error("{0}")]
     NotConfigured(String),
-    /// A key is not what it must be.
     #[error("{0}")]
     Invalid(String),
 }
@@ -37,10 +26,10 @@ pub enum KeyError {
 /// Wraps and unwraps short secrets under named master keys, which have versions and never leave it unless it is a file.
 #[tonic::async_trait]
 pub trait KeyService: Send + Sync + fmt::Debug {
-    /// Which kind it is.
+    /// The kind of service, which is stored with each wrapped key.
     fn kind(&self) -> ServiceKind;
 
-    /// What and where it is, for messages.
+    /// The service's kind and location, for messages.
     fn describe(&self) -> String;
 
     /// The error for a request that must not be retried.
@@ -69,7 +58,7 @@ pub trait KeyService: Send + Sync + fmt::Debug {
         self.wrap(&wrapped.key_name, &secret).await
     }
 
-    /// Renews what the service is entered with, if that is due, and says how long it lasts; none if it does not end.
+    /// Renews the service's access token if that is due, and returns its lifetime; `None` if it does not expire.
     async fn keep_token(&self) -> Result<Option<TokenLife>, KeyError> {
         Ok(None)
     }

@@ -11,47 +11,46 @@ use super::Keyring;
 use crate::clock::now_unix_s;
 use crate::mutex::locked;
 
-/// The longest pause between two looks, so that a token which was replaced is known soon.
+/// The longest pause between two checks of the token, so that a replaced token is noticed soon.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
-/// The longest after a look that has failed: the token may be a short one, and has to be renewed in time all the same.
+/// The longest pause after a failed check, since a short-lived token must still be renewed in time.
 const PAUSE_FAILED: Duration = Duration::from_secs(60);
-/// The shortest.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Looks in the time that is left.
+/// How many checks are spread over a token's remaining lifetime.
 const LOOKS: u32 = 8;
 
-/// The life of what a key service is entered with.
+/// The lifetime of a key service's access token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TokenLife {
-    /// What is left of it.
+    /// The time until the token expires.
     pub left: Duration,
-    /// What it has when it is fresh.
+    /// The lifetime of the token when it is new.
     pub full: Duration,
 }
 
 impl TokenLife {
-    /// Whether it is time to renew it.
+    /// Whether the token should be renewed: less than three quarters of its lifetime are left.
     pub const fn is_due(&self) -> bool {
         self.left.as_secs() * 4 < self.full.as_secs() * 3
     }
 
-    /// Whether it ends although it was renewed.
+    /// Whether less than half of the lifetime is left. After a renewal, that means that the token will expire.
     pub const fn is_ending(&self) -> bool {
         self.left.as_secs() * 2 < self.full.as_secs()
     }
 }
 
-/// When a token ends unless it is renewed.
+/// When a token expires unless it is renewed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TokenEnd {
-    /// In seconds since 1970.
+    /// The expiry, as Unix time.
     pub unix_s: u64,
-    /// The life that it has when it is fresh.
+    /// The lifetime of the token when it is new.
     pub full: Duration,
 }
 
 impl TokenEnd {
-    /// Its life at a time.
+    /// The token's lifetime as of the given Unix time.
     pub const fn life(&self, now_unix_s: u64) -> TokenLife {
         TokenLife {
             left: Duration::from_secs(self.unix_s.saturating_sub(now_unix_s)),
@@ -61,7 +60,7 @@ impl TokenEnd {
 }
 
 impl Keyring {
-    /// Looks after what the services are entered with, for as long as it is waited for.
+    /// Keeps the services' tokens renewed, until the future is dropped.
     pub async fn keep_tokens(&self) {
         loop {
             let pause = self.look_at_tokens().await;
@@ -69,7 +68,7 @@ impl Keyring {
         }
     }
 
-    /// Renews what is to be renewed, and tells what ends. Returns when to look again.
+    /// Renews the tokens that are due, and warns of those that will expire. Returns the pause until the next check.
     pub(super) async fn look_at_tokens(&self) -> Duration {
         let mut pause = PAUSE_MAX;
         let mut ends: Vec<TokenEnd> = Vec::new();
@@ -92,7 +91,8 @@ impl Keyring {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot renew the token for the key service");
-                    // Vault says nothing of a token that has ended: what was known stays, so that the alert does.
+                    // Vault reports nothing for an expired token, so the last known expiry is kept, and with it the
+                    // alert.
                     ends.extend(self.token_end());
                     pause = PAUSE_FAILED;
                 }
@@ -108,7 +108,7 @@ impl Keyring {
         }
     }
 
-    /// Of the token that ends first; none if none does, as far as is known.
+    /// The earliest known expiry among the services' tokens.
     pub fn token_end(&self) -> Option<TokenEnd> {
         *locked(&self.token_end)
     }

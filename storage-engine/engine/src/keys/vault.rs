@@ -25,16 +25,14 @@ use super::endpoint::Endpoint;
 use super::service::{KeyError, KeyService};
 use super::text::decode;
 
-/// How often something is asked in all, while asking again may help.
+/// The number of attempts for a request that fails with a transient error.
 const ATTEMPTS_MAX: u32 = 3;
 /// The pause before the second attempt; it doubles.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The longest token in bytes.
 const TOKEN_BYTES_MAX: u64 = 8 << 10;
-/// The longest answer in bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// Where Vault is and how it is asked.
+/// The address of Vault, and the settings for requests to it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VaultConfig {
     pub(crate) endpoint: Endpoint,
@@ -44,13 +42,13 @@ pub struct VaultConfig {
     pub(crate) namespace: Option<String>,
     /// The file with the token, read at each use: another one may be written there at any time.
     pub(crate) token_file: PathBuf,
-    /// PEM file of the authority of Vault's certificate.
+    /// PEM file of the CA of Vault's certificate.
     pub(crate) ca: Option<PathBuf>,
     /// How long one request may take.
     pub(crate) timeout: Duration,
 }
 
-/// See the module.
+/// A key service that uses Vault's Transit engine.
 #[derive(Clone, Debug)]
 pub struct Vault {
     config: VaultConfig,
@@ -76,7 +74,7 @@ struct Plaintext {
     plaintext: Zeroizing<String>,
 }
 
-/// What `lookup-self` tells of a token, in seconds. One that never ends has no life at all.
+/// The response of `lookup-self`, in seconds. All are 0 for a token that never expires.
 #[derive(Deserialize)]
 struct Token {
     ttl: u64,
@@ -101,7 +99,7 @@ enum Attempt {
 }
 
 impl Vault {
-    /// Of a configuration; nothing is asked yet.
+    /// Creates the service, without contacting Vault.
     pub const fn new(config: VaultConfig) -> Self {
         Self { config }
     }
@@ -146,7 +144,7 @@ impl Vault {
             .map_err(|error| self.refused(error.to_string()))
     }
 
-    /// Asks the Transit engine.
+    /// Calls an operation of the Transit engine.
     async fn ask(
         &self,
         method: Method,
@@ -158,7 +156,7 @@ impl Vault {
         self.ask_at(method, &path, body).await
     }
 
-    /// Asks until there is an answer, or asking again makes no sense.
+    /// Sends a request, and retries transient failures with backoff.
     async fn ask_at(
         &self,
         method: Method,
@@ -209,7 +207,7 @@ impl Vault {
     }
 
     fn decode<'a, T: Deserialize<'a>>(&self, answer: &'a [u8]) -> Result<T, KeyError> {
-        // What does not decode is not repeated: it may be a secret.
+        // The error does not quote the response, which may contain a secret.
         let decoded: Result<VaultAnswer<T>, _> = serde_json::from_slice(answer);
         let answer = decoded.map_err(|_| self.refused("its answer is not as documented for the Transit engine"))?;
         Ok(answer.data)
@@ -232,7 +230,7 @@ impl Vault {
         Ok((Some(life).filter(|life| !life.full.is_zero()), token.renewable))
     }
 
-    /// A ciphertext tells the version that it is under: `vault:v3:…`.
+    /// Takes the wrapped key from a response. The ciphertext's prefix has the master key's version: `vault:v3:…`.
     fn wrapped(&self, key_name: &str, answer: &[u8]) -> Result<WrappedKey, KeyError> {
         let Ciphertext { ciphertext } = self.decode(answer)?;
         let version = ciphertext
@@ -247,7 +245,7 @@ impl Vault {
         })
     }
 
-    /// `{"ciphertext": …}` of a wrapped key.
+    /// The request body `{"ciphertext": …}` for a wrapped key.
     fn ciphertext_of(&self, wrapped: &WrappedKey) -> Result<Zeroizing<Vec<u8>>, KeyError> {
         let text = std::str::from_utf8(&wrapped.bytes).map_err(|_| self.refused("the wrapped key is not text"))?;
         Ok(Zeroizing::new(
@@ -256,8 +254,7 @@ impl Vault {
     }
 }
 
-/// Whether the same request may be answered a moment later: Vault is a standby, has not caught up, is sealed, or has an error
-/// that it calls internal.
+/// Whether a retry may succeed: Vault is a standby, has not caught up, is sealed, or has an internal error.
 fn is_transient(status: StatusCode) -> bool {
     matches!(
         status,

@@ -17,16 +17,16 @@ use crate::config::Listener;
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
-/// How long somebody may take to say who he is.
+/// How long a client may take for its handshake.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connections that may be about it at a time.
+/// The limit of concurrent handshakes.
 const GREETING_MAX: usize = 256;
-/// Connections at a time: all engines of a large cluster, and as many programs.
+/// The limit of open connections: enough for all engines of a large cluster, and as many other clients.
 const CONNECTIONS_MAX: usize = 4096;
-/// Connections that wait to be taken over.
+/// Authenticated connections that may wait for the gRPC server to take them.
 const WAITING_MAX: usize = 16;
 
-/// Accepts for as long as `tasks` lives, and passes on who may ask for something.
+/// Accepts connections for as long as `tasks` lives, and returns the stream of those that are authenticated.
 pub fn incoming(
     engine: &Engine,
     tasks: &mut JoinSet<()>,
@@ -65,7 +65,7 @@ async fn serve(
                     return;
                 }
                 (Ok(Some(_)), Err(_)) => format!("{CONNECTIONS_MAX} connections are open already"),
-                // Whoever only looks whether somebody listens has done nothing wrong.
+                // A health check that only connects and closes is not worth a warning.
                 (Err(error), _) if error.kind() == io::ErrorKind::UnexpectedEof => return,
                 (Err(error), _) => error.to_string(),
             };

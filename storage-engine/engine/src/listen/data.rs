@@ -21,9 +21,9 @@ use crate::meta::group::Meta;
 use crate::peers::data_probe;
 use crate::state::Engine;
 
-/// How long a dialler may take for its greeting.
+/// How long a peer may take for each step of its handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connections that may be greeting at a time: all peers of a large cluster after a restart.
+/// The limit of concurrent handshakes: enough for all peers of a large cluster after a restart.
 const GREETING_MAX: usize = 1024;
 
 /// What was wrong with a connection.
@@ -102,9 +102,9 @@ async fn greet(engine: &Engine, stream: TcpStream) -> Result<(), Refused> {
     .await?;
     let thread = match verdict {
         Ok(thread) => thread,
-        // Every engine's cores knock at a recovering disk until it is up.
+        // These are routine: all engines' cores keep dialling a recovering disk until it is online.
         Err(HelloCode::DiskNotReady | HelloCode::WantsTls) => return Ok(()),
-        // Disks that were taken away are asked for until the cluster forgets them. Who asks says once that there is none.
+        // Removed disks are dialled until the cluster forgets them. The dialling side logs that once.
         Err(HelloCode::UnknownDisk) => return Ok(()),
         Err(code) => {
             return Err(Refused::Verdict {
@@ -126,7 +126,7 @@ async fn in_time<T>(step: impl Future<Output = Result<T, Refused>>) -> Result<T,
     done.unwrap_or(Err(Refused::TimedOut))
 }
 
-/// Finds out who dials, and what he wants. A stranger gets no answer: only a well-formed greeting is worth a refusal.
+/// Authenticates the peer, and reads its hello. Only a well-formed hello from an engine gets a reply, even a refusal.
 async fn hear(engine: &Engine, stream: TcpStream) -> Result<(Accepted, Hello), Refused> {
     let plain = plain_from(engine.config.plain(Listener::Data), &stream);
     let accepted = accept_link(stream, engine.credentials.as_deref(), plain).await;
@@ -140,8 +140,8 @@ async fn hear(engine: &Engine, stream: TcpStream) -> Result<(Accepted, Hello), R
     Ok((link, hello))
 }
 
-/// Whether the catalogue knows the disk, or the node, as another one's than the certificate names. What it does not know yet is believed: it
-/// comes over these links.
+/// Whether the catalogue assigns the hello's disk or node to another engine than the certificate names. Unknown ones
+/// are accepted, because the catalogue itself is replicated over these links.
 fn is_anothers(meta: &Meta, hello: &Hello, identity: &Identity) -> bool {
     let view = meta.view();
     let mut nodes = view.nodes.values();
@@ -156,10 +156,11 @@ fn judge(engine: &Engine, hello: &Hello, identity: Option<&Identity>) -> Result<
         return Err(HelloCode::WrongVersion);
     }
     match engine.cluster() {
-        // Another salvage has the same volumes on the same replicas, which its clients must not reach.
+        // A node from a rival salvage of the cluster has the same volume and replica ids, and must not reach these
+        // replicas.
         Some(cluster) if cluster == hello.cluster && !engine.rivals.contains(hello.from_node) => {}
         Some(_) => return Err(HelloCode::WrongCluster),
-        // While a cluster is being made, engines that are members already knock at those that are not yet.
+        // During a cluster's bootstrap, engines that are already members dial those that are not yet.
         None => return Err(HelloCode::DiskNotReady),
     }
     match identity {

@@ -1,33 +1,35 @@
-//! What follows a volume's or a snapshot's name in the name of an export, and says who opens it.
+//! Parses the options after the comma in an NBD export name, which say what kind of client opens the volume or
+//! snapshot.
 
 use std::fmt;
 
 use cairn_api::client::{ClientError, ClientId};
 use cairn_api::ids::{Epoch, GroupId, SnapshotId};
 
-/// Who opens an export, by the export's name.
+/// The kind of client that opens an export, according to the export's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Opener {
-    /// Somebody who does not name himself.
+    /// An anonymous client.
     Anybody,
-    /// A client that does.
+    /// A client with a name and a generation.
     Client(ClientId),
-    /// One of those that share the volume.
+    /// One of the clients of a shared volume.
     Sharer(ClientId),
-    /// One that reads, and can do nothing else.
+    /// A read-only client.
     Reader,
-    /// Such a one that connects again, or whose connection the relay carries from engine to engine.
+    /// A read-only client that reconnects, or whose connection the relay moves between engines.
     Returning(Pin),
-    /// One that reads a snapshot, and gives way to other clients.
+    /// A reader of a snapshot that yields to other clients.
     Background,
-    /// One that reads a snapshot as this engine's copy of the catalogue names it, even if nobody can confirm that.
+    /// A reader of a snapshot that accepts this engine's copy of the catalogue, even if no leader can confirm it.
     Unconfirmed,
 }
 
-/// What a reader has opened. It is in the export's canonical name, under which the reader gets the same again or nothing.
+/// Identifies what a reader has opened. It is part of the export's canonical name, so that a reconnect gets the same
+/// data or fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pin {
-    /// The volume, in the history of this epoch.
+    /// The volume, as of this attachment epoch. A later revert or rewrite invalidates the pin.
     Volume(GroupId, Epoch),
     Snapshot(GroupId, SnapshotId),
 }
@@ -43,7 +45,7 @@ impl Pin {
         }
     }
 
-    /// Whether it is of this volume, or of this snapshot of it.
+    /// Whether the pin refers to this volume, or to this snapshot of it.
     pub(super) fn is_of(self, group: GroupId, snapshot: Option<SnapshotId>) -> bool {
         match self {
             Self::Volume(own, _) => (own, None) == (group, snapshot),
@@ -52,7 +54,7 @@ impl Pin {
     }
 }
 
-/// As it follows the name and its comma.
+/// Formats the pin as the options of an export name, without the leading comma.
 impl fmt::Display for Pin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -75,7 +77,7 @@ pub(super) enum NameError {
     Client(#[from] ClientError),
 }
 
-/// The volume's name in the name of an export, and who opens it.
+/// Splits an export name into the volume's name and the kind of client.
 pub(super) fn parse_export(export: &str) -> Result<(&str, Opener), NameError> {
     let Some((volume, rest)) = export.split_once(',') else {
         return Ok((export, Opener::Anybody));

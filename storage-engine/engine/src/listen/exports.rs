@@ -32,11 +32,12 @@ use crate::state::Engine;
 
 /// How long a client waits for a leader to be known. Being refused is final for most clients.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it waits while this engine reads its disks, or other machines start after a power failure: both take minutes.
+/// How long a client waits while this engine recovers its disks, or other machines boot after a power failure: both
+/// take minutes.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
-/// The pause between two looks whether the client can be served by now.
+/// The pause between two attempts to look an export up.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Between a volume's name and a snapshot's in the name of an export. Neither has one.
+/// Separates the volume from the snapshot in an export name. Neither name may contain it.
 const SNAPSHOT_MARK: char = '@';
 
 /// How a client has reached this engine.
@@ -74,12 +75,12 @@ impl fmt::Display for Source {
 
 /// An export that a client asked about.
 struct LookedUp {
-    /// Its canonical name: the volume's, or `VOLUME@SNAPSHOT`. That of a local reader also says what it has opened.
+    /// The canonical name: `VOLUME` or `VOLUME@SNAPSHOT`. For a local reader, it includes the pin of what was opened.
     export: String,
     volume: VolumeRecord,
-    /// What the volume is encrypted with; a snapshot keeps its volume's key.
+    /// The volume's cipher, if it is encrypted. A snapshot has its volume's key.
     cipher: Option<Arc<VolumeCipher>>,
-    /// Who asked, if it named itself.
+    /// The client's name and generation, if the export name has them.
     client: Option<ClientId>,
     admission: Admission,
     /// The name under which the relay can continue the connection at another engine.
@@ -108,15 +109,15 @@ pub(super) enum ServeError {
     ThreadEnded,
 }
 
-/// Why an export cannot be entered.
+/// Why a lookup of an export has failed.
 enum Miss {
-    /// It cannot be had, whatever the client waits for.
+    /// A permanent refusal, which waiting would not change.
     Final(Refusal),
     /// The group's leader, or the catalogue's, is not known yet.
     NoLeader(String),
-    /// Neither of them has confirmed this engine's copy of the catalogue.
+    /// Neither the volume's leader nor the meta leader has confirmed this engine's copy of the catalogue.
     Unconfirmed(String),
-    /// This engine still reads its disks.
+    /// This engine is still recovering its disks.
     Starting,
 }
 
@@ -136,15 +137,15 @@ impl From<Status> for Miss {
     }
 }
 
-/// Answers a negotiation's questions from the catalogue.
+/// Resolves the export names of one client's negotiation, using the catalogue.
 pub(super) struct Lookups<'a> {
     engine: &'a Arc<Engine>,
     source: Source,
-    /// Who the client is, in this cluster. `None` if it is admitted without a name.
+    /// The client's identity. `None` if it is admitted anonymously.
     pub(super) identity: Option<Identity>,
-    /// A client that only asks about a volume does not wake it.
+    /// Whether the client opens the export. A mere query does not recall an archived volume.
     pub(super) is_entering: bool,
-    /// What was looked up last: the export that is entered, if one is.
+    /// The result of the last lookup, which is the export that the client opens.
     last: Option<LookedUp>,
 }
 
@@ -159,7 +160,7 @@ impl<'a> Lookups<'a> {
         }
     }
 
-    /// Gives a connection that has entered the last export to a disk's thread.
+    /// Hands a connection to a disk's thread, once it has opened the export that was looked up last.
     pub(super) fn serve(self, socket: OwnedFd, session: Session, info: DeviceInfo) -> Result<(), ServeError> {
         let engine: &Arc<Engine> = self.engine;
         let LookedUp {
@@ -237,7 +238,7 @@ impl<'a> Lookups<'a> {
         }
     }
 
-    /// A catalogue that is right about what the export's name means.
+    /// A catalogue that is known to be current about the volume or snapshot with this name.
     async fn catalogue_for(&self, name: &str, opener: Opener) -> Result<Arc<Catalogue>, Miss> {
         if self.engine.signals.is_draining() {
             return Err(Refusal::ShuttingDown.into());
@@ -291,7 +292,8 @@ impl<'a> Lookups<'a> {
             Opener::Client(named) | Opener::Sharer(named) => Some(named),
             _ => None,
         };
-        // Last, so that a refusal wakes nothing. A named client is admitted only by its attachment, which has woken the volume.
+        // This comes last, so that a refused client recalls no archived volume. A named client's attachment has
+        // recalled it already.
         if snapshot.is_none()
             && self.is_entering
             && client.is_none()
@@ -342,7 +344,7 @@ fn is_admitted(volume: &VolumeRecord, opener: Opener) -> bool {
     !matches!(opener, Opener::Sharer(id) if volume.sharing.client(id).is_none())
 }
 
-/// Whether what follows the name fits what the name means.
+/// Refuses options that do not fit the kind of export: some are only for snapshots, and some only for volumes.
 fn check_opener(name: &str, opener: Opener, snapshot: Option<SnapshotId>) -> Result<(), Refusal> {
     let only_snapshots =
         |option: &str| format!("'{option}' is for snapshots, and '{name}' is a volume: read '{name}@SNAPSHOT'");
@@ -365,7 +367,7 @@ pub(super) fn adopt(
 ) {
     let (group, is_shared): (GroupId, bool) = (opening.spec.group, opening.info.shared);
     thread.adopt_stream(socket, session, opening);
-    // What changed while the client negotiated: whatever changes from here on everybody is told who is there by now.
+    // The volume may have changed during the negotiation. Later changes reach the connection like all others.
     let current: Option<Command> = engine.meta.view().volumes.get(&group).map(VolumeRecord::update);
     for update in is_shared.then_some(update).into_iter().chain(current) {
         thread.command(update, Box::new(|_| {}));
@@ -397,13 +399,13 @@ fn find<'a>(
 fn may_use(identity: Option<&Identity>, volume: &str) -> bool {
     identity.is_none_or(|identity| match identity.role {
         Role::Volume => identity.name == volume,
-        // Both ways lead to the same data.
+        // A role that may tunnel NBD through the control API can reach the same data that way.
         role => calls::nature("OpenNbd").is_for(role),
     })
 }
 
-/// The cipher of a volume, by a catalogue that may be old: its key may have been wrapped anew since, and the master key of the old wrapping be gone. So
-/// nobody is refused before the leader has said what it is now.
+/// The volume's cipher. The local catalogue may be stale: the key may have been rewrapped, and its old master key
+/// removed. So a failure is retried with the meta leader's catalogue before the client is refused.
 async fn current_cipher(
     engine: &Arc<Engine>,
     known: &Catalogue,
@@ -420,7 +422,7 @@ async fn current_cipher(
     }
 }
 
-/// Unwraps the key of an encrypted volume. A key service that is away keeps a volume from being opened, not those that are.
+/// Unwraps the key of an encrypted volume. An unreachable key service affects only volumes that are not open yet.
 async fn cipher_of(
     keys: &Keyring,
     catalogue: &Catalogue,
@@ -438,7 +440,7 @@ async fn cipher_of(
     }
 }
 
-/// A snapshot that can be read.
+/// Finds a snapshot by name, and refuses one that is still being created or is being deleted.
 fn find_snapshot<'a>(
     catalogue: &'a Catalogue,
     volume: &VolumeRecord,

@@ -10,7 +10,6 @@ use tokio::task::AbortHandle;
 
 use crate::tasks::spawn_boxed;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Greetings {
     under_way: VecDeque<AbortHandle>,
@@ -25,7 +24,7 @@ impl Greetings {
         }
     }
 
-    /// Begins one. Says whether another one had to end for it.
+    /// Starts a handshake. Returns whether the oldest one had to be aborted for it.
     pub(super) fn begin(&mut self, greeting: impl Future<Output = ()> + Send + 'static) -> bool {
         self.under_way.retain(|task| !task.is_finished());
         let is_crowded = self.under_way.len() >= self.max;

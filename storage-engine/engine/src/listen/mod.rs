@@ -24,13 +24,13 @@ fn hand_over_tcp(stream: tokio::net::TcpStream) -> std::io::Result<OwnedFd> {
     stream.into_std().map(OwnedFd::from)
 }
 
-/// As [`hand_over_tcp`], of a unix socket's connection.
+/// Like [`hand_over_tcp`], for a Unix socket's connection.
 fn hand_over_unix(stream: tokio::net::UnixStream) -> std::io::Result<OwnedFd> {
     stream.into_std().map(OwnedFd::from)
 }
 
-/// Whether an error of `accept` is the connection's own, so that the next one may be better. Others (no descriptors, no
-/// memory) pass too, but not at once.
+/// Whether an `accept` error concerns only that connection, so that the next `accept` needs no pause. Others, such as a
+/// lack of descriptors or memory, take time to pass.
 fn is_connection_error(error: &std::io::Error) -> bool {
     use std::io::ErrorKind;
     matches!(
@@ -39,7 +39,7 @@ fn is_connection_error(error: &std::io::Error) -> bool {
     )
 }
 
-/// The pause after a failure of `accept` that is the process's own.
+/// The pause after `accept` has failed for lack of resources.
 const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// Accepts the next connection, and retries after errors. `name` is the listener's name in the log.

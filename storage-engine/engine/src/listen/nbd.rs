@@ -31,7 +31,8 @@ use crate::state::Engine;
 use crate::state::nbd_tls::{ClientNames, ClientRefusal, NbdTls};
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
-/// How long a negotiation may take in all, without the time that answers take: a client that only looks around ends it by itself.
+/// The time limit of a negotiation, not counting the engine's own lookups. A client that only lists exports disconnects
+/// sooner.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes received at once during negotiation.
 const RECEIVE_BYTES: usize = 64 << 10;
@@ -44,7 +45,8 @@ struct Entry {
 }
 
 impl Entry {
-    /// Who the client is so far, or why it may not name an export. `None` may use all volumes.
+    /// The client's identity at this point of the negotiation, or why it is refused. An anonymous client may use all
+    /// volumes.
     fn identify(&self, session: &Session) -> Result<Option<Identity>, ClientRefusal> {
         match session.client_certificate() {
             Some(certificate) => self.names.admit(Identity::of(certificate)),
@@ -56,18 +58,12 @@ impl Entry {
 
 /// Why NBD cannot be served.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
 pub enum NbdError {
-    /// TLS cannot be used.
     #[error("[nbd.tls] cannot be used: {0}")]
     Tls(#[from] cairn_nbd::TlsConfigError),
-    /// The socket's path is taken.
     #[error("nbd.socket {}: {reason}", path.display())]
-    Socket {
-        /// The path.
-        path: PathBuf,
-        /// Why not.
-        reason: sockets::BindError,
-    },
+    Socket { path: PathBuf, reason: sockets::BindError },
 }
 
 /// Why a connection ended before its transmission phase.
@@ -91,7 +87,8 @@ pub fn bind_unix(path: &Path) -> Result<UnixListener, NbdError> {
     })
 }
 
-/// Serves all ways to an export. Returns where to send connections that come through the control API.
+/// Starts serving NBD on TCP, the Unix socket and the control API's tunnels. Returns the channel for tunnelled
+/// connections.
 pub fn spawn(
     engine: &Arc<Engine>,
     tasks: &mut JoinSet<()>,
@@ -123,7 +120,7 @@ async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, tls: NbdTls) {
     while !engine.signals.is_draining() {
         match listener.accept().await {
             Ok((stream, remote)) => {
-                // Small requests wait for nothing; if the option is refused, the connection works all the same.
+                // Disables Nagle's algorithm for small requests. The connection works even if that fails.
                 let _ = stream.set_nodelay(true);
                 let entry: Entry = Entry {
                     tls: tls.policy(),
@@ -319,7 +316,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
                     count => session.received(&buffer[..count]),
                 }
             }
-            // Nothing is wanted only while something is to be answered or sent, and both are done.
+            // The session wants no input only while a question or output is pending, and both were handled above.
             Want::Payload { .. } | Want::Nothing => {
                 return Err(std::io::Error::other(
                     "the negotiation wants nothing and is not finished",
@@ -329,7 +326,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// Answers all that a client without authority has asked. One answer may bring up a question that it has sent ahead.
+/// Refuses all pending questions of an unauthorised client. Answering one may reveal another that it has pipelined.
 fn refuse(session: &mut Session, reason: &str) {
     while let Some(question) = session.question() {
         match question {
@@ -347,7 +344,7 @@ fn in_nbd_terms(refusal: Refusal) -> LookupRefusal {
     }
 }
 
-/// What the client is waited for, unless it takes too long in all.
+/// Runs a read or write of the negotiation, and fails at the negotiation's deadline.
 async fn in_time<T>(deadline: Instant, step: impl Future<Output = std::io::Result<T>>) -> std::io::Result<T> {
     tokio::time::timeout_at(deadline, step).await.unwrap_or_else(|_| {
         let patience = NEGOTIATION_TIMEOUT.as_secs();
@@ -357,7 +354,7 @@ async fn in_time<T>(deadline: Instant, step: impl Future<Output = std::io::Resul
     })
 }
 
-/// The answer to a client, unless it leaves before there is one. What it sends meanwhile is kept.
+/// Waits for `answer`, and fails if the client disconnects first. What the client sends meanwhile is kept in `ahead`.
 async fn while_there<S: AsyncRead + Unpin, T>(
     stream: &mut S,
     ahead: &mut Vec<u8>,

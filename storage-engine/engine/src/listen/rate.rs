@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::mutex::locked;
 
-/// Lines a window: enough to see what is going on.
+/// Log lines per window: enough to see what is going on.
 const LINES_MAX: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(10);
 

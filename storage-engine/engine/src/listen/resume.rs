@@ -21,7 +21,7 @@ enum ResumeError {
     Serve(#[from] ServeError),
 }
 
-/// Takes them until it is dropped. The engine serves without that, too.
+/// Accepts connections from the relay until it is dropped. If its socket cannot be bound, the engine runs without it.
 pub(super) async fn serve(engine: Arc<Engine>, nbd_socket: PathBuf) {
     let inbox: Inbox = match Inbox::open(transfer::of_engine(&nbd_socket)) {
         Ok(inbox) => inbox,
@@ -40,7 +40,7 @@ pub(super) async fn serve(engine: Arc<Engine>, nbd_socket: PathBuf) {
     }
 }
 
-/// The export is looked up as for a new client: one that has lost the volume meanwhile does not get it again.
+/// Looks the export up as for a new client, so that one that has lost its attachment meanwhile does not get it back.
 async fn resume(engine: &Arc<Engine>, connection: Connection) -> Result<(), ResumeError> {
     let export: &str = &connection.route.export;
     if !connection.unread.is_empty() {

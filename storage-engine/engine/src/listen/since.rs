@@ -1,4 +1,5 @@
-//! Binds a new connection to the history that its volume is in, also across the relay and across a reader's reconnects.
+//! Ties a new connection to its volume's current history, so that it cannot outlive a revert or deletion, even through
+//! the relay or a reader's reconnect.
 
 use std::sync::Arc;
 
@@ -13,19 +14,19 @@ use crate::control::attach;
 use crate::peers::standing;
 use crate::state::Engine;
 
-/// A client that was found to be entitled to an export.
+/// A client that is authorised to open an export.
 pub(super) struct Entrant<'a> {
-    /// The whole name that it asked for.
+    /// The full export name that the client asked for, with its options.
     pub(super) export: &'a str,
     pub(super) opener: Opener,
     pub(super) volume: &'a VolumeRecord,
     pub(super) snapshot: Option<SnapshotId>,
-    /// Whether the relay may get its connection.
+    /// Whether the connection may be handed to the relay when this engine stops.
     pub(super) may_be_relayed: bool,
 }
 
-/// What the volume's leader checks the connection by, and the name under which another engine can continue it. Nobody continues a writer
-/// without a name, which stands for this node.
+/// Returns the point in the volume's history that its leader checks the connection against, and the export name under
+/// which another engine can resume it. An anonymous writer cannot be resumed, since its attachment is this node's.
 pub(super) async fn bind(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -51,7 +52,7 @@ pub(super) async fn bind(
         }
         Opener::Reader if may_be_relayed && is_kept => {
             if snapshot.is_none() {
-                // Without a quorum it is let in all the same, and ends with this engine.
+                // Without a quorum the reader is still admitted, but the relay cannot resume it.
                 epoch = standing::account(engine, volume, None).await.ok().map(|own| own.epoch);
             }
             let of_snapshot: Option<Pin> = snapshot.map(|id| Pin::Snapshot(volume.group, id));
@@ -62,7 +63,7 @@ pub(super) async fn bind(
         Opener::Sharer(_) | Opener::Reader | Opener::Returning(Pin::Snapshot(..)) => Some(export.to_owned()),
         Opener::Anybody | Opener::Background | Opener::Unconfirmed => None,
     };
-    // A snapshot has one history, and a copy's worker is the one that rewrites.
+    // Neither needs a check: a snapshot never changes, and the replication worker is the one that rewrites the volume.
     let is_worker: bool = matches!(opener, Opener::Client(client) if Holder::from(client).is_fence());
     let since: Since = match epoch {
         _ if !is_kept || snapshot.is_some() || is_worker => Since::Unchecked,
@@ -75,8 +76,8 @@ pub(super) async fn bind(
     Ok((since, portable.filter(|_| may_be_relayed)))
 }
 
-/// Whether a reader that returns would be in another volume, snapshot or history than before. If the volume's leader does not say, its
-/// first request finds out.
+/// Whether a reconnecting reader would get another volume, snapshot or history than before. If the volume's leader does
+/// not answer, the reader's first request is checked instead.
 pub(super) async fn is_outdated(
     engine: &Engine,
     catalogue: &Catalogue,

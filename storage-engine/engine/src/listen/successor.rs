@@ -13,12 +13,12 @@ use cairn_reactor::Successor;
 use crate::relay::transfer::{self, Connection, Route};
 use crate::state::Engine;
 
-/// Engines that the relay is told of: all replicas' of the widest volume.
+/// How many engines the relay gets to choose from: as many as a volume has replicas at most.
 const ENGINES_MAX: usize = 5;
 
-/// What becomes of a connection to `export` when the engine stops.
+/// The callback that hands a connection to `export` to the relay when the engine stops.
 pub(super) fn relay(engine: &Arc<Engine>, group: GroupId, export: String, agreement: Agreement) -> Successor {
-    // The thread keeps the successor for as long as the connection.
+    // The volume counts as connected while the disk's thread keeps the callback, which is as long as the connection.
     let connected: Arc<()> = engine.metrics.connect(group);
     let engine: Weak<Engine> = Arc::downgrade(engine);
     Box::new(move |socket: OwnedFd, unread: Vec<u8>| {
@@ -39,14 +39,15 @@ pub(super) fn relay(engine: &Arc<Engine>, group: GroupId, export: String, agreem
             Ok(()) => tracing::info!(export = connection.route.export, "the relay has a connection"),
             Err(error) => {
                 tracing::debug!(%error, "no relay takes a connection");
-                // It is over already if this fails.
+                // If this fails, the connection is already closed.
                 let _ = connection.socket.shutdown(Shutdown::Both);
             }
         }
     })
 }
 
-/// Control addresses of other engines: first of those that stay, and of these first who has a replica.
+/// The control addresses of other engines, best first: those that are not draining, and among them those with a
+/// replica.
 fn others(engine: &Engine, group: GroupId) -> Vec<String> {
     let view: Arc<Catalogue> = engine.meta.view();
     let replicas = view.volumes.get(&group).map_or(&[][..], |volume| &volume.replicas);

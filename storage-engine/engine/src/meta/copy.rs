@@ -10,7 +10,7 @@ use cairn_catalogue::{Catalogue, codec, journal};
 const KEY_WHOLE: &[u8] = b"cluster";
 const KEY_DELTA: &[u8] = b"delta";
 
-/// What was written last, and how many bytes of deltas may still follow.
+/// The copy that was written last, and how many bytes of deltas may still follow it before a full rewrite.
 #[derive(Default, Debug)]
 pub(super) struct CopyWriter(Option<(Arc<Catalogue>, usize)>);
 
@@ -65,7 +65,7 @@ fn erases_key(last: &Catalogue, copy: &Catalogue) -> bool {
     })
 }
 
-/// A copy that cannot be read is as good as none.
+/// Reads the stored copy with its deltas. An unreadable copy counts as none.
 pub(super) fn read(tree: &sled::Tree) -> Option<Catalogue> {
     let mut copy: Catalogue = codec::decode_catalogue(&tree.get(KEY_WHOLE).ok()??).ok()?;
     for delta in tree.scan_prefix(KEY_DELTA).values().map_while(Result::ok) {

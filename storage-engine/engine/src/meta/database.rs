@@ -25,21 +25,21 @@ use super::media::Media;
 use super::store::{KEY_APPLIED, KEY_FORMER, StoreError, write};
 use crate::mutex::locked;
 
-/// The state machine's tree.
+/// The sled tree of the state machine's records.
 const TREE_STATE: &str = "meta";
-/// What an engine outside the meta group keeps over a restart.
+/// The sled tree in which an engine outside the meta group keeps its copy of the catalogue.
 const TREE_COPY: &str = "copy";
 /// sled's page cache in bytes: the catalogue is small and kept in memory besides.
 const CACHE_BYTES: u64 = 8 << 20;
-/// Writes that may wait. Behind more of them the whole catalogue is sent later.
+/// The length of the write queue. If it overflows, the whole catalogue is written later instead.
 const JOBS_MAX: usize = 4096;
-/// How long somebody waits for what has to be on the media before the next step.
+/// How long the state machine waits for a write to become durable.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long after a batch the thread flushes, unless somebody asks earlier. sled takes batches without touching its files, so only a flush
 /// stores them, or shows that the files hang.
 const FLUSH_DELAY: Duration = Duration::from_millis(500);
 
-/// The files, open.
+/// The open sled database and its trees.
 #[derive(Debug)]
 pub(super) struct Files {
     database: sled::Db,
@@ -68,7 +68,7 @@ impl Files {
         })
     }
 
-    /// As [`Self::open`], and reads it. A database that is damaged is put aside, and an empty one takes its place.
+    /// Opens and reads the database. A corrupt one is moved aside, and replaced by an empty one.
     pub(super) fn open_or_renew<T>(
         path: &Path,
         read: impl Fn(&Self) -> Result<T, StoreError>,
@@ -78,7 +78,7 @@ impl Files {
             let found = read(&files)?;
             Ok((files, found))
         };
-        // sled takes some kinds of damage for a defect of its own, and panics.
+        // sled panics on some kinds of corruption.
         let problem = match catch_unwind(AssertUnwindSafe(open)) {
             Ok(Err(error)) if StoreError::is_damage(&error) => error.to_string(),
             Ok(result) => return result,
@@ -138,19 +138,19 @@ impl Files {
         }
     }
 
-    /// Returns when everything is on the media.
+    /// Returns when all writes are durable.
     pub(super) fn flush(&mut self) -> sled::Result<()> {
         self.database.flush()?;
         self.media.sync().map_err(sled::Error::Io)
     }
 }
 
-/// Everything that is to be in the database.
+/// The complete content of the database, for a full rewrite.
 #[derive(Debug)]
 pub(super) struct Whole {
     /// The state machine's catalogue.
     pub(super) state: Catalogue,
-    /// Somebody else's, of an engine outside the meta group.
+    /// The copy fetched from the meta leader, on an engine outside the meta group.
     pub(super) copy: Option<Arc<Catalogue>>,
 }
 
@@ -162,27 +162,27 @@ enum Job {
     Flush,
 }
 
-/// A job, and who waits for its end.
+/// A job, and the channel of the caller that waits for it, if any.
 type Order = (Job, Option<SyncSender<()>>);
 
-/// Since when the thread has been at its present job.
+/// When the writer thread began its current job; `None` while it is idle.
 type BusySince = Arc<Mutex<Option<Instant>>>;
 
-/// The way to the thread; dropped, it waits for its end, unless it hangs.
+/// The handle of the writer thread. Dropping it waits for the thread to end, unless that hangs.
 #[derive(Debug)]
 pub(super) struct Database {
     jobs: Option<SyncSender<Order>>,
     thread: Option<JoinHandle<()>>,
     has_failed: Arc<AtomicBool>,
     busy_since: BusySince,
-    /// Whether everything was sent since the last whole catalogue.
+    /// Whether every change since the last full rewrite was queued.
     is_complete: bool,
-    /// Whether something is not in the database and waits for the next whole catalogue, for whoever watches the engine.
+    /// Whether the database lacks changes until the next full rewrite. The metrics read this.
     pub(super) is_behind: Arc<AtomicBool>,
 }
 
 impl Database {
-    /// Goes on with files that were opened, or without any for now.
+    /// Starts the writer thread. If `files` could not be opened, it waits for the next full rewrite.
     pub(super) fn start(path: &Path, files: Result<Files, StoreError>) -> std::io::Result<Self> {
         let (jobs, receiver) = sync_channel(JOBS_MAX);
         let has_failed = Arc::new(AtomicBool::new(false));
@@ -214,7 +214,7 @@ impl Database {
         })
     }
 
-    /// Whether all that was sent is written, or will be as far as is known.
+    /// Whether all changes so far are written or queued, as far as is known.
     pub(super) fn is_complete(&mut self) -> bool {
         if self.is_complete && self.is_hung() {
             tracing::warn!("data_dir does not answer: the engine continues with the catalogue that it has in memory");
@@ -225,7 +225,7 @@ impl Database {
         self.is_complete
     }
 
-    /// Whether the thread has been at one job for longer than anybody waits.
+    /// Whether the current job has taken longer than [`FLUSH_TIMEOUT`].
     pub(super) fn is_hung(&self) -> bool {
         let since: Option<Instant> = *locked(&self.busy_since);
         since.is_some_and(|since| since.elapsed() >= FLUSH_TIMEOUT)
@@ -240,24 +240,24 @@ impl Database {
         self.is_complete
     }
 
-    /// Changes of the state, as one step.
+    /// Queues changes of the state as one transaction.
     pub(super) fn put(&mut self, batch: sled::Batch) {
         if self.is_complete() {
             self.send(Job::Batch(batch), None);
         }
     }
 
-    /// Another copy; when this returns it is on the media, if that can be.
+    /// Stores a fetched copy of the catalogue, and waits until it is durable or the wait times out.
     pub(super) fn put_copy(&mut self, copy: Arc<Catalogue>) {
         self.wait_for(Job::Copy(copy));
     }
 
-    /// As [`Self::put_copy`], for one that no later one replaces.
+    /// Like [`Self::put_copy`], for a catalogue from before a salvage, which no later copy replaces.
     pub(super) fn put_former(&mut self, former: Arc<Catalogue>) {
         self.wait_for(Job::Former(former));
     }
 
-    /// Waits until everything is on the media, if that can be.
+    /// Waits until all writes are durable, or the wait times out.
     pub(super) fn flush(&mut self) {
         self.wait_for(Job::Flush);
     }
@@ -265,12 +265,12 @@ impl Database {
     fn wait_for(&mut self, job: Job) {
         let (done, receiver) = sync_channel(1);
         if self.is_complete() && self.send(job, Some(done)) {
-            // Whoever waits in vain goes on: the thread has told why, or will.
+            // A timeout is ignored: the writer thread logs the cause.
             let _ = receiver.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 
-    /// Everything anew, in the place of what is there.
+    /// Queues a full rewrite of the database.
     pub(super) fn put_whole(&mut self, whole: Whole) {
         self.has_failed.store(false, Ordering::Release);
         self.send(Job::Whole(Box::new(whole)), None);
@@ -281,7 +281,7 @@ impl Drop for Database {
     fn drop(&mut self) {
         drop(self.jobs.take());
         if let Some(thread) = self.thread.take().filter(|_| !self.is_hung()) {
-            // Its jobs do not panic: what sled does is caught.
+            // The thread does not panic, because it catches sled's panics.
             let _ = thread.join();
         }
     }
@@ -290,18 +290,18 @@ impl Drop for Database {
 struct Writer {
     busy_since: BusySince,
     path: PathBuf,
-    /// None after a write that failed.
+    /// `None` after a failed write.
     files: Option<Files>,
     has_failed: Arc<AtomicBool>,
     is_behind: Arc<AtomicBool>,
-    /// Whether somebody was told that it has failed.
+    /// Whether the current failure has been logged.
     is_told: bool,
-    /// When the batches are flushed that no flush has followed.
+    /// When the batches written since the last flush are due to be flushed.
     flush_at: Option<Instant>,
 }
 
 impl Writer {
-    /// The next job, or a flush if one is due. `None` once nobody sends any more.
+    /// The next job, or a flush if one is due. `None` once the handle is dropped.
     fn next(&mut self, jobs: &Receiver<Order>) -> Option<Order> {
         let left: Option<Duration> = self.flush_at.map(|at| at.saturating_duration_since(Instant::now()));
         let order: Order = match left {
@@ -329,7 +329,7 @@ impl Writer {
                 Err(_) => self.give_up(&format!("the catalogue's database {} has failed", self.path.display())),
             }
             if let Some(done) = done {
-                // It may have stopped waiting.
+                // The caller may have stopped waiting.
                 let _ = done.try_send(());
             }
         }
@@ -349,7 +349,7 @@ impl Writer {
             }
             return Ok(());
         }
-        // Without files, something in front of this was not written.
+        // Without files, an earlier write has failed, so this one is dropped until the next full rewrite.
         let Some(files) = &mut self.files else { return Ok(()) };
         let written: sled::Result<()> = match job {
             Job::Batch(batch) => files.put_batch(&batch),
@@ -364,7 +364,7 @@ impl Writer {
         self.has_failed.store(true, Ordering::Release);
         self.is_behind.store(true, Ordering::Relaxed);
         if let Some(files) = self.files.take() {
-            // That may take for ever.
+            // Closing a failed database may block forever, so another thread does it.
             std::thread::spawn(move || drop(files));
         }
         if !std::mem::replace(&mut self.is_told, true) {

@@ -25,31 +25,26 @@ use crate::mutex::locked;
 
 /// How long a proposal or a barrier may take: several elections.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
-/// Commands applied before the view is published anew: a replay of a long log publishes rarely, a single command at once.
+/// The most commands that are applied before the view is published again, so that a long replay publishes rarely.
 const APPLY_BATCH_MAX: usize = 256;
 
 /// Why a command was not carried out.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
 pub enum MetaError {
-    /// The catalogue refuses it.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// This engine does not lead the meta group.
     #[error("this engine does not lead the meta group")]
     NotLeader,
-    /// Nobody can tell whether it was committed; asking again is safe.
+    /// Whether the command was committed is unknown; a retry is safe.
     #[error("leadership moved before the outcome was known; ask again")]
     Uncertain,
-    /// It took too long.
     #[error("the meta group did not answer within {} s", TIMEOUT.as_secs())]
     TimedOut,
-    /// The log has no room for it.
     #[error("no space left on the meta leader's disk")]
     NoSpace,
-    /// The log does not take it now.
     #[error("the meta group does not take the command: {0}")]
     Log(String),
-    /// An engine of the cluster is too old to apply it.
     #[error("{0}")]
     OldEngine(String),
 }
@@ -68,12 +63,12 @@ impl From<AskError> for MetaError {
     }
 }
 
-/// Who leads the meta group, as known here.
+/// The meta group's leader, as this engine knows it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MetaLeader {
-    /// The leader's place.
+    /// The leader's replica, node and disk; `None` if no leader is known.
     pub member: Option<Member>,
-    /// Whether it is this engine.
+    /// Whether the leader is on this engine.
     pub is_local: bool,
 }
 
@@ -111,22 +106,22 @@ impl ApplyQueue {
         LogIndex(generation::first_revision(self.generation(disk)).get() + index.get())
     }
 
-    /// A committed command.
+    /// Queues a committed command.
     pub fn apply(&self, index: LogIndex, data: Bytes) {
         self.put(Item::Apply(index, data));
     }
 
-    /// The log has no entries up to here any more.
+    /// Reports that the log was compacted up to this index.
     pub fn skip(&self, upto: LogIndex) {
         self.put(Item::Skip(upto));
     }
 
-    /// Items waiting.
+    /// The number of queued items.
     pub fn len(&self) -> u64 {
         self.length.load(Ordering::Relaxed)
     }
 
-    /// Whether none is waiting.
+    /// Whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -151,11 +146,11 @@ pub struct Meta {
     /// The latest catalogue that `WatchCatalogue` has brought.
     watched: Mutex<Option<Arc<Catalogue>>>,
     applied: Arc<AtomicU64>,
-    /// Whether some of the catalogue is in memory only.
+    /// Whether some of the catalogue is only in memory, because the database could not be written.
     is_behind: Arc<AtomicBool>,
     /// Where the log may be compacted.
     pub(super) compaction_point: watch::Receiver<Option<CompactionPoint>>,
-    /// Entries in the log here, when it was last looked at.
+    /// The number of entries in this engine's copy of the log, at the last compaction pass.
     pub(super) log_entries: AtomicU64,
 }
 
@@ -163,16 +158,16 @@ pub struct Meta {
 #[derive(Clone, Default)]
 struct Local {
     threads: BTreeMap<DiskId, Arc<dyn DiskThread>>,
-    /// The members, as the replicas here know them.
+    /// The group's members, as the local replicas know them.
     members: Vec<Member>,
     /// Disks whose replica has applied its own removal.
     removed: BTreeSet<DiskId>,
-    /// Who leads on the word of the replica on each disk, and whether it is that replica.
+    /// For each local replica's disk: the leader that it reports, and whether that is the replica itself.
     leaders: BTreeMap<DiskId, (Option<ReplicaId>, bool)>,
 }
 
 impl Local {
-    /// Who leads: a replica here that leads knows best.
+    /// The leader, and whether it is local. A local replica that leads takes precedence over what others report.
     fn leader(&self) -> (Option<ReplicaId>, bool) {
         let heard = |disk: &DiskId| self.threads.contains_key(disk);
         let leads = |(disk, (_, is_local)): &(&DiskId, &(Option<ReplicaId>, bool))| *is_local && heard(disk);
@@ -184,7 +179,7 @@ impl Local {
             })
     }
 
-    /// The thread to ask: that of the replica that leads, if one does.
+    /// The thread to send commands to: that of the leading replica, or else a responsive one.
     fn thread(&self) -> Option<Arc<dyn DiskThread>> {
         let leads = |disk: &DiskId| self.leaders.get(disk).is_some_and(|(_, is_local)| *is_local);
         let leading = self.threads.iter().find(|(disk, _)| leads(disk));
@@ -194,8 +189,8 @@ impl Local {
 }
 
 impl Meta {
-    /// Takes the store over and starts the applying thread; `on_failure` hears if it comes upon a command that it cannot read, after which
-    /// nothing is applied any more.
+    /// Takes over the store, and starts the applying thread. If that meets a command that it cannot decode, it calls
+    /// `on_failure` and applies nothing more.
     pub fn start(store: Store, on_failure: impl FnOnce(StoreError) + Send + 'static) -> std::io::Result<Self> {
         let (sender, receiver) = mpsc::channel();
         let length = Arc::new(AtomicU64::new(0));
@@ -250,7 +245,7 @@ impl Meta {
         let _ = self.commit_guard.set(guard);
     }
 
-    /// The queue for the disks' observers.
+    /// The queue through which the disks' threads deliver committed commands.
     pub fn queue(&self) -> ApplyQueue {
         self.queue.clone()
     }
@@ -265,7 +260,8 @@ impl Meta {
         locked(&self.journal).between(known, upto)
     }
 
-    /// The latest catalogue that a delta can be applied to. A stored copy is none: an earlier release may have dropped fields from it.
+    /// The latest catalogue that a delta can be applied to. A stored copy does not qualify, since an earlier release
+    /// may have dropped fields from it.
     pub(crate) fn delta_base(&self) -> Option<Arc<Catalogue>> {
         let own: Option<Arc<Catalogue>> = Some(self.view()).filter(|view| view.applied <= self.applied());
         own.into_iter()
@@ -277,7 +273,7 @@ impl Meta {
         *locked(&self.watched) = Some(Arc::clone(catalogue));
     }
 
-    /// Hears of every new view.
+    /// Subscribes to new versions of the catalogue.
     pub fn watch_view(&self) -> watch::Receiver<Arc<Catalogue>> {
         self.view.clone()
     }
@@ -293,23 +289,23 @@ impl Meta {
         }
     }
 
-    /// Who leads, as known here.
+    /// The meta group's leader, as this engine knows it.
     pub fn leader(&self) -> MetaLeader {
         self.leader.borrow().clone()
     }
 
-    /// Hears of every change of leader.
+    /// Subscribes to changes of the leader.
     pub fn watch_leader(&self) -> watch::Receiver<MetaLeader> {
         self.leader.subscribe()
     }
 
-    /// The replica on `disk` says who leads.
+    /// Records the leader that the replica on `disk` reports.
     pub fn note_leader(&self, disk: DiskId, leader: Option<ReplicaId>, is_local: bool) {
         locked(&self.local).leaders.insert(disk, (leader, is_local));
         self.publish_leader();
     }
 
-    /// Finds out anew who leads. A leader whose number was not known to be anybody's may be known by now.
+    /// Determines and publishes the leader again, since a replica id that was unknown may have become known.
     pub fn publish_leader(&self) {
         let (leader, is_local) = self.current().leader();
         let member = leader.and_then(|replica| self.member(replica));
@@ -321,8 +317,8 @@ impl Meta {
         });
     }
 
-    /// For an engine outside the meta group: notes who led it to the leader. He is asked first from then on: another one may be gone, and each
-    /// request would wait for him.
+    /// For an engine outside the meta group: remembers the address through which it last reached the leader. That one
+    /// is tried first, because another may be down and would delay each request.
     pub fn follow(&self, address: &str) {
         let mut guide = locked(&self.guide);
         if *guide != address {
@@ -330,17 +326,17 @@ impl Meta {
         }
     }
 
-    /// Who led to the leader last; nobody if empty.
+    /// The address through which the leader was last reached; empty if there is none.
     pub fn guide(&self) -> String {
         locked(&self.guide).clone()
     }
 
-    /// For an engine outside the meta group: whether a leader answered when it was asked last.
+    /// For an engine outside the meta group: records whether the leader answered the last request.
     pub fn hear_of_leader(&self, answered: bool) {
         self.answered.store(answered, Ordering::Relaxed);
     }
 
-    /// Whether a leader is known: by this engine's own replica, or by asking.
+    /// Whether a leader is known, to this engine's replica or from its last request.
     pub fn has_leader(&self) -> bool {
         if self.counts() {
             self.leader.borrow().member.is_some()
@@ -362,7 +358,7 @@ impl Meta {
         self.current().thread()
     }
 
-    /// Whether the replica on this disk is from before the salvage that the view has come from.
+    /// Whether the replica on this disk is from before a salvage that the current catalogue descends from.
     fn is_fenced(&self, disk: DiskId) -> bool {
         self.view().fences(self.queue.generation(disk))
     }
@@ -375,22 +371,23 @@ impl Meta {
         local
     }
 
-    /// Those that are, and are to be dropped.
+    /// The local replicas from before a salvage, which are to be dropped.
     pub fn fenced(&self) -> Vec<(DiskId, Arc<dyn DiskThread>)> {
         let threads = locked(&self.local).threads.clone().into_iter();
         threads.filter(|(disk, _)| self.is_fenced(*disk)).collect()
     }
 
-    /// The replica on `disk`, of this generation, is about to deliver its commands. Gives the index behind which it is to.
+    /// Prepares for the commands of the replica on `disk`, of generation `own`. Returns the log index after which it
+    /// must deliver them.
     pub fn begin_applying(&self, disk: DiskId, own: u64) -> LogIndex {
         locked(&self.queue.generations).insert(disk, own);
         let first: LogIndex = generation::first_revision(own);
-        // A later generation's log starts with a state, like one that was cut.
+        // A later generation's log starts with a snapshot, like a compacted one.
         self.queue.skip(first);
         LogIndex(self.applied().get().saturating_sub(first.get()))
     }
 
-    /// A replica of the meta group lives on this disk's thread, and these are the group's members.
+    /// Registers a local replica of the meta group, with its disk's thread and the group's members.
     pub fn attach(&self, disk: DiskId, thread: Arc<dyn DiskThread>, members: Vec<Member>) {
         let mut local = locked(&self.local);
         local.threads.insert(disk, thread);
@@ -399,12 +396,12 @@ impl Meta {
         self.publish_leader();
     }
 
-    /// Whether a replica is on this disk.
+    /// Whether this disk has a replica of the meta group.
     pub fn is_on(&self, disk: DiskId) -> bool {
         locked(&self.local).threads.contains_key(&disk)
     }
 
-    /// The replica's disk serves no more, or has no replica any more.
+    /// Unregisters the replica on a disk that has failed, or has dropped it.
     pub fn detach(&self, disk: DiskId) {
         let mut local = locked(&self.local);
         local.threads.remove(&disk);
@@ -414,7 +411,7 @@ impl Meta {
         self.publish_leader();
     }
 
-    /// The member of that number, from what the group itself says, else from the catalogue.
+    /// Looks up a member by replica id, in the group's own membership or else in the catalogue.
     pub fn member(&self, replica: ReplicaId) -> Option<Member> {
         let is_it = |member: &&Member| member.replica == replica;
         if let Some(member) = locked(&self.local).members.iter().find(is_it) {
@@ -430,23 +427,23 @@ impl Meta {
         cluster.members.iter().chain(coming).find(is_it).copied()
     }
 
-    /// The last index that the own state machine holds: the log goes on behind it.
+    /// The last log index that the local state machine has applied.
     pub fn applied(&self) -> LogIndex {
         LogIndex(self.applied.load(Ordering::Acquire))
     }
 
-    /// Whether all of the catalogue is in the data directory, or on its way there.
+    /// Whether the whole catalogue is written to the data directory, or queued for it.
     pub fn is_written(&self) -> bool {
         !self.is_behind.load(Ordering::Relaxed)
     }
 
-    /// Whether a replica of the meta group is here.
+    /// Whether this engine has a replica of the meta group that is not fenced.
     pub fn is_member(&self) -> bool {
         self.thread().is_some()
     }
 
-    /// Whether a replica here is a member, as far as is known. One that was just made, to take another's place, hears from
-    /// nobody before it is; one that was removed never again; one whose disk hangs applies nothing.
+    /// Whether this engine has a replica that follows the group's log. That excludes one that was just created and is
+    /// not a member yet, one that was removed, and one whose disk hangs.
     pub fn counts(&self) -> bool {
         let view = self.view();
         let is_named = |disk: &DiskId| {
@@ -458,7 +455,7 @@ impl Meta {
         responsive.any(|(disk, _)| !local.removed.contains(disk) && is_named(disk))
     }
 
-    /// The replica on `disk` has applied its own removal: what it says of the group is of the past.
+    /// Records that the replica on `disk` has applied its own removal, so that its stale reports are ignored.
     pub fn note_removed(&self, disk: DiskId) {
         let mut local = locked(&self.local);
         local.removed.insert(disk);
@@ -467,7 +464,8 @@ impl Meta {
         self.publish_leader();
     }
 
-    /// Keeps somebody else's catalogue over a restart, and shows it as long as the own state machine is behind it.
+    /// Stores a catalogue fetched from another engine. It is the view for as long as the local state machine is behind
+    /// it.
     pub fn keep_copy(&self, catalogue: Catalogue) {
         self.queue.put(Item::Copy(Box::new(catalogue)));
     }
@@ -476,7 +474,7 @@ impl Meta {
     pub async fn fence(&self) {
         let (sender, receiver) = oneshot::channel();
         self.queue.put(Item::Fence(sender));
-        // An error is the applying thread's end: nothing more will be applied.
+        // An error means that the applying thread has ended, so nothing more will be applied.
         let _ = receiver.await;
     }
 
@@ -497,10 +495,11 @@ impl Meta {
 
     /// On the leader: commits a command and returns its verdict.
     pub async fn execute(&self, command: &Command) -> Result<Outcome, MetaError> {
-        // What is hopeless costs no entry; the view is current first, so that nothing is refused for old reasons.
+        // Commands that would be refused or change nothing are not logged. The barrier ensures that this is judged on
+        // current state.
         let view = self.barrier().await?;
         if generation::index_of(view.applied) == LogIndex(0) {
-            // What is shown is the plan of a cluster that is being founded; a moment later the log has it.
+            // The view is still the provisional plan of a cluster's bootstrap. The log will have it in a moment.
             return Err(MetaError::NotLeader);
         }
         let (outcome, changes) = decide(&view, command)?;
@@ -544,7 +543,7 @@ impl Meta {
             .await
             .map_err(MetaError::from)
             {
-                // An uncertain proposal may yet be applied: the verdict would tell.
+                // An uncertain proposal may still be applied, so its result is waited for.
                 Ok(_) | Err(MetaError::Uncertain) => {}
                 Err(error) => return Err(error),
             }
@@ -561,7 +560,7 @@ impl Meta {
     }
 }
 
-/// Forgets a waiter whatever way its future ends, cancellation included.
+/// Removes a proposal's waiter when its future ends, even by cancellation.
 struct Waiting<'a> {
     waiters: &'a Waiters,
     request: u64,
@@ -573,8 +572,8 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// The state machine's own catalogue once it is founded, or the copy if that is further on: this engine may have left the
-/// meta group, or it may just have come and replay the log from its beginning. What is shown never goes back in time.
+/// The state machine's catalogue, or the stored copy if that is newer: this engine may have left the meta group, or
+/// just joined and be replaying the log. So the view never goes back in time.
 fn initial_view(store: &Store) -> Arc<Catalogue> {
     let own = store.catalogue();
     let copy = store
@@ -635,7 +634,7 @@ impl Applier {
         generation::of(self.copied.max(self.publish.borrow().applied).get())
     }
 
-    /// The next item. Meanwhile what could not be written to the database is tried again.
+    /// Waits for the next item, and meanwhile retries failed writes to the database.
     fn receive(&mut self) -> Option<Item> {
         loop {
             self.store.catch_up();
@@ -650,8 +649,8 @@ impl Applier {
         }
     }
 
-    /// Applies this command and those that wait behind it, publishes the view once, then hands out the verdicts: whoever
-    /// hears one sees its effect in the view. Returns the first item that is no command.
+    /// Applies this command and those queued after it, publishes the view once, and only then returns the results, so
+    /// that a proposer sees its change in the view. Returns the first item that is not a command.
     fn apply_batch(&mut self, index: LogIndex, data: &Bytes) -> Result<Option<Item>, StoreError> {
         let mut verdicts = Vec::new();
         verdicts.extend(self.store.apply(index, data)?);

@@ -14,12 +14,12 @@ use crate::disks::ask;
 const META: GroupId = GroupId::META;
 
 impl Meta {
-    /// Entries in the log here after the last [`Self::compact_log`].
+    /// The number of entries in the local log after the last [`Self::compact_log`].
     pub fn log_entries(&self) -> u64 {
         self.log_entries.load(Ordering::Relaxed)
     }
 
-    /// Compacts the log of the replicas here behind the last state that was applied. Gives how many entries are left.
+    /// Compacts the local replicas' logs up to the last applied snapshot. Returns how many entries are left.
     pub async fn compact_log(&self) -> Result<u64, MetaError> {
         let present: u64 = generation::of(self.view().applied.get());
         let point: Option<CompactionPoint> = self
@@ -27,7 +27,7 @@ impl Meta {
             .borrow()
             .filter(|point| generation::of(point.complete.get()) == present);
         for thread in self.threads() {
-            // A second replica here may be behind. It is asked again the next time, and keeps nobody else from cutting.
+            // A second local replica may be behind. It is retried in the next pass, and does not hold up the others.
             if let Some(CompactionPoint { behind, complete }) = point
                 && let Err(error) = ask(
                     &thread,

@@ -1,4 +1,4 @@
-//! Puts sled's files on the media, which its own flush does not.
+//! Makes sled's files durable with `fsync`, which its own flush does not.
 //!
 //! sled 0.34 ends a flush with `sync_file_range`. That stores neither a file's length and extents, nor what is in the drive's cache. It
 //! writes each page of more than 128 KiB to a file of its own under `blobs`, and never syncs those, its `conf`, or any directory. A
@@ -16,14 +16,15 @@ const BLOBS: &str = "blobs";
 /// The files of an open database.
 #[derive(Debug)]
 pub(super) struct Media {
-    /// Kept open, so that it is told of every failed write-back, also of one that sled's own descriptor has seen first.
+    /// Kept open so that `fsync` reports every failed write-back, even one that sled's own descriptor has seen first.
     log: File,
     blobs: PathBuf,
-    /// A blob is written once.
+    /// A blob is never modified, so each needs only one sync.
     synced_blobs: BTreeSet<PathBuf>,
 }
 
-/// What cannot be synced, such as a directory on some filesystems, answers `EINVAL`. From sled, that error would mean corruption.
+/// Syncs a file, and ignores the `EINVAL` of one that cannot be synced, such as a directory on some filesystems. That
+/// error would be taken for corruption.
 fn sync(file: &File) -> io::Result<()> {
     match file.sync_all() {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
@@ -32,7 +33,7 @@ fn sync(file: &File) -> io::Result<()> {
 }
 
 impl Media {
-    /// Makes the database that sled has just opened at `path` durable, with its name.
+    /// Makes the database that sled has just opened at `path` durable, including its directory entry.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let mut media: Self = Self {
             log: File::open(path.join(LOG))?,

@@ -23,7 +23,7 @@ use super::database::{Database, Files, Whole};
 use crate::mutex::locked;
 
 pub(super) const KEY_APPLIED: &[u8] = b"applied";
-/// Followed by a revision.
+/// The key prefix of catalogues that a salvage has replaced. A revision follows it.
 pub(super) const KEY_FORMER: &[u8] = b"former";
 pub(super) const KEY_CLUSTER: &[u8] = b"cluster";
 const PREFIX_ACCOUNT: u8 = b't';
@@ -36,41 +36,24 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// Why the store cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each message describes its case")]
 pub enum StoreError {
-    /// sled says no.
     #[error("the catalogue's database {path}: {source}")]
-    Database {
-        /// Where it is.
-        path: String,
-        /// Why not.
-        source: sled::Error,
-    },
-    /// A record does not decode.
+    Database { path: String, source: sled::Error },
     #[error(
         "the catalogue's database {path} holds a record that cannot be read ({source}); move the directory away and \
          start again: the catalogue is rebuilt from the log"
     )]
-    Record {
-        /// Where it is.
-        path: String,
-        /// Why not.
-        source: CodecError,
-    },
-    /// A command of the log does not decode. An engine that skipped it would drift from those that can read it.
+    Record { path: String, source: CodecError },
+    /// An engine that skipped an undecodable command would diverge from those that can read it.
     #[error(
         "command {index} of the meta group's log cannot be read ({source}): start an engine of the version that the rest \
          of the cluster runs"
     )]
-    Command {
-        /// Its index.
-        index: LogIndex,
-        /// Why not.
-        source: CodecError,
-    },
+    Command { index: LogIndex, source: CodecError },
 }
 
 impl StoreError {
-    /// sled says no.
     pub(super) fn database(path: &Path, source: sled::Error) -> Self {
         Self::Database {
             path: path.display().to_string(),
@@ -78,7 +61,7 @@ impl StoreError {
         }
     }
 
-    /// Whether there is no room to write to.
+    /// Whether the filesystem is full, or its quota is exceeded.
     fn is_lack_of_room(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         let Self::Database { source, .. } = self else {
@@ -87,7 +70,7 @@ impl StoreError {
         matches!(source, sled::Error::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded))
     }
 
-    /// Whether the files are at fault, rather than the machine or somebody who has them open.
+    /// Whether the files are corrupt, as opposed to a failure of the machine or a lock of another process.
     pub(super) fn is_damage(&self) -> bool {
         use std::io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
         match self {
@@ -101,16 +84,16 @@ impl StoreError {
     }
 }
 
-/// What became of a command of the log.
+/// The result of applying a command of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Applied {
-    /// The proposal's name.
+    /// The id of the proposal, by which its proposer waits for the result.
     pub request: u64,
-    /// The verdict.
+    /// The command's outcome, or why the catalogue refused it.
     pub verdict: Result<Outcome, Refusal>,
 }
 
-/// See the module.
+/// The catalogue's state machine, with its database.
 #[derive(Debug)]
 pub struct Store {
     database: Database,
@@ -118,7 +101,7 @@ pub struct Store {
     reader: Reader,
     pub(super) journal: Arc<Mutex<Journal>>,
     copy: Option<Arc<Catalogue>>,
-    /// When the whole catalogue was sent to the database last.
+    /// When the last full rewrite of the database was attempted.
     renewed: Option<Instant>,
 }
 
@@ -134,8 +117,8 @@ impl Store {
         Self::start(path, Ok(files), found)
     }
 
-    /// Opens the database at `path`, making it if it is not there. One that is damaged is put aside, and an empty one takes its place; one that
-    /// cannot be opened for lack of room is done without. The log, or the other engines, make up for it.
+    /// Opens or creates the database at `path`. A corrupt one is moved aside, and on a full filesystem the store runs
+    /// in memory. The log, or the other engines, supply what is missing.
     pub fn open_or_renew(path: &Path) -> Result<Self, StoreError> {
         match Files::open_or_renew(path, |files| read(path, files)) {
             Ok((files, found)) => Self::start(path, Ok(files), found),
@@ -161,7 +144,7 @@ impl Store {
         &self.catalogue
     }
 
-    /// The log has no entries up to here any more. If the catalogue lacks them, it stays as it is until a state has come.
+    /// Reports that the log was compacted up to this index. A catalogue that is behind it waits for the next snapshot.
     pub fn skip(&mut self, upto: LogIndex) {
         self.reader.skip(upto);
     }
@@ -214,7 +197,7 @@ impl Store {
         carry_out(&mut self.catalogue, index, changes);
     }
 
-    /// Keeps a copy of somebody else's catalogue, for an engine outside the meta group.
+    /// Stores a catalogue fetched from another engine, for an engine outside the meta group.
     pub fn keep_copy(&mut self, catalogue: Arc<Catalogue>) {
         self.copy = Some(Arc::clone(&catalogue));
         self.database.put_copy(catalogue);
@@ -241,7 +224,7 @@ impl Store {
         self.copy.clone()
     }
 
-    /// Waits until everything is on the media, if that can be.
+    /// Waits until all writes are durable, or the wait times out.
     pub fn flush(&mut self) {
         self.database.flush();
     }
@@ -251,12 +234,12 @@ impl Store {
         self.database.is_complete()
     }
 
-    /// Shows whether something is in memory only.
+    /// The shared flag that is set while some of the catalogue is only in memory.
     pub(super) fn is_behind(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.database.is_behind)
     }
 
-    /// Writes everything anew if something could not be written, and the last attempt was a while ago.
+    /// Rewrites the whole database if a write has failed, at most once per [`RETRY_PAUSE`].
     pub fn catch_up(&mut self) {
         let is_due = self.renewed.is_none_or(|renewed| renewed.elapsed() >= RETRY_PAUSE);
         if !self.is_written() && is_due && !self.database.is_hung() {
@@ -417,7 +400,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("catalogue");
         std::fs::create_dir(&path).unwrap();
-        // Whatever is written there is refused for lack of room.
+        // Every write to this file fails with `ENOSPC`.
         let file = path.join("db");
         std::os::unix::fs::symlink("/dev/full", &file).unwrap();
         let mut store = Store::open_or_renew(&path).unwrap();

@@ -11,7 +11,7 @@ use super::StageHistogram;
 use super::histogram::Latencies;
 use crate::mutex::locked;
 
-/// Requests of one kind.
+/// The count, bytes and total latency of one kind of request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) requests: u64,
@@ -35,19 +35,19 @@ impl Tally {
     }
 }
 
-/// What clients have asked of a volume.
+/// The I/O counters of one volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) read: Tally,
     pub(crate) write: Tally,
-    /// Those that have waited for the volume's limits, and for how long.
+    /// The requests that the volume's QoS limits have delayed, and their total delay.
     pub(crate) throttled: Tally,
-    /// Of reads and writes together.
+    /// The latency histogram of reads and writes together.
     pub(super) latencies: Latencies,
 }
 
 impl Traffic {
-    /// Joins each count with the other's: a sum, or a difference.
+    /// Combines each counter with that of `other`, to form a sum or a difference.
     pub(super) fn with(self, other: Self, join: fn(u64, u64) -> u64) -> Self {
         Self {
             read: self.read.with(other.read, join),
@@ -58,26 +58,26 @@ impl Traffic {
     }
 }
 
-/// The damage that a disk has shown.
+/// The corruption that was found on a disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Harm {
     pub(crate) blocks: u64,
     pub(crate) last_found: Option<Instant>,
     pub(crate) last_lost: Option<Instant>,
-    /// A bit for each region that would not start again.
+    /// A bit for each region that would fail to recover after a restart.
     pub(crate) unstartable_regions: u8,
 }
 
-/// See the module. The regions of a disk share one.
+/// The write latency and corruption of one disk, shared by its regions.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMetrics {
-    /// Its durable writes.
+    /// The latency of the disk's durable writes.
     pub(crate) writes: StageHistogram,
     harm: Mutex<Harm>,
 }
 
 impl DiskMetrics {
-    /// Blocks that the disk had lost were noticed or repaired.
+    /// Counts corrupt blocks that were found, or that could not be repaired.
     pub(crate) fn damaged(&self, damage: Damage, blocks: u64) {
         let mut harm = locked(&self.harm);
         match damage {
@@ -97,7 +97,7 @@ impl DiskMetrics {
     }
 }
 
-/// The traffic that one thread has served. Others take its lock for a moment every few seconds.
+/// The I/O counters of one disk's thread, by volume. Other threads lock them briefly every few seconds.
 #[derive(Debug, Default)]
 pub(crate) struct ThreadTraffic(Mutex<BTreeMap<GroupId, Traffic>>);
 
@@ -106,7 +106,7 @@ impl ThreadTraffic {
         locked(&self.0)
     }
 
-    /// A read or a write was answered.
+    /// Counts a completed read or write.
     pub(crate) fn served(&self, group: GroupId, is_write: bool, bytes: u32, nanos: u64) {
         let mut volumes = self.lock();
         let traffic: &mut Traffic = volumes.entry(group).or_default();
@@ -119,7 +119,7 @@ impl ThreadTraffic {
         .count(bytes, nanos);
     }
 
-    /// A request has waited for its volume's limits.
+    /// Counts a request that the volume's QoS limits have delayed.
     pub(crate) fn throttled(&self, group: GroupId, nanos: u64) {
         self.lock().entry(group).or_default().throttled.count(0, nanos);
     }

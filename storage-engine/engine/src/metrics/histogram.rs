@@ -42,7 +42,7 @@ impl Latencies {
         self.0[bucket(nanos)] += 1;
     }
 
-    /// Joins each count with the other's: a sum, or a difference.
+    /// Combines each bucket with that of `other`, to form a sum or a difference.
     pub(super) fn with(self, other: Self, join: fn(u64, u64) -> u64) -> Self {
         Self(std::array::from_fn(|index| join(self.0[index], other.0[index])))
     }
@@ -62,7 +62,7 @@ impl Latencies {
     }
 }
 
-/// Durations of one stage.
+/// The latency histogram of one stage of a request, which threads update without a lock.
 #[derive(Debug, Default)]
 pub struct StageHistogram {
     buckets: [AtomicU64; BOUNDS_NS.len()],

@@ -24,7 +24,7 @@ pub(crate) use space::SpaceHistory;
 
 use crate::mutex::locked;
 
-/// A commit that takes longer is slow, here as for the alert.
+/// The latency above which a commit counts as slow. The Prometheus alert has the same threshold.
 const SLOW: Duration = Duration::from_millis(500);
 
 /// Counters and histograms that are fed from the disks' threads.
@@ -53,17 +53,17 @@ pub struct Metrics {
     led: Mutex<BTreeSet<(DiskId, GroupId)>>,
     stalled: Mutex<BTreeMap<DiskId, Vec<(GroupId, Duration)>>>,
     disks: Mutex<BTreeMap<DiskId, Arc<DiskMetrics>>>,
-    /// By the disk or the region whose thread it is.
+    /// The I/O counters of each disk's or region's thread.
     traffic: Mutex<BTreeMap<DiskId, Arc<ThreadTraffic>>>,
     /// What earlier processes have counted for metering.
     pub(crate) earlier_traffic: OnceLock<cairn_api::control::Traffic>,
-    /// The moves that were asked for here, of volumes with a cold pool. Metering counts each as a request.
+    /// The moves requested on this engine, for each volume with a cold pool. Metering counts each as a request.
     moves: Mutex<BTreeMap<GroupId, u64>>,
-    /// Those of the stalled volumes that another node has taken over.
+    /// The stalled volumes that have failed over to another node.
     taken_over: Mutex<BTreeSet<GroupId>>,
     recent: Mutex<Recent>,
     space: Mutex<SpaceHistory>,
-    /// What the volumes take that are led here, as their disks said at the last scrape.
+    /// The gauges of the volumes whose leader is on this engine, as of the last scrape.
     volumes: Mutex<BTreeMap<GroupId, VolumeSpace>>,
     /// The blocks that witnesses stored at the last scrape, by whole disk.
     witness_blocks: Mutex<BTreeMap<DiskId, u64>>,
@@ -77,41 +77,41 @@ pub struct Metrics {
     connected: Mutex<BTreeMap<GroupId, Weak<()>>>,
 }
 
-/// What a volume takes, in blocks, and whether it is whole.
+/// A volume's space usage and redundancy, as its leader reports them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VolumeSpace {
-    /// Its size.
+    /// The volume's provisioned size.
     pub size_blocks: u64,
-    /// What its replicas hold for it.
+    /// The blocks allocated for the volume and its snapshots, per replica.
     pub space: HeadSpace,
-    /// Replicas that do not answer its leader, or have stayed behind for long.
+    /// Replicas that do not answer the leader, or have lagged for a long time.
     pub replicas_away: usize,
-    /// The age of its oldest recovery point.
+    /// The age of the volume's oldest recovery point.
     pub recovery_window_s: u64,
-    /// It should have recovery points, and they are dropped or skipped for lack of space or of places.
+    /// Recovery points are enabled, but are dropped or skipped for lack of space or of snapshot slots.
     pub is_losing_points: bool,
     /// Blocks of the volume and its snapshots that no replica could supply.
     pub lost_blocks: u64,
     /// Writes wait, because a replica is missing and the witness is full.
     pub is_witness_full: bool,
-    /// It should have several full copies, and has one.
+    /// The volume should have several full copies, but has only one.
     pub has_one_copy: bool,
     /// Replicas that differ from the version that clients use.
     pub replicas_set_aside: usize,
 }
 
 impl Metrics {
-    /// The disks have said what the volumes take that are led here.
+    /// Stores the gauges of the volumes whose leader is on this engine.
     pub fn volumes_told(&self, volumes: BTreeMap<GroupId, VolumeSpace>) {
         *locked(&self.volumes) = volumes;
     }
 
-    /// The disks have said what their witnesses store.
+    /// Stores the number of blocks that the witnesses on each disk use.
     pub fn witnesses_told(&self, blocks: BTreeMap<DiskId, u64>) {
         *locked(&self.witness_blocks) = blocks;
     }
 
-    /// That, for each disk with a witness.
+    /// The number of blocks that witnesses use, for each disk with a witness.
     pub fn witness_blocks(&self) -> BTreeMap<DiskId, u64> {
         locked(&self.witness_blocks).clone()
     }
@@ -120,7 +120,7 @@ impl Metrics {
         locked(&self.volumes).clone()
     }
 
-    /// A stage took so long.
+    /// Records the latency of one stage of a write.
     pub fn measured(&self, stage: Stage, nanos: u64) {
         let histogram: &StageHistogram = match stage {
             Stage::Queue => &self.queue,
@@ -131,7 +131,7 @@ impl Metrics {
         histogram.observe(nanos);
     }
 
-    /// Each histogram with the stage and the operation it is of.
+    /// Each latency histogram, with its labels for stage and operation.
     pub(crate) fn histograms(&self) -> [(&'static str, &'static str, &StageHistogram); 6] {
         [
             ("frontend", "write", &self.frontend_write),
@@ -143,7 +143,7 @@ impl Metrics {
         ]
     }
 
-    /// Blocks that a disk had lost were noticed or repaired.
+    /// Counts corrupt blocks that were found, repaired, or could not be repaired.
     pub fn damaged(&self, damage: Damage, blocks: u64) {
         let counter = match damage {
             Damage::Found => &self.blocks_damaged,
@@ -153,36 +153,36 @@ impl Metrics {
         counter.fetch_add(blocks, Ordering::Relaxed);
     }
 
-    /// Blocks of bases were copied into clones.
+    /// Counts blocks that were copied into clones to flatten them.
     pub fn filled(&self, blocks: u64) {
         self.filled_blocks.fetch_add(blocks, Ordering::Relaxed);
     }
 
-    /// Data of a state was received, for a replica that is behind the log.
+    /// Counts bytes received by state transfer, for a replica that is too far behind to catch up from the log.
     pub fn caught_up(&self, bytes: u64) {
         self.catch_up_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Live blocks were moved, or a segment was emptied.
+    /// Counts the blocks that garbage collection has moved, and the segments that it has freed.
     pub fn collected(&self, report: CollectionReport) {
         self.blocks_moved.fetch_add(report.blocks, Ordering::Relaxed);
         self.blocks_ordered.fetch_add(report.blocks_ordered, Ordering::Relaxed);
         self.segments_emptied.fetch_add(report.segments, Ordering::Relaxed);
     }
 
-    /// A checkpoint is durable.
+    /// Counts a durable checkpoint and its size.
     pub fn checkpointed(&self, report: CheckpointReport) {
         self.checkpoints.fetch_add(1, Ordering::Relaxed);
         self.checkpoint_bytes.fetch_add(report.bytes, Ordering::Relaxed);
     }
 
-    /// Blocks were read through for damage; perhaps the last ones of a pass.
+    /// Counts scrubbed blocks, and a completed scrub if `is_over`.
     pub fn scrubbed(&self, blocks: u64, is_over: bool) {
         self.blocks_scrubbed.fetch_add(blocks, Ordering::Relaxed);
         self.scrubs.fetch_add(u64::from(is_over), Ordering::Relaxed);
     }
 
-    /// A client's read or write took so long.
+    /// Records the latency of a client's read or write.
     pub fn served(&self, is_write: bool, nanos: u64) {
         if is_write {
             &self.frontend_write
@@ -192,7 +192,7 @@ impl Metrics {
         .observe(nanos);
     }
 
-    /// Of the disk that this is, or is a region of.
+    /// The metrics of a disk. A region's id gives those of its whole disk.
     pub(crate) fn disk(&self, disk: DiskId) -> Arc<DiskMetrics> {
         Arc::clone(locked(&self.disks).entry(disk.whole()).or_default())
     }
@@ -201,16 +201,16 @@ impl Metrics {
         locked(&self.disks).clone()
     }
 
-    /// Where the thread of a disk or a region counts.
+    /// The I/O counters that the thread of a disk or region updates.
     pub(crate) fn traffic_of(&self, region: DiskId) -> Arc<ThreadTraffic> {
         Arc::clone(locked(&self.traffic).entry(region).or_default())
     }
 
-    /// Of each volume that was used through this engine.
+    /// The I/O counters of each volume that was used through this engine, summed over all threads.
     pub(crate) fn traffic(&self) -> BTreeMap<GroupId, Traffic> {
         let mut sums: BTreeMap<GroupId, Traffic> = BTreeMap::new();
         for thread in locked(&self.traffic).values() {
-            // Its thread waits meanwhile, so the sums are made of a copy.
+            // The disk's thread blocks while its counters are locked, so they are copied before they are summed.
             let counted: BTreeMap<GroupId, Traffic> = thread.lock().clone();
             for (group, traffic) in counted {
                 let sum: &mut Traffic = sums.entry(group).or_default();
@@ -227,7 +227,7 @@ impl Metrics {
         }
     }
 
-    /// What [`Self::recent`] follows, but for the keys.
+    /// A sample of the counters for [`Self::recent`]. The caller fills in the key services' failures.
     pub(crate) fn counts(&self) -> Counts {
         let writes = |(disk, metrics): (DiskId, Arc<DiskMetrics>)| {
             let (seconds, count, _) = metrics.writes.snapshot();
@@ -252,7 +252,7 @@ impl Metrics {
         locked(&self.space)
     }
 
-    /// A group's leader, as known on that disk, changed.
+    /// Counts a change of a group's leader, as the replica on `disk` reports it.
     pub fn leader_changed(&self, disk: DiskId, group: GroupId, is_local: bool) {
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
         let mut led = locked(&self.led);
@@ -263,18 +263,18 @@ impl Metrics {
         }
     }
 
-    /// A disk serves no more, and leads nothing.
+    /// Forgets the leaderships and stalled volumes of a failed disk.
     pub fn disk_failed(&self, disk: DiskId) {
         locked(&self.led).retain(|(of, _)| *of != disk);
         locked(&self.stalled).remove(&disk);
     }
 
-    /// A disk's thread tells which volumes leave its clients waiting.
+    /// Stores the volumes whose requests are stalled on a disk's thread, each with its longest wait.
     pub(crate) fn note_stalled(&self, disk: DiskId, volumes: Vec<(GroupId, Duration)>) {
         locked(&self.stalled).insert(disk, volumes);
     }
 
-    /// The volumes that leave this engine's clients waiting, with the longest wait.
+    /// The volumes whose requests through this engine are stalled, each with its longest wait.
     pub(crate) fn stalled(&self) -> BTreeMap<GroupId, Duration> {
         locked(&self.stalled).values().flatten().copied().collect()
     }
@@ -287,7 +287,7 @@ impl Metrics {
         locked(&self.led).len()
     }
 
-    /// Counts a volume as connected while the result lives.
+    /// Counts a volume as connected until the result is dropped.
     pub(crate) fn connect(&self, group: GroupId) -> Arc<()> {
         let mut all = locked(&self.connected);
         all.retain(|_, own| own.strong_count() > 0);

@@ -8,7 +8,7 @@ use cairn_api::ids::{DiskId, GroupId};
 
 use super::Traffic;
 
-/// The length of a window.
+/// The interval between two samples of the counters.
 pub(crate) const WINDOW: Duration = Duration::from_secs(5);
 /// Windows that are kept. Each takes 100 bytes for a volume that was used in it.
 const WINDOWS: usize = 60;
@@ -17,7 +17,7 @@ const WINDOWS: usize = 60;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) volumes: BTreeMap<GroupId, Traffic>,
-    /// Of each disk: its durable writes, and their seconds.
+    /// For each disk: the number of durable writes, and their total seconds.
     pub(crate) disks: BTreeMap<DiskId, (u64, f64)>,
     pub(crate) commits: u64,
     pub(crate) slow_commits: u64,
@@ -25,7 +25,7 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Without the volumes and disks that did nothing.
+    /// The increase since `before`, without idle volumes and disks.
     fn since(&self, before: &Self) -> Self {
         let volume = |(group, now): (&GroupId, &Traffic)| {
             let more: Traffic = now.with(
@@ -54,7 +54,7 @@ struct Window {
     /// The volumes that were used. Their histograms are not kept, to save memory.
     loads: BTreeMap<GroupId, api::Load>,
     total: api::Load,
-    /// Without the volumes.
+    /// The other counters. Their `volumes` is empty.
     counts: Counts,
 }
 
@@ -107,13 +107,13 @@ impl Recent {
         self.last = Some((now, counts));
     }
 
-    /// Of the volumes that were used in the last window.
+    /// The load of each volume that was used in the last window.
     pub(crate) fn loads(&self) -> impl Iterator<Item = (u64, api::Load)> {
         let loads = self.windows.front().into_iter().flat_map(|window| &window.loads);
         loads.map(|(group, load)| (group.get(), *load))
     }
 
-    /// Of one volume in each window, the newest first; nothing if it was used in none.
+    /// One volume's load in each window, newest first; empty if it was idle in all of them.
     pub(crate) fn loads_of(&self, group: GroupId) -> Vec<api::Load> {
         if !self.windows.iter().any(|window| window.loads.contains_key(&group)) {
             return Vec::new();
@@ -122,18 +122,18 @@ impl Recent {
         self.windows.iter().map(of).collect()
     }
 
-    /// Of all volumes together in each window, the newest first.
+    /// The total load of all volumes in each window, newest first.
     pub(crate) fn totals(&self) -> Vec<api::Load> {
         self.windows.iter().map(|window| window.total).collect()
     }
 
-    /// The mean of a disk's writes, in the last window in which it had any.
+    /// A disk's mean write latency, in the last window in which it had writes.
     pub(crate) fn write_seconds(&self, disk: DiskId) -> Option<f64> {
         let (writes, seconds) = self.windows.iter().find_map(|window| window.counts.disks.get(&disk))?;
         Some(seconds / *writes as f64)
     }
 
-    /// A single stall is not enough for that.
+    /// Whether more than 1 % of commits were slow in at least half of the windows. A single stall is not enough.
     pub(crate) fn are_writes_slow(&self) -> bool {
         let is_slow = |window: &&Window| window.counts.slow_commits * 100 > window.counts.commits;
         self.windows.iter().filter(is_slow).count() * 2 >= WINDOWS

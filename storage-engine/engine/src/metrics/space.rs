@@ -13,11 +13,11 @@ const HOUR_S: u64 = 3600;
 const DAY_S: u64 = 24 * HOUR_S;
 const KEPT_S: u64 = 90 * DAY_S;
 const SAMPLES_MAX: usize = 90 * 24;
-/// A trend is that of so long, and is told once samples span the second.
+/// The growth trend covers the last week, and needs samples that span at least six hours.
 const TREND_S: u64 = 7 * DAY_S;
 const TREND_S_MIN: u64 = 6 * HOUR_S;
 
-/// Of each disk, the Unix time and the bytes in use, in the order of their taking.
+/// For each disk: samples of Unix time and used bytes, in the order in which they were taken.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SpaceHistory(BTreeMap<DiskId, Vec<(u64, u64)>>);
 
@@ -60,7 +60,7 @@ impl SpaceHistory {
         is_changed
     }
 
-    /// Age and bytes of the samples of so long, the newest first.
+    /// The age and used bytes of each sample of the last `span_s` seconds, newest first.
     fn within(&self, disk: DiskId, now_s: u64, span_s: u64) -> Vec<(u64, u64)> {
         let all = self.0.get(&disk).into_iter().flatten();
         let aged = all.filter_map(|(at, used)| Some((now_s.checked_sub(*at)?, *used)));
@@ -69,7 +69,7 @@ impl SpaceHistory {
         samples
     }
 
-    /// Each hour of two days, then each day.
+    /// Hourly samples for the last two days, and daily ones before that.
     pub(crate) fn samples(&self, disk: DiskId, now_s: u64) -> Vec<api::SpaceSample> {
         let mut samples: Vec<(u64, u64)> = self.within(disk, now_s, KEPT_S);
         samples.dedup_by(|older, newer| newer.0 > 2 * DAY_S && older.0 / DAY_S == newer.0 / DAY_S);
@@ -77,7 +77,7 @@ impl SpaceHistory {
         samples.into_iter().map(sample).collect()
     }
 
-    /// Bytes a second, by least squares.
+    /// A disk's growth in bytes per second, by a least-squares fit.
     pub(crate) fn growth(&self, disk: DiskId, now_s: u64) -> Option<f64> {
         let samples: Vec<(u64, u64)> = self.within(disk, now_s, TREND_S);
         if samples.last()?.0 - samples.first()?.0 < TREND_S_MIN {

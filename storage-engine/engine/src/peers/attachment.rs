@@ -14,9 +14,9 @@ use tonic::Status;
 use crate::disks::{AskError, DiskThread, ask};
 use crate::state::Engine;
 
-/// How long it may take.
+/// How long the volume's leader may take to change the attachment.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a refusal waits for a client's name.
+/// How long other engines may take to supply a client's name for an error message.
 const NAME_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The thread that is the volume's gateway on this engine.
@@ -25,7 +25,7 @@ pub(super) fn gateway_thread(engine: &Engine, volume: &VolumeRecord) -> Result<A
     thread.ok_or_else(|| Status::unavailable(format!("engine '{}' has no disk that serves", engine.config.name)))
 }
 
-/// Passes a volume on, through a gateway here.
+/// Changes the volume's attachment through this engine's gateway, and returns the new epoch.
 pub(crate) async fn hand(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,
@@ -46,7 +46,8 @@ pub(crate) async fn hand(
         Ok(CommandReply::Attached(epoch)) => Ok(epoch),
         Ok(_) => Err(Status::internal("the disk's thread answered something else")),
         Err(AskError::Core(CommandError::Refused(reason))) => {
-            // The core would name the readers' term, whose id is nobody's name.
+            // The core's message would name the pseudo-holder that represents all readers, which means nothing to
+            // users.
             let term: Holder = HolderKind::Shared(volume.sharing.term).into();
             let reason: String = match !volume.sharing.readers.is_empty() && change.holder != term {
                 true => volume.sharing.obstacle(name),
@@ -64,7 +65,7 @@ pub(crate) async fn hand(
     }
 }
 
-/// People know nodes and clients by their names; the core knows their ids only.
+/// Replaces the ids in a message of the core with the names of nodes and clients.
 fn with_names(engine: &Engine, text: String) -> String {
     let view = engine.meta.view();
     let ids: Vec<(String, Holder)> = text
@@ -79,7 +80,7 @@ fn with_names(engine: &Engine, text: String) -> String {
     })
 }
 
-/// A client that the engines of a volume's replicas know only by its id has given its name to the engine that serves it.
+/// Resolves a client's id to its name by asking all engines, since only the one that serves the client knows it.
 pub(crate) async fn client_name(engine: &Arc<Engine>, volume: &VolumeRecord, holder: String) -> String {
     let Ok(id) = holder.parse::<Holder>() else {
         return holder;
@@ -102,7 +103,7 @@ pub(crate) async fn client_name(engine: &Arc<Engine>, volume: &VolumeRecord, hol
         .unwrap_or(holder)
 }
 
-/// Who has a volume, for a sentence: `name` is what [`super::survey::describe`] calls him.
+/// Describes a volume's holder for a message. `name` is the volume's `attached_to`.
 pub(crate) fn holder_words(catalogue: &Catalogue, name: &str) -> String {
     match AttachedTo::of(name) {
         AttachedTo::Revert => "a revert, which ends by itself or with `cairn volume revert NAME --cancel`".to_owned(),
@@ -113,7 +114,7 @@ pub(crate) fn holder_words(catalogue: &Catalogue, name: &str) -> String {
     }
 }
 
-/// Takes a volume away: from whoever has it, or from one client only.
+/// Detaches a volume from any holder, or only from the client that the request names.
 pub(crate) async fn detach(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,
@@ -127,7 +128,7 @@ pub(crate) async fn detach(
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     match hand(engine, volume, AttachmentChange::give_back(client)).await {
         Ok(epoch) => Ok(epoch.get()),
-        // It does not have the volume any more: there is nothing to give back.
+        // The client is not the holder any more, so there is nothing to detach.
         Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(0),
         Err(status) => Err(status),
     }

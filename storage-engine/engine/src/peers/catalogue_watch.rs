@@ -13,9 +13,9 @@ use tonic::{Status, Streaming};
 use super::{convert, hops};
 use crate::state::Engine;
 
-/// How long an answer waits for a change.
+/// How long the long poll waits for a change.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Usage is large, and only the meta leader is asked for it.
+/// The catalogue without its usage records, which are large and are only read on the meta leader.
 pub(crate) fn without_usage(catalogue: &Catalogue) -> Catalogue {
     Catalogue {
         accounts: Accounts {
@@ -30,7 +30,8 @@ pub(crate) fn cluster_id(engine: &Engine) -> String {
     engine.cluster().map(|cluster| cluster.to_string()).unwrap_or_default()
 }
 
-/// The meta leader's catalogue, by way of an engine, and the leader's address if that is another one. With `waits`, once there is news.
+/// Fetches the meta leader's catalogue through the engine at `address`. Also returns the leader's address if that
+/// engine is not the leader. With `waits`, it long-polls for a change.
 pub(super) async fn ask(
     engine: &Engine,
     address: &str,
@@ -38,7 +39,7 @@ pub(super) async fn ask(
     waits: bool,
 ) -> Result<(Arc<Catalogue>, String), Status> {
     let base: Arc<Catalogue> = engine.meta.delta_base().unwrap_or_default();
-    // A catalogue that was fetched for another purpose is news, too.
+    // A catalogue fetched for another purpose may be newer than the view, and then there is no need to wait.
     let waits: bool = waits && base.applied <= engine.meta.view().applied;
     let request = api::WatchCatalogueRequest {
         revision: base.applied.get(),
@@ -63,7 +64,7 @@ pub(super) async fn ask(
     }
     let mut catalogue: Catalogue = Catalogue::clone(&base);
     let read: Result<Catalogue, codec::CodecError> = match is_delta {
-        // A part of a catalogue would decode, too.
+        // A truncated catalogue would decode too, so the last piece must have arrived.
         None => return Err(Status::unavailable("the catalogue that was sent is incomplete")),
         Some(true) => codec::apply_delta(&mut catalogue, &bytes).map(|()| catalogue),
         Some(false) => codec::decode_catalogue(&bytes),

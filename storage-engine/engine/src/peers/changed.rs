@@ -58,7 +58,7 @@ pub(crate) async fn watch(
     }
     reply.next_volume_id = rest.next().map_or(0, |group| group.get());
     let stalled: BTreeSet<NodeId> = engine.planning.reports().stalled_nodes(engine.planning.now());
-    // Each page would wait for them in vain.
+    // Unreachable nodes are skipped, or each page would wait for their timeouts.
     let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
     let seen: Survey = survey::survey_volumes(engine, &catalogue, &page, |node, holds| {
         (holds || stalled.contains(&node)) && !unreachable.contains(&node)
@@ -68,7 +68,7 @@ pub(crate) async fn watch(
         .iter()
         .map(|volume| survey::describe(&catalogue, volume, &seen))
         .collect();
-    // An answer that came too late is reported by nobody.
+    // Unhealthy volumes are surveyed again, since the cause may be a late answer, whose end no engine would report.
     engine.planning.reports().mark(
         reply
             .volumes
@@ -84,12 +84,13 @@ pub(crate) async fn watch(
 pub(crate) struct KnownReplicas {
     cursor: Cursor,
     volumes: BTreeMap<GroupId, Vec<(ReplicaId, ReplicaReport)>>,
-    /// A replica of each did not answer.
+    /// The volumes of which a replica did not answer.
     incomplete: BTreeSet<GroupId>,
 }
 
 impl KnownReplicas {
-    /// As [`observe::add_replicas`]. Returns the catalogue that the replicas are of.
+    /// Like [`observe::add_replicas`], but surveys only changed volumes. Returns the catalogue that the result refers
+    /// to.
     pub(crate) async fn add_to(&mut self, engine: &Arc<Engine>, seen: &mut Observation) -> Arc<Catalogue> {
         let view: Arc<Catalogue> = engine.meta.view();
         if !quorum::is_large(&view) {

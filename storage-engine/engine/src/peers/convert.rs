@@ -28,7 +28,7 @@ pub(crate) fn recode<To: prost::Message + Default>(from: &impl prost::Message) -
     To::decode(from.encode_to_vec().as_slice()).unwrap_or_default()
 }
 
-/// An id in its text form, refused by the name of its field.
+/// Parses a UUID. The error names `field`.
 pub fn parse_id<T: std::str::FromStr>(field: &str, text: &str) -> Result<T, Status> {
     text.parse()
         .map_err(|_| Status::invalid_argument(format!("{field} is '{text}': write a UUID")))
@@ -88,7 +88,7 @@ pub fn node_record(spec: &api::NodeSpec) -> Result<NodeRecord, Status> {
         disks: spec
             .disks
             .iter()
-            // A disk that could not be opened has no id that anybody could read.
+            // A disk that could not be opened has no id.
             .filter(|disk| !disk.disk_id.is_empty())
             .map(|disk| {
                 Ok(DiskRecord {
@@ -225,10 +225,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
     }
 }
 
-/// The nodes of these names.
-///
-/// # Errors
-/// If there is none of a name.
+/// The ids of the nodes with these names. An unknown name is an error.
 pub(crate) fn nodes_named<'a>(
     catalogue: &Catalogue,
     names: impl IntoIterator<Item = &'a String>,
@@ -252,7 +249,7 @@ fn replica(catalogue: &Catalogue, member: Member, created: bool) -> api::Replica
     }
 }
 
-/// How a volume is encrypted; nothing of its key.
+/// A volume's cipher and master key as the API shows them, without the wrapped key.
 pub fn encryption(key: &WrappedKey) -> api::VolumeEncryption {
     api::VolumeEncryption {
         cipher: "aes-256-xts".to_owned(),
@@ -263,7 +260,7 @@ pub fn encryption(key: &WrappedKey) -> api::VolumeEncryption {
     }
 }
 
-/// The whole catalogue for people.
+/// The catalogue as the API shows it to clients.
 pub fn catalogue(catalogue: &Catalogue) -> api::Catalogue {
     let cluster = catalogue.cluster.as_ref();
     api::Catalogue {
@@ -289,7 +286,7 @@ pub fn catalogue_record(catalogue: &Catalogue) -> api::Catalogue {
     }
 }
 
-/// Another engine's catalogue.
+/// Decodes a catalogue that another engine has sent.
 pub fn catalogue_from(message: &api::Catalogue) -> Result<Catalogue, Status> {
     check_received(codec::decode_catalogue(&message.record))
 }
@@ -304,7 +301,7 @@ pub(super) fn check_received(decoded: Result<Catalogue, codec::CodecError>) -> R
     Ok(catalogue)
 }
 
-/// A disk's replacement, without what is under way in detail.
+/// A disk's replacement as the API shows it, without the details of each move.
 pub fn replacement(catalogue: &Catalogue, replacement: &Replacement) -> api::Replacement {
     let is_spread = replacement.is_spread();
     let left = match is_spread {
@@ -323,7 +320,7 @@ pub fn replacement(catalogue: &Catalogue, replacement: &Replacement) -> api::Rep
         new_disk_id: if_one(replacement.new.to_string()),
         old_node: catalogue.node_name(replacement.old_node),
         new_node: if_one(catalogue.node_name(replacement.new_node)),
-        // Nobody may take a disk out of which another region is still in use.
+        // A disk must not be unplugged while another of its regions is still in use.
         done: replacement.is_done()
             && regions_of(catalogue, replacement.old)
                 .iter()
@@ -351,7 +348,7 @@ pub(crate) fn former_nodes(catalogue: &Catalogue) -> Vec<api::FormerNode> {
     catalogue.former_nodes().rev().map(message).collect()
 }
 
-/// What a replica is in its group, on its own word.
+/// A replica's role in its Raft group, by its own view of the membership.
 fn role(status: &GroupStatus) -> MemberRole {
     let members = &status.membership;
     if members.is_voter(status.replica) {
@@ -370,7 +367,7 @@ fn role(status: &GroupStatus) -> MemberRole {
     }
 }
 
-/// What a snapshot takes.
+/// A snapshot's space usage as the API shows it.
 pub fn snapshot_space(space: &SnapshotSpace) -> api::SnapshotSpace {
     let bytes = |blocks: u64| blocks.saturating_mul(cairn_api::units::BLOCK_BYTES);
     api::SnapshotSpace {
@@ -380,7 +377,7 @@ pub fn snapshot_space(space: &SnapshotSpace) -> api::SnapshotSpace {
     }
 }
 
-/// A local replica's state.
+/// A local replica's status as the API shows it.
 pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
     let bytes = |blocks: u64| blocks.saturating_mul(cairn_api::units::BLOCK_BYTES);
     let report: ReplicaReport = ReplicaReport::of(status);
@@ -476,7 +473,7 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
     }
 }
 
-/// What each snapshot of a volume takes, by its number.
+/// The space usage of a volume's snapshots, by snapshot id.
 pub(crate) type Space = BTreeMap<u64, api::SnapshotSpace>;
 
 /// A snapshot as the API shows it.

@@ -11,7 +11,7 @@ use cairn_catalogue::vote::ROUND;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Neither a greeting nor TLS begins so.
+/// Marks a probe. Neither a peer's hello nor a TLS handshake begins with this byte.
 pub(crate) const FIRST_BYTE: u8 = b'?';
 const BYTES: usize = 10 << 10;
 
@@ -21,8 +21,9 @@ fn message(node: NodeId) -> Vec<u8> {
     bytes
 }
 
-/// Whether the network works within a round. A stopping engine closes the connection, which shows that it does. A
-/// refusal does not: it may come from a firewall, and an engine listens here for as long as its control API answers.
+/// Whether the node's data port answers within one round of the failure detector. A connection that a stopping engine
+/// closes counts as success. A refused one does not: it may come from a firewall, since an engine listens for as long
+/// as its control API answers.
 pub(crate) async fn reaches(node: &NodeRecord) -> bool {
     let [control, data]: [Option<&str>; 2] =
         [&node.control_address, &node.data_address].map(|address| Some(address.rsplit_once(':')?.0));

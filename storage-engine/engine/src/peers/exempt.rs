@@ -7,7 +7,7 @@ use super::purge;
 use crate::meta::group::MetaError;
 use crate::state::Engine;
 
-/// The exemption enters the log only for a step that a quota would refuse.
+/// Executes a command. If a quota refuses one of Cairn's own, it is proposed again with an exemption.
 pub(crate) async fn execute(engine: &Engine, command: &Command, actor: Actor) -> Result<Outcome, MetaError> {
     match actor {
         Actor::Cairn => purge::make_room(engine, &Command::Exempt(command.clone().into())).await,

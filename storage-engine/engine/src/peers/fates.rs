@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::state::Engine;
 
-/// Notes `fate`, or that the node is retired if it was retiring.
+/// Records why a node leaves: `fate`, or retirement if the node was retiring.
 pub(crate) async fn note(engine: &Engine, node: NodeId, fate: Fate) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let retires: bool = view.is_retired(node) || view.nodes.get(&node).is_some_and(|node| node.drain.retires());
@@ -20,7 +20,7 @@ pub(crate) async fn note(engine: &Engine, node: NodeId, fate: Fate) -> Result<()
     Ok(())
 }
 
-/// The same for the node of a disk that is about to be declared lost, if that is its last one.
+/// Like [`note`], for the node of a disk that is about to be declared lost, if that is the node's last disk.
 pub(crate) async fn note_if_last(engine: &Engine, disk: DiskId, fate: Fate) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let is_last = |node: &&NodeRecord| {

@@ -36,10 +36,8 @@ pub(super) fn counted_nodes(catalogue: &Catalogue) -> impl Iterator<Item = &Node
     catalogue.present_nodes().chain(absent)
 }
 
-/// On the meta leader: the current catalogue, if every engine has a feature.
-///
-/// # Errors
-/// `UNIMPLEMENTED`, as the engine that is to be upgraded would answer itself.
+/// On the meta leader: the current catalogue, if every engine has a feature. Otherwise `UNIMPLEMENTED`, as the older
+/// engine itself would answer.
 pub(crate) async fn catalogue_with(engine: &Engine, feature: Feature) -> Result<Arc<Catalogue>, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     if let Some(node) = older_than(engine, &catalogue, feature).next() {

@@ -11,7 +11,8 @@ use super::route::{self, Call, Client};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// Each other node's name with its answer, if one came in time. Nobody is asked for a request that another engine has passed on.
+/// Sends a request to all other engines, and returns each one's name with its reply, if that came in time. A forwarded
+/// request is not sent on.
 pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
     engine: &Arc<Engine>,
     request: &Request<Q>,
@@ -21,7 +22,7 @@ pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
     others_among(engine, |_| true, request, patience, call).await
 }
 
-/// The same for the chosen nodes only.
+/// Like [`others`], for the chosen nodes only.
 pub(crate) async fn others_among<Q: Clone + Send + 'static, A: Send + 'static>(
     engine: &Arc<Engine>,
     is_chosen: impl Fn(NodeId) -> bool,

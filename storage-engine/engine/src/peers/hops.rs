@@ -3,8 +3,8 @@
 use tonic::Request;
 use tonic::metadata::MetadataMap;
 
-/// Marks a request that an engine has passed on, with the number of times: two engines that each take the other for the leader
-/// must not send it to and fro.
+/// The header that counts how often a request was forwarded. It prevents a loop between two engines that each take the
+/// other for the leader.
 pub(crate) const HOPS: &str = "cairn-hops";
 
 pub(crate) fn count(metadata: &MetadataMap) -> u32 {

@@ -4,23 +4,22 @@ use cairn_catalogue::SnapshotRecord;
 use cairn_catalogue::{Catalogue, Group, NodeRecord, VolumeRecord};
 use tonic::Status;
 
-/// The volume of this name.
 pub(crate) fn volume<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a VolumeRecord, Status> {
     catalogue.volume_by_name(name).ok_or_else(|| unknown(name))
 }
 
-/// A volume whose snapshots are asked for: it may be deleted, and they not.
+/// Finds a volume by name, including a deleted one that is kept for its snapshots.
 pub(crate) fn volume_or_kept<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a VolumeRecord, Status> {
     catalogue.volume_or_kept(name).ok_or_else(|| unknown(name))
 }
 
-/// The group of the volume of this name.
+/// The Raft group of the named volume.
 pub(crate) fn group<'a>(catalogue: &'a Catalogue, name: &str) -> Result<Group<'a>, Status> {
     let group = catalogue.group(volume(catalogue, name)?.group);
     group.ok_or_else(|| Status::failed_precondition(format!("volume '{name}' is being deleted")))
 }
 
-/// Refuses a volume or snapshot that only has the name of the one that is meant. An `asked_id` of 0 means any.
+/// Refuses a volume or snapshot that has the requested name but another id. An `asked_id` of 0 matches any.
 pub(crate) fn refuse_namesake(name: &str, id: u64, asked_id: u64) -> Result<(), Status> {
     if [0, id].contains(&asked_id) {
         return Ok(());
@@ -34,7 +33,7 @@ fn unknown(name: &str) -> Status {
     Status::not_found(format!("there is no volume '{name}'"))
 }
 
-/// The node of that name or id.
+/// Finds a node by id or name.
 pub(crate) fn node<'a>(catalogue: &'a Catalogue, asked: &str) -> Result<&'a NodeRecord, Status> {
     let by_id = catalogue.nodes.values().find(|node| node.id.to_string() == asked);
     let found = by_id.or_else(|| catalogue.node_by_name(asked));
@@ -44,7 +43,6 @@ pub(crate) fn node<'a>(catalogue: &'a Catalogue, asked: &str) -> Result<&'a Node
     })
 }
 
-/// A volume's snapshot of this name.
 pub(crate) fn snapshot<'a>(
     catalogue: &'a Catalogue,
     volume: &VolumeRecord,

@@ -6,10 +6,11 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::{Catalogue, SnapshotPhase};
 use cairn_core::event::{LostBlocks, LostRange};
 
-/// The ranges of each replica in a list of many volumes. A disk that has rotted all over must not make that list too large to be sent.
+/// The limit of lost ranges per replica in a list of many volumes, so that a badly corrupt disk cannot make the reply
+/// too large.
 pub(super) const LISTED_RANGES_MAX: usize = 8;
 
-/// What a replica lists; `None` if nothing is lost.
+/// A replica's lost blocks as the API shows them; `None` if nothing is lost.
 pub(super) fn message(lost: &LostBlocks) -> Option<api::LostBlocks> {
     let range = |range: &LostRange| {
         let (oldest, newest): (LogIndex, LogIndex) = range.snapshots.unwrap_or_default();
@@ -31,7 +32,7 @@ pub(super) fn message(lost: &LostBlocks) -> Option<api::LostBlocks> {
     })
 }
 
-/// What a volume's leader lists, with the names of the snapshots that have any of it.
+/// Adds the names of the affected snapshots to the lost blocks that a volume's leader reports.
 pub(super) fn with_snapshots(catalogue: &Catalogue, group: GroupId, lost: &api::LostBlocks) -> api::LostBlocks {
     let is_affected = |index: u64| {
         let mut ranges = lost.ranges.iter();

@@ -1,7 +1,7 @@
 //! Calls between engines: routing to the meta leader ([`route`]), reports to it ([`report`]), and the status of engines ([`node`]), their
 //! disks ([`pools`]) and their replicas ([`survey`]).
 
-/// Serves a call on the meta leader, wherever that is: by what is written here, or by the call of that name there.
+/// Serves a call on the meta leader: runs the closure if this engine leads, and else forwards the gRPC method `$call`.
 macro_rules! on_leader {
     ($engine:expr, $request:expr, $call:ident, |$on:ident, $asked:ident $(: $type:ty)?| $serve:expr) => {{
         let local =

@@ -12,7 +12,7 @@ use crate::config::Listener;
 use crate::disks::{DiskState, DiskView, Fullness};
 use crate::state::{Engine, Phase};
 
-/// Volumes that are named of a disk that is filling up.
+/// How many of its volumes are named in the status of a disk that is filling up.
 const NAMED_MAX: usize = 3;
 
 /// This engine's identity, addresses, disks and place in the meta group.
@@ -70,7 +70,8 @@ pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
     }
 }
 
-/// A disk reports its space once a second, in which it can fill up. Work is admitted by these figures, so they have to be current.
+/// Updates a disk's usage. Its periodic report is up to a second old, in which it can fill up, and admission needs
+/// current figures.
 fn with_space(disk: api::Disk, space: &SpaceStatus) -> api::Disk {
     let used_bytes: u64 = space.used_bytes().saturating_sub(disk.bin_bytes);
     api::Disk {
@@ -90,7 +91,7 @@ fn access(engine: &Engine) -> &'static str {
     }
 }
 
-/// What a disk does, and how full it is if somebody should know.
+/// A disk's condition, and its description with the fill level if that is above a threshold.
 fn describe(view: &DiskView) -> (api::DiskCondition, String) {
     if let Some(wait) = view.unresponsive_for() {
         let is_starved: bool = view.thread.as_ref().is_some_and(|thread| thread.is_out_of_space());

@@ -15,10 +15,10 @@ use super::{convert, feature_gates, node, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// What is wrong with a node whose engine cannot be asked.
+/// The problem reported for a node whose engine is unreachable.
 pub(crate) const SILENT: &str = "does not answer";
 
-/// What a node says of itself, or why it does not.
+/// A node's status, or the problem that the planner reports instead.
 pub(crate) type Answer = (NodeId, Result<api::NodeInfo, String>);
 
 /// Asks all nodes at once; the answers are in the catalogue's order.
@@ -37,7 +37,7 @@ fn confirms_catalogue(catalogue: &Catalogue, node: &NodeRecord, info: &api::Node
 
 /// What the ready engines of a large cluster have reported in the last seconds, where it confirms the catalogue.
 pub(crate) fn only_reported(engine: &Engine, catalogue: &Catalogue) -> BTreeMap<NodeId, Result<api::NodeInfo, String>> {
-    // A node may be able to send, and yet be reached by nobody.
+    // A node may be able to send reports and still be unreachable.
     let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
     let (reports, now) = (engine.planning.reports(), engine.planning.now());
     let reported = |node: &NodeRecord| {
@@ -53,7 +53,7 @@ pub(crate) fn only_reported(engine: &Engine, catalogue: &Catalogue) -> BTreeMap<
         .collect()
 }
 
-/// Those reports, and the answers of all other engines.
+/// The status of every node: its recent report where [`only_reported`] has one, and else its answer to a request.
 pub(crate) async fn reported(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<Answer> {
     let mut told: BTreeMap<NodeId, Result<api::NodeInfo, String>> = only_reported(engine, catalogue);
     told.extend(ask_some(engine, catalogue, |node| !told.contains_key(&node)).await);
@@ -101,19 +101,19 @@ fn disks_that(info: &api::NodeInfo, is_meant: fn(&api::Disk) -> bool) -> impl It
     disks.filter_map(|disk| Some((disk.disk_id.parse().ok()?, disk)))
 }
 
-/// The disks of a node that serve.
+/// The disks of a node that are online.
 pub(super) fn healthy_disks(info: &api::NodeInfo) -> impl Iterator<Item = (DiskId, &api::Disk)> {
     disks_that(info, |disk| disk.condition().serves())
 }
 
-/// Whether the disk serves, and may not open again.
+/// Whether the disk is online, but may fail to open after a restart.
 fn is_fragile(disk: &api::Disk) -> bool {
     let fatal: [i32; 2] = [api::DiskSymptom::Unlinked, api::DiskSymptom::Unstartable].map(i32::from);
     let mut symptoms = disk.health.iter().flat_map(|health| &health.symptoms);
     disk.condition().serves() && symptoms.any(|symptom| fatal.contains(symptom))
 }
 
-/// The healthy disks of each node with the room that they have.
+/// The healthy disks of each node, with their free space.
 fn reports(told: &[Answer]) -> Vec<NodeReport> {
     let free = |info: &api::NodeInfo| healthy_disks(info).map(|(id, disk)| (id, disk.free_bytes)).collect();
     let report = |(node, info): &Answer| NodeReport {
@@ -123,7 +123,7 @@ fn reports(told: &[Answer]) -> Vec<NodeReport> {
     told.iter().map(report).collect()
 }
 
-/// Nodes and disks, without replicas.
+/// The planner's observation of nodes and disks, without replicas.
 pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> Observation {
     let infos = || told.iter().flat_map(|(_, info)| info);
     Observation {
@@ -154,7 +154,8 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
             .map(|(id, _)| id)
             .collect(),
         verdicts: engine.planning.verdicts(),
-        // With most of them in it, the vote is about an outage that has just ended: the meta group needs that network.
+        // If most nodes are voted isolated, the vote is about an outage that has just ended: the meta group needs that
+        // network too.
         isolated: Some(engine.planning.isolated())
             .filter(|all| all.len() * 2 < catalogue.nodes.len())
             .unwrap_or_default(),
@@ -180,14 +181,15 @@ pub(crate) async fn add_replicas(engine: &Arc<Engine>, catalogue: &Catalogue, se
         .collect();
 }
 
-/// Nodes, disks and replicas.
+/// Polls all engines for the planner's observation of nodes, disks and replicas.
 pub(crate) async fn everything(engine: &Arc<Engine>, catalogue: &Catalogue) -> Observation {
     let mut seen: Observation = disks(engine, catalogue, &ask_everyone(engine, catalogue).await);
     add_replicas(engine, catalogue, &mut seen).await;
     seen
 }
 
-/// The same for the nodes that share a group with one. No report stands in, because a drain approval must not rest on an old one.
+/// Like [`everything`], for the nodes that share a Raft group with `node`. It never uses periodic reports, because a
+/// drain approval must not rest on stale data.
 pub(crate) async fn around(engine: &Arc<Engine>, catalogue: &Catalogue, node: NodeId) -> Observation {
     let mut nodes: BTreeSet<NodeId> = BTreeSet::from([node]);
     let was_on = |group: &Group<'_>| group.changes.removed.iter().any(|member| member.node == node);

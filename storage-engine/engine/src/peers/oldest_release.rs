@@ -32,12 +32,12 @@ use crate::meta::group::MetaError;
 use crate::state::Engine;
 use crate::state::feature_gates::KnownRules;
 
-/// For so long after a timeout, commits skip an engine. The background check renews that every three seconds.
+/// How long commits skip an engine whose probe has timed out. The background check renews that every three seconds.
 const SKIPPED_FOR: Duration = Duration::from_secs(5);
 /// A slower failure counts as a timeout. The status does not tell, since a connection that times out fails like a refused one.
 const REFUSAL_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// Has the check precede each of this engine's commits.
+/// Installs the version check before each of this engine's commits.
 pub(crate) fn guard_commits(engine: &Arc<Engine>) {
     let weak: Weak<Engine> = Arc::downgrade(engine);
     engine.meta.set_commit_guard(Box::new(move || {
@@ -85,14 +85,14 @@ fn in_doubt<'a>(known: &KnownRules, catalogue: &'a Catalogue, own: NodeId) -> Ve
         .collect()
 }
 
-/// Those of them that a commit waits for.
+/// The engines of unknown version that a commit probes: all but those that have just timed out.
 fn due_at_commit<'a>(known: &KnownRules, catalogue: &'a Catalogue, own: NodeId, now: Instant) -> Vec<&'a NodeRecord> {
     let mut nodes: Vec<&NodeRecord> = in_doubt(known, catalogue, own);
     nodes.retain(|node| known.last_timeout(node).is_none_or(|at| now >= at + SKIPPED_FOR));
     nodes
 }
 
-/// Another engine may have the node's address by now.
+/// Refuses an engine that is too old. An answer from another node, which may have the address by now, is ignored.
 fn judge(node: &NodeRecord, answer: Option<&api::NodeInfo>) -> Result<(), MetaError> {
     answer
         .filter(|info| info.node_id == node.id.to_string())

@@ -17,13 +17,13 @@ use super::quorum;
 use super::{convert, route};
 use crate::state::Engine;
 
-/// Replicas of the volumes that a pool is asked about, if nothing is said.
+/// The replica count for which `ListPools` computes the largest volume, if the request has none.
 const REPLICAS_DEFAULT: usize = 3;
 
 /// Refuses a pool that has no disk, and names those that have.
 pub(crate) fn check(catalogue: &Catalogue, pool: &str) -> Result<(), Status> {
     let pools = catalogue.pools();
-    // Without any disk there is more to say than that.
+    // If the cluster has no disks at all, the placement gives a better error.
     if pools.is_empty() || pools.contains(pool) {
         return Ok(());
     }
@@ -33,7 +33,7 @@ pub(crate) fn check(catalogue: &Catalogue, pool: &str) -> Result<(), Status> {
     )))
 }
 
-/// Refuses a volume that is there, or the source of a clone, if it is in another pool than the one that is asked for by name.
+/// Refuses a request that names another pool than that of the existing volume, or of the clone's source.
 pub(crate) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &str) -> Result<(), Status> {
     let Some(volume) = catalogue.volumes.get(&group).filter(|_| !asked.is_empty()) else {
         return Ok(());
@@ -60,8 +60,8 @@ pub(crate) fn check_nodes(
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
-/// Where the replicas of a new volume go; refused if one has to be near and cannot. Where too few engines answer, a minority of the replicas goes to
-/// nodes that do not: those are made when their engines are back.
+/// Chooses the disks for a new volume's replicas. With `must_be_near`, one must be on a preferred node. If too few
+/// engines answer, a minority of the replicas goes to unreachable nodes, and is created when they return.
 pub(crate) fn place_new(
     catalogue: &Catalogue,
     seen: Observation,
@@ -87,8 +87,8 @@ pub(crate) fn place_new(
     Ok(places)
 }
 
-/// As [`placement::place`], with nodes that do not answer in the place of those that lack, as long as they are a minority. The reason of a refusal is that
-/// of the nodes that answer.
+/// Like [`placement::place`], but fills up with unreachable nodes as long as they are a minority. A refusal describes
+/// only the reachable nodes.
 fn place_with_silent(
     catalogue: &Catalogue,
     mut seen: Observation,
@@ -107,10 +107,10 @@ fn place_with_silent(
         }
         let node = catalogue.nodes.get(&report.node);
         let disks = node.iter().flat_map(|node| &node.disks);
-        // Nobody knows how much room there is: as little as can be.
+        // The free space of an unreachable node is unknown, so the least possible is assumed.
         report.disks = Ok(disks.map(|disk| (disk.id, 1)).collect());
         silent.insert(report.node);
-        // A strict spread may pass over nodes that answer, however many they are.
+        // A strict spread may skip any number of reachable nodes, so the minority is checked on the result.
         if let Ok(places) = placement::place(catalogue, &seen, wish)
             && places.iter().filter(|(node, _)| silent.contains(node)).count() * 2 < places.len()
         {
@@ -145,7 +145,7 @@ pub(crate) async fn serve(
     route::or_here_after(engine, timeout, leaders, |view, _| list(engine, view, &asked)).await
 }
 
-/// What each pool has, and how large a volume it could take now.
+/// The capacity and usage of each pool, and the largest volume that it could take now.
 async fn list(
     engine: &Arc<Engine>,
     catalogue: Arc<Catalogue>,

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use crate::state::Engine;
 use crate::state::channels::Channels;
 
-/// An engine that does not answer for so long no longer serves its exports.
+/// An engine that does not answer within this time is taken to have stopped serving its exports.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks an engine for its listener, and whether it serves the volume.
@@ -21,7 +21,7 @@ pub(crate) async fn probe(channels: &Channels, control_address: &str, group: Gro
     Some(tokio::time::timeout(PROBE_TIMEOUT, call).await.ok()?.ok()?.into_inner())
 }
 
-/// The same by the node's name. One that has left the cluster has no listener.
+/// Like [`probe`], by the node's name. A node that has left the cluster has no listener.
 pub(crate) async fn ask(
     engine: &Engine,
     catalogue: &Catalogue,
@@ -34,7 +34,7 @@ pub(crate) async fn ask(
     }
 }
 
-/// The addresses of those that answer, by name. That of a node without a listener is empty.
+/// The iSCSI addresses of those nodes that answer, by name. That of a node without a listener is empty.
 pub(crate) async fn addresses(
     engine: &Engine,
     catalogue: &Catalogue,

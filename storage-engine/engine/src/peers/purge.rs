@@ -1,4 +1,4 @@
-//! Entries of the bin as messages, and the requests that take space from it.
+//! Purges entries of the recycle bin, and frees its space on request.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,7 @@ use crate::state::Engine;
 
 /// How long a new snapshot waits for the place of one that is being deleted, which takes two commits.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two looks at that.
+/// The pause between two checks whether a snapshot slot is free.
 const ROOM_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) fn item(volume_id: u64, snapshot_id: u64) -> Item {
@@ -86,7 +86,8 @@ async fn purge(engine: &Engine, request: api::BinEntries) -> Result<api::BinEntr
     Ok(api::BinEntries { entries })
 }
 
-/// On the meta leader: frees the places that a command needs for new snapshots. If that fails, the command is refused as usual.
+/// On the meta leader: purges snapshots from the bin to free the slots that a command needs. If that fails, the command
+/// is refused as usual.
 pub(crate) async fn make_room(engine: &Engine, command: &Command) {
     let deadline: Instant = Instant::now() + ROOM_TIMEOUT;
     while Instant::now() < deadline {
@@ -131,7 +132,7 @@ pub(crate) fn report(engine: &Engine, own: &api::BinEntry, reason: &str) {
     audit(engine, "PurgeEarly", what);
 }
 
-/// On the engine of a disk for which a write waits.
+/// Records another engine's request for space from the bin, on the engine whose disk a write waits for.
 pub(crate) async fn note_request(
     engine: &Engine,
     request: &api::RequestBinSpaceRequest,
@@ -176,10 +177,10 @@ async fn shed_for_space(
     Ok(api::ShedReplicaReply {})
 }
 
-/// Why a disk takes space from the bin.
+/// The reason that is logged when a disk takes space from the bin.
 pub(crate) const NEEDED: &str = "a write or a rebuild needs the space";
 
-/// On the meta leader.
+/// On the meta leader: removes one replica of a volume in the bin, and audits that.
 pub(crate) async fn shed(engine: &Engine, group: GroupId, replica: ReplicaId, reason: &str) -> Result<(), Status> {
     let catalogue: Arc<Catalogue> = feature_gates::catalogue_with(engine, Feature::BinOnDemand).await?;
     engine

@@ -14,9 +14,9 @@ use tonic::{Code, Status};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// The pause before each look. Most requests are answered sooner, and cost none.
+/// The pause before each check of the quorum. Most requests are answered sooner, and so cause none.
 const PAUSE: Duration = Duration::from_millis(300);
-/// How long a member may take to tell of its disks, of which one may hang.
+/// How long a member may take to report its disks, one of which may hang.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Why the member cannot vote; `None` if it can, or soon will.
@@ -41,7 +41,7 @@ async fn trouble(engine: Arc<Engine>, member: Member, address: String) -> Option
     }
 }
 
-/// Which members are missing, if too many are, as seen from here.
+/// If this engine cannot reach a quorum of the meta group: a message that names the missing members.
 pub(crate) async fn missing(engine: &Arc<Engine>) -> Option<String> {
     let view: Arc<Catalogue> = engine.meta.view();
     let members: &[Member] = &view.cluster.as_ref()?.members;
@@ -72,7 +72,7 @@ pub(crate) async fn missing(engine: &Arc<Engine>) -> Option<String> {
     })
 }
 
-/// The refusal by which a client knows that waiting for an election is of no use.
+/// An `UNAVAILABLE` status with the marker that tells a client not to wait for an election.
 pub(crate) fn refusal(text: String) -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert(NO_QUORUM, MetadataValue::from_static("1"));
@@ -92,7 +92,7 @@ pub(crate) async fn lost(engine: &Arc<Engine>) -> Status {
     }
 }
 
-/// Up to so many nodes, every engine is simply asked.
+/// In a cluster of up to this many nodes, routine work simply asks every engine.
 const ASKED_MAX: usize = 7;
 
 /// Whether asking every engine is too expensive for routine work.

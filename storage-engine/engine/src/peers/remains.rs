@@ -20,20 +20,20 @@ use crate::meta::group::Meta;
 use crate::state::Engine;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
-/// How long an engine may take. One that is passed over for being slow may have the best replica.
+/// How long an engine may take to report. It is generous, because a slow engine may have the best replica.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What the engines that answer have.
+/// The surviving state of the engines that answer.
 #[derive(Default)]
 pub(crate) struct Left {
-    /// Those that have a disk that responds.
+    /// The nodes that have a responsive disk.
     pub(crate) nodes: BTreeSet<NodeId>,
     /// The most recent copy of the catalogue.
     pub(crate) catalogue: Option<Catalogue>,
     pub(crate) replicas: Vec<Remains>,
 }
 
-/// What a replica here says of itself.
+/// Describes a local replica and its snapshots for a salvage.
 pub(crate) async fn describe(engine: &Engine, disk: DiskId, status: &GroupStatus) -> Result<Remains, Status> {
     let thread = engine
         .disks
@@ -51,7 +51,7 @@ pub(crate) async fn describe(engine: &Engine, disk: DiskId, status: &GroupStatus
     Ok(Remains::of(member, status, &snapshots))
 }
 
-/// Answers another engine.
+/// Serves `GetRemains`.
 pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> Result<api::GetRemainsReply, Status> {
     let mut reply = api::GetRemainsReply {
         node_id: engine.node().to_string(),
@@ -85,7 +85,7 @@ pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> 
         {
             match describe(engine, disk, status).await {
                 Ok(remains) => reply.replicas.push(codec::encode_remains(&remains)),
-                // It has stopped, since it has lost a part of its map.
+                // The replica has stopped, because it has lost part of its block map.
                 Err(_) if status.membership.was_removed(status.replica) => {
                     let member = Member::data(status.replica, engine.node(), disk);
                     let stopped = Remains {
@@ -113,7 +113,8 @@ async fn ask_engine(
     Ok(route::within(TIMEOUT, client.get_remains(request)).await?.into_inner())
 }
 
-/// Asks these nodes at once. Fails where an engine runs and cannot tell yet: what it has must not be taken for lost.
+/// Asks these nodes in parallel. Fails if an engine runs but cannot report yet, because its replicas must not be taken
+/// for lost.
 pub(crate) async fn gather(
     engine: &Arc<Engine>,
     nodes: Vec<NodeRecord>,
@@ -200,7 +201,7 @@ pub(crate) fn salvages(meta: &Meta) -> u64 {
     meta.view().cluster.as_ref().map_or(0, |cluster| cluster.salvages)
 }
 
-/// Whether an engine with this count knows of more salvages, or of one that this engine's catalogue does not come from.
+/// Whether another engine's count of salvages shows one that this engine's catalogue does not descend from.
 fn is_news(meta: &Meta, count: u64) -> bool {
     count > salvages(meta) || !meta.view().descends_from(generation::of(count))
 }
@@ -213,8 +214,8 @@ pub(crate) fn hear_of(engine: &Arc<Engine>, address: &str, count: u64) {
     }
 }
 
-/// Another engine has told its count of salvages. If that is news, its catalogue is taken at once: replicas here may be fenced, and may
-/// have a quorum of their own that would never tell of it.
+/// Fetches another engine's catalogue if its count of salvages is news. That is urgent, because local replicas may be
+/// fenced and still have a quorum of their own, which would never learn of the salvage.
 pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
     if !is_news(&engine.meta, count) {
         return;

@@ -35,7 +35,7 @@ pub(crate) async fn replica(
     report_replica(engine, Request::new(request)).await.map(drop)
 }
 
-/// Tells the meta leader what a replica knows better than the salvaged catalogue.
+/// Tells the meta leader what a replica knows and the salvaged catalogue lacks.
 pub(crate) async fn correction(engine: &Arc<Engine>, remains: &Remains) -> Result<(), Status> {
     let request = api::ReportReplicaRequest {
         witness: codec::encode_remains(remains),
@@ -44,7 +44,7 @@ pub(crate) async fn correction(engine: &Arc<Engine>, remains: &Remains) -> Resul
     report_replica(engine, Request::new(request)).await.map(drop)
 }
 
-/// Tells the meta leader how far a replica is that comes, or that one which goes is gone.
+/// Reports a step of a replica's move to the meta leader: the progress of the new replica, or the end of the old one.
 pub(crate) async fn step(
     engine: &Arc<Engine>,
     group: GroupId,
@@ -61,7 +61,7 @@ pub(crate) async fn step(
     advance_swap(engine, Request::new(request)).await.map(drop)
 }
 
-/// Tells the meta leader of a replica, wherever the leader is.
+/// Serves `ReportReplica` on the meta leader.
 pub(crate) async fn report_replica(
     engine: &Arc<Engine>,
     request: Request<api::ReportReplicaRequest>,
@@ -88,7 +88,7 @@ pub(crate) async fn report_replica(
     )
 }
 
-/// Tells the meta leader how far a replica is that takes another's place, wherever the leader is.
+/// Serves `AdvanceSwap` on the meta leader, which records a step of a replica's move.
 pub(crate) async fn advance_swap(
     engine: &Arc<Engine>,
     request: Request<api::AdvanceSwapRequest>,
@@ -113,7 +113,7 @@ pub(crate) async fn advance_swap(
     )
 }
 
-/// Tells the meta leader of a node, wherever the leader is.
+/// Serves `RegisterNode` on the meta leader.
 pub(crate) async fn register_node(
     engine: &Arc<Engine>,
     request: Request<api::RegisterNodeRequest>,
@@ -173,7 +173,7 @@ fn refuse_earlier_generation(catalogue: &Catalogue, report: &api::ReportSnapshot
     }
 }
 
-/// Tells the meta leader that a replica of a clone is whole, wherever the leader is.
+/// Tells the meta leader that a clone's replica is flattened.
 pub(crate) async fn report_whole(
     engine: &Arc<Engine>,
     request: Request<api::ReportWholeRequest>,
@@ -190,7 +190,7 @@ pub(crate) async fn report_whole(
     )
 }
 
-/// Tells the meta leader which of the nodes that an engine watches are silent, wherever the leader is.
+/// Serves `ReportSilence` on the meta leader, with which an engine reports the nodes that it cannot reach.
 pub(crate) async fn report_silence(
     engine: &Arc<Engine>,
     request: Request<api::ReportSilenceRequest>,

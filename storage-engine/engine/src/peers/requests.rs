@@ -14,14 +14,15 @@ use super::feature_gates;
 use super::route::refuse;
 use crate::state::Engine;
 
-/// `None` if the name identifies the request. Beside an engine that does not store or forward ids it has to, or a retry would fail.
+/// Parses a request's idempotency id. `None` if it has none, or while an older engine would drop it, which would make a
+/// retry fail.
 pub(crate) fn id(engine: &Engine, text: &str) -> Result<Option<RequestId>, Status> {
     let invalid = |_| Status::invalid_argument("request_id must be a UUID, or empty");
     let id: Option<RequestId> = (!text.is_empty()).then(|| text.parse().map_err(invalid)).transpose()?;
     Ok(id.filter(|_| feature_gates::are_known(engine, &engine.meta.view(), Feature::Requests)))
 }
 
-/// The command for a creation with this id.
+/// Wraps a creation command with its request's idempotency id, if there is one.
 pub(crate) fn marked(command: Command, id: Option<RequestId>) -> Command {
     match id {
         Some(id) => Command::Requested(id, command.into()),
@@ -36,7 +37,7 @@ pub(crate) async fn admit_volume(
 ) -> Result<Option<RequestId>, Status> {
     let catalogue = engine.meta.barrier().await?;
     let id: Option<RequestId> = id(engine, &request.request_id)?;
-    // A standby has the name of its primary, whatever that is.
+    // Cairn's own creations skip the naming rules, because a standby must have its primary's name.
     if catalogue.volume_by_name(&request.name).is_none() && request.actor() != api::Actor::Cairn {
         check_new_name("name", &request.name).map_err(refuse)?;
     }

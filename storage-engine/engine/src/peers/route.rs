@@ -23,26 +23,26 @@ use crate::state::Engine;
 pub use crate::state::channels::Client;
 use crate::tasks::spawn_boxed;
 
-/// An engine outside the meta group asks a member, which may ask the leader.
+/// How often a request may be forwarded: from an engine outside the meta group to a member, and on to the leader.
 const HOPS_MAX: u32 = 2;
-/// Marks the refusal of an engine that does not lead, so that the asker goes on looking.
+/// The metadata key that marks the refusal of an engine that is not the leader, so that the caller tries another.
 const NO_LEADER: &str = "cairn-no-leader";
 /// How long to look for a leader: an election takes 1 to 3 s.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a request that only looks waits for an election, and for the leader's own questions to silent engines.
+/// How long a read-only request waits for the leader: enough for an election, and for its calls to unreachable engines.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two looks.
+/// The pause between two attempts to reach the leader.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a read of the catalogue waits for the leader before the local copy answers.
 pub const FRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the leader may take to send the catalogue to an engine that waits for it in the background.
 const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The asker's control address, in a probe: an engine that has lost the catalogue learns from it whom to ask.
+/// The metadata key of a probe's sender address, from which an engine that has lost its catalogue learns whom to ask.
 const ASKER: &str = "cairn-asker";
-/// How long an engine may take to say that it is there.
+/// How long an engine may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A future of a call.
+/// The boxed future of a gRPC call.
 pub type Call<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
 
 impl From<MetaError> for Status {
@@ -63,7 +63,7 @@ impl From<MetaError> for Status {
     }
 }
 
-/// What the catalogue's rules forbid.
+/// Converts a refusal of the catalogue to a gRPC status.
 pub(crate) fn refuse(refusal: Refusal) -> Status {
     MetaError::from(refusal).into()
 }
@@ -74,7 +74,7 @@ fn no_leader(text: impl Into<String>) -> Status {
     Status::with_metadata(Code::Unavailable, text, metadata)
 }
 
-/// A message for another engine, which is not to pass it on in its turn.
+/// A request for another engine, which must not forward it.
 pub fn forward<T>(message: T) -> Request<T> {
     hops::request(message, HOPS_MAX)
 }
@@ -84,12 +84,12 @@ pub fn forward_once<T>(message: T) -> Request<T> {
     hops::request(message, HOPS_MAX - 1)
 }
 
-/// Whether another engine has passed this on.
+/// Whether another engine has forwarded this request.
 pub fn was_forwarded<T>(request: &Request<T>) -> bool {
     hops::count(request.metadata()) > 0
 }
 
-/// Whether to look for another engine after this refusal.
+/// Whether to try another engine after this error.
 pub fn look_elsewhere(status: &Status) -> bool {
     status.metadata().contains_key(NO_LEADER) || is_broken(status) || status.code() == Code::Cancelled
 }
@@ -99,7 +99,8 @@ fn is_broken(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::Unknown) && std::error::Error::source(status).is_some()
 }
 
-/// The failure of a call that was passed on. Its source does not reach the client, which would take `UNKNOWN` for a refusal.
+/// Turns a forwarded call's connection failure into `UNAVAILABLE`. The client would take `UNKNOWN` for a refusal, since
+/// the error's source does not reach it.
 pub(crate) fn relayed(status: Status) -> Status {
     if is_broken(&status) {
         return Status::unavailable(status.message());
@@ -149,7 +150,7 @@ where
                 }
             }
         }
-        // An engine that was asked by another answers at once: the first one does the waiting.
+        // An engine that got a forwarded request fails at once. Only the first engine waits for a leader.
         if hops > 0 || Instant::now() >= deadline {
             return Err(nobody_leads(engine, hops).await);
         }
@@ -160,8 +161,8 @@ where
     }
 }
 
-/// For a request that only looks: the leader's answer if it comes in time. Otherwise `here` answers from this engine's copy of the
-/// catalogue, and is told why.
+/// For a read-only request: the leader's answer if it comes in time. Otherwise `here` answers from the local copy of
+/// the catalogue, and gets the reason. Unless `is_allowed`, only the leader answers.
 pub(crate) async fn or_here<A, F: Future<Output = Result<A, Status>>>(
     engine: &Arc<Engine>,
     is_allowed: bool,
@@ -171,7 +172,7 @@ pub(crate) async fn or_here<A, F: Future<Output = Result<A, Status>>>(
     or_here_after(engine, is_allowed.then_some(LOOK_TIMEOUT), leaders, here).await
 }
 
-/// The same with another timeout. Without one, only the leader answers.
+/// Like [`or_here`], with an explicit timeout. Without one, only the leader answers.
 pub(crate) async fn or_here_after<A, F: Future<Output = Result<A, Status>>>(
     engine: &Arc<Engine>,
     timeout: Option<Duration>,
@@ -187,7 +188,7 @@ pub(crate) async fn or_here_after<A, F: Future<Output = Result<A, Status>>>(
         Err(_) => Status::unavailable("no leader of the meta group answers"),
     };
     match here(own_copy(engine)?, status.message().to_owned()).await {
-        // It may have been made since.
+        // The local copy may have missed the object's creation, so "not found" is not final.
         Err(unknown) if unknown.code() == Code::NotFound => Err(Status::with_metadata(
             Code::Unavailable,
             format!(
@@ -202,7 +203,7 @@ pub(crate) async fn or_here_after<A, F: Future<Output = Result<A, Status>>>(
     }
 }
 
-/// Before there is a cluster nothing can be decided.
+/// Refuses a request to an engine that is in no cluster yet.
 pub fn require_cluster(engine: &Engine) -> Result<(), Status> {
     if engine.cluster().is_some() {
         return Ok(());
@@ -213,7 +214,7 @@ pub fn require_cluster(engine: &Engine) -> Result<(), Status> {
     )))
 }
 
-/// Where the leader may be: as known, else any other member of the meta group.
+/// The addresses to try for the meta leader: the known leader's, or else those of the members and seeds.
 fn leader_candidates(engine: &Engine) -> Vec<String> {
     let view = engine.meta.view();
     let own = engine.node();
@@ -225,7 +226,7 @@ fn leader_candidates(engine: &Engine) -> Vec<String> {
         return vec![node.control_address.clone()];
     }
     if counts {
-        // A member hears of its leader by itself; while it knows of none, the others hardly know better.
+        // A member learns of its leader through Raft. While it knows of none, the others hardly know better.
         return Vec::new();
     }
     let members = view
@@ -287,7 +288,7 @@ pub(crate) fn within<T>(
         .map(|result| result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))))
 }
 
-/// Asks an engine who it is.
+/// Fetches an engine's identity and status, with a short timeout.
 pub async fn probe(engine: Arc<Engine>, address: String) -> Result<api::NodeInfo, Status> {
     let mut client = engine.channels.client(&address)?;
     let mut request = Request::new(api::GetNodeRequest {});
@@ -303,14 +304,14 @@ pub async fn probe(engine: Arc<Engine>, address: String) -> Result<api::NodeInfo
     }
 }
 
-/// Takes out what only engines may say: how often something was passed on, and whom to ask.
+/// Removes the headers that only engines may set: the hop count, and the sender's address.
 pub(crate) fn forget_engines_words(headers: &mut HeaderMap) {
     for word in [HOPS, ASKER] {
         headers.remove(word);
     }
 }
 
-/// Notes who asks, for an engine that has lost the catalogue.
+/// Remembers a probe's sender, in case this engine has lost its catalogue.
 pub(crate) fn note_asker(engine: &Engine, metadata: &MetadataMap) {
     let asker = metadata.get(ASKER).and_then(|value| value.to_str().ok());
     if let Some(address) = asker.filter(|text| address::split(text).is_some()) {
@@ -323,7 +324,7 @@ pub async fn current_catalogue(engine: &Arc<Engine>) -> Result<Arc<Catalogue>, S
     current_catalogue_after(engine, 0).await
 }
 
-/// The same for a user's request, which must not wait for an election if there is no quorum.
+/// Like [`current_catalogue`], but the error says if there is no quorum, so that a user does not wait for an election.
 pub(crate) async fn current_catalogue_or_no_quorum(engine: &Arc<Engine>) -> Result<Arc<Catalogue>, Status> {
     match current_catalogue(engine).await {
         Err(status) if look_elsewhere(&status) => Err(quorum::missing(engine).await.map_or(status, quorum::refusal)),
@@ -347,7 +348,7 @@ pub(crate) async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> 
     Err(no_leader("the meta group has no leader"))
 }
 
-/// The catalogue from the engine at `address`, which asks the leader if it may be asked `hops` times further.
+/// Fetches the leader's catalogue through the engine at `address`. `hops` is how often the request counts as forwarded.
 pub async fn fetch(engine: &Arc<Engine>, address: &str, hops: u32) -> Result<Arc<Catalogue>, Status> {
     watch(engine, address, hops, false).await
 }
@@ -390,15 +391,15 @@ pub(crate) async fn serve_catalogue(
     Ok(super::convert::catalogue(&catalogue))
 }
 
-/// A catalogue, and whose it is.
+/// A catalogue, and whether it is known to be current.
 pub(crate) enum Known {
-    /// The meta leader's, with all that was committed before it was asked for.
+    /// The meta leader's catalogue, with all that was committed before the request.
     Current(Arc<Catalogue>),
-    /// This engine's, which may have missed any change.
+    /// This engine's copy, which may have missed any change.
     Copy(Arc<Catalogue>),
 }
 
-/// [`known_with`] for who only shows what it finds. Whoever uses or changes a volume asks [`super::standing`].
+/// [`known_with`] for callers that only display the result. Those that use or change a volume need [`super::standing`].
 pub(crate) async fn catalogue_with(
     engine: &Arc<Engine>,
     has: impl Fn(&Catalogue) -> bool,
@@ -407,8 +408,8 @@ pub(crate) async fn catalogue_with(
     Ok(catalogue)
 }
 
-/// The current catalogue if the leader answers soon. What is known here will do only if it `has` what is looked for: this engine may have
-/// missed its making, and "there is none" is final for whoever hears it.
+/// The current catalogue if the leader answers soon. The local copy is used only if it `has` the object in question: it
+/// may have missed its creation, and callers take "not found" as final.
 pub(super) async fn known_with(engine: &Arc<Engine>, has: impl Fn(&Catalogue) -> bool) -> Result<Known, Status> {
     let deadline: Instant = Instant::now() + FRESH_TIMEOUT;
     loop {
@@ -435,7 +436,7 @@ pub(super) async fn known_with(engine: &Arc<Engine>, has: impl Fn(&Catalogue) ->
     }
 }
 
-/// [`catalogue_with`] for who looks for the volume of this name.
+/// [`catalogue_with`] for a lookup of the named volume.
 pub(crate) async fn catalogue_with_volume(engine: &Arc<Engine>, name: &str) -> Result<Arc<Catalogue>, Status> {
     catalogue_with(engine, |known| known.volume_by_name(name).is_some()).await
 }

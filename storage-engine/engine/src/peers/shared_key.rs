@@ -8,7 +8,7 @@ use cairn_catalogue::commands::encryption::first_owner;
 use cairn_catalogue::names::some_of;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 
-/// What to tell whoever has permanently deleted a volume between these two catalogues, if its data key has not gone with it.
+/// A warning for a permanent deletion between these two catalogues, if other volumes still have the volume's data key.
 pub(crate) fn warning(before: &Catalogue, after: &Catalogue, group: GroupId) -> Option<String> {
     let deleted: &VolumeRecord = before.volumes.get(&group).filter(|own| own.encryption.is_some())?;
     let first: GroupId = first_owner(before, group);

@@ -7,7 +7,7 @@ use cairn_api::control::{ReplicaStatus, SnapshotSpace};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_catalogue::{Catalogue, SnapshotRecord};
 
-/// Without the bin, recovery points and the snapshots of backups.
+/// The snapshot bytes that count for a quota: all but those of the bin, recovery points and backups.
 pub(crate) fn for_quota(catalogue: &Catalogue, group: GroupId, leader: &ReplicaStatus) -> u64 {
     kept(leader, |id| {
         catalogue
@@ -17,7 +17,7 @@ pub(crate) fn for_quota(catalogue: &Catalogue, group: GroupId, leader: &ReplicaS
     })
 }
 
-/// Without the bin.
+/// The snapshot bytes that are billed: all but those of the bin.
 pub(crate) fn for_bill(catalogue: &Catalogue, group: GroupId, leader: &ReplicaStatus) -> u64 {
     kept(leader, |id| {
         catalogue
@@ -58,7 +58,7 @@ pub(crate) fn without_bin(catalogue: &Catalogue, group: GroupId, leader: &Replic
             ..*space
         });
     }
-    // The oldest shares nothing with an older one.
+    // The oldest snapshot has no older one to share blocks with.
     if let Some(oldest) = spaces.last_mut() {
         oldest.exclusive_bytes = oldest.kept_bytes;
     }

@@ -24,14 +24,15 @@ use super::{attachment, feature_gates, quorum};
 use crate::disks::ask;
 use crate::state::Engine;
 
-/// How long a volume's leader is looked for: an election, and a commit.
+/// The timeout of an inquiry to a volume's leader: enough for an election and a commit.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a meta group that has a quorum is waited for: an election takes 1 to 3 s.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
-/// The pause between two looks whether it has a leader.
+/// The pause between two checks whether the meta group has a leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether every engine understands standings. Until then none is recorded or asked for.
+/// Whether every engine supports standings, the deletion records in a volume's log. Until then none is recorded or
+/// read.
 pub(crate) fn is_kept(engine: &Engine, catalogue: &Catalogue) -> bool {
     feature_gates::are_known(engine, catalogue, Feature::Standing)
 }
@@ -48,7 +49,7 @@ async fn inquire(engine: &Engine, volume: &VolumeRecord, inquiry: Inquiry) -> Re
         .map_err(|_| Status::unavailable(format!("volume '{}' has no leader that answers", volume.name)))
 }
 
-/// What the volume's leader says of it, and of a snapshot.
+/// Asks the volume's leader for its epoch, size and recorded deletions, and whether it has the snapshot.
 pub(crate) async fn account(
     engine: &Engine,
     volume: &VolumeRecord,
@@ -60,15 +61,16 @@ pub(crate) async fn account(
     }
 }
 
-/// Raises the bounds of the volume's standing. Those that exclude nothing only make sure that it has one.
+/// Raises the deletion bounds in the volume's log. Bounds that exclude nothing only ensure that it has such a record.
 pub(crate) async fn record(engine: &Engine, volume: &VolumeRecord, bounds: Standing) -> Result<(), Status> {
     inquire(engine, volume, Inquiry::Record(bounds)).await.map(drop)
 }
 
-/// On the meta leader, after a command: records the names that the volume has lost since `before`. `false` if that has to wait.
+/// On the meta leader, after a command: records in the volume's log the deletions since `before`. Returns `false` if
+/// that has to wait.
 pub(crate) async fn record_change(engine: &Engine, before: &Catalogue, group: GroupId) -> bool {
     let after: Arc<Catalogue> = engine.meta.barrier().await.unwrap_or_else(|_| engine.meta.view());
-    // Nobody has been let in to a volume that lacks its first replicas.
+    // No client can have opened a volume whose first replicas are not created yet.
     let volume: Option<&VolumeRecord> = after.volumes.get(&group).filter(|volume| volume.has_majority());
     let bounds: Option<Standing> = withdrawal::between(before, &after, group).filter(|_| is_kept(engine, &after));
     let Some((volume, bounds)) = volume.zip(bounds) else {
@@ -81,7 +83,8 @@ pub(crate) async fn record_change(engine: &Engine, before: &Catalogue, group: Gr
     recorded.is_ok()
 }
 
-/// The meta leader's catalogue. This engine's copy, if that `has` what is looked for, and no leader is to be expected soon.
+/// The meta leader's catalogue. If no leader is to be expected soon, the local copy, provided that it `has` the object
+/// in question.
 pub(crate) async fn find(engine: &Arc<Engine>, has: impl Fn(&Catalogue) -> bool) -> Result<Known, Status> {
     let deadline: Instant = Instant::now() + ELECTION_TIMEOUT;
     loop {
@@ -93,10 +96,8 @@ pub(crate) async fn find(engine: &Arc<Engine>, has: impl Fn(&Catalogue) -> bool)
     }
 }
 
-/// A catalogue that is right about what the names of a volume and of these snapshots mean, and about the volume's size.
-///
-/// # Errors
-/// `UNAVAILABLE` if it is a copy, which the volume's leader contradicts or does not confirm.
+/// A catalogue that is current about the named volume, its size and these snapshots. Fails with `UNAVAILABLE` for a
+/// local copy that the volume's leader contradicts or does not confirm.
 pub(crate) async fn confirm(
     engine: &Engine,
     known: Known,

@@ -22,19 +22,19 @@ use crate::disks::{AskError, DiskSet, ask};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// How long an engine may take to tell of its replicas.
+/// How long an engine may take to report its replicas.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the engines say.
+/// The status of replicas, collected from the engines.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
     /// Each replica that was found.
     pub replicas: BTreeMap<ReplicaId, api::ReplicaStatus>,
     /// The engines that answered.
     pub answered: BTreeSet<NodeId>,
-    /// Volumes whose clients get no answers, and through which of those engines.
+    /// The volumes whose requests are stalled, each with the node through which they were sent.
     stalled: BTreeSet<(u64, NodeId)>,
-    /// The names of clients, by their ids, as far as those engines know them.
+    /// The names of clients by their ids, as far as the engines know them.
     holders: BTreeMap<String, String>,
 }
 
@@ -71,7 +71,7 @@ impl Survey {
         is_alive(self.replicas.get(&replica))
     }
 
-    /// What the volume's data and snapshots take on a disk, as far as its replicas tell.
+    /// The bytes of the volume's data and snapshots, on the replica that reports the most.
     pub fn allocated(&self, volume: &VolumeRecord) -> u64 {
         let statuses = volume
             .replicas
@@ -84,8 +84,8 @@ impl Survey {
     }
 }
 
-/// The groups on each disk of this engine whose core tells of them. Of a disk that is not there nothing is known:
-/// its core is busy or stops, and its groups are not gone.
+/// The Raft groups on each of this engine's disks. A disk that is missing from the result is busy or stopping, and its
+/// groups must not be taken for gone.
 pub async fn groups_by_disk(disks: &DiskSet, only: Option<&BTreeSet<GroupId>>) -> BTreeMap<DiskId, Vec<GroupStatus>> {
     let command: Command = only.map_or(Command::Inspect, |only| {
         Command::InspectOnly(only.iter().copied().collect())
@@ -117,8 +117,8 @@ pub(crate) async fn ask_disks(disks: &DiskSet, command: &Command) -> BTreeMap<Di
     told
 }
 
-/// The groups on this engine's disks, as those cores see them that tell. Replicas that a salvage has fenced are left out: whatever they
-/// lead is another history.
+/// The Raft groups on this engine's responsive disks. Replicas that a salvage has fenced are left out, since they
+/// belong to an abandoned history.
 pub async fn local_groups(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -> Vec<(DiskId, GroupStatus)> {
     let told = groups_by_disk(&engine.disks, only).await.into_iter();
     let view: Arc<Catalogue> = engine.meta.view();
@@ -127,7 +127,7 @@ pub async fn local_groups(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -> 
         .collect()
 }
 
-/// How many of those each disk has.
+/// The number of replicas on each of this engine's disks, without fenced ones.
 pub(super) async fn local_counts(engine: &Engine) -> BTreeMap<DiskId, usize> {
     let view: Arc<Catalogue> = engine.meta.view();
     let salvaged: BTreeSet<GroupId> = view
@@ -160,7 +160,7 @@ fn is_fenced(view: &Catalogue, status: &GroupStatus) -> bool {
             .all(|member| member.replica != status.replica)
 }
 
-/// What this engine knows of volumes, for the control API; `volume_id` 0 asks for all.
+/// Serves `ListLocalReplicas`. A `volume_id` of 0 asks for all volumes.
 pub async fn local_reply(engine: &Engine, asked: &api::ListLocalReplicasRequest) -> api::ListLocalReplicasReply {
     api::ListLocalReplicasReply {
         replicas: local_replicas(engine, asked).await,
@@ -171,7 +171,7 @@ pub async fn local_reply(engine: &Engine, asked: &api::ListLocalReplicasRequest)
     }
 }
 
-/// This engine's replicas.
+/// The status of the requested replicas on this engine, including those that are missing from their disks.
 pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasRequest) -> Vec<api::LocalReplica> {
     let named: BTreeSet<GroupId> = asked
         .volume_ids
@@ -182,7 +182,7 @@ pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasReque
         .map(GroupId)
         .collect();
     let only: Option<&BTreeSet<GroupId>> = (!named.is_empty()).then_some(&named);
-    // What is in the catalogue only later may have been made after its disk told.
+    // The catalogue is read first, or a replica created after its disk has answered would seem to be missing.
     let view = engine.meta.view();
     let told = groups_by_disk(&engine.disks, only).await;
     let of_disk = |(disk, groups): (&DiskId, &Vec<GroupStatus>)| -> Vec<api::LocalReplica> {
@@ -221,7 +221,7 @@ pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasReque
     replicas
 }
 
-/// What each snapshot takes, where the replica leads.
+/// The space usage of each snapshot, if the replica is the leader.
 async fn snapshot_space(disks: &DiskSet, replica: &api::LocalReplica) -> Vec<api::SnapshotSpace> {
     let has_any: bool = replica
         .status
@@ -237,7 +237,7 @@ async fn snapshot_space(disks: &DiskSet, replica: &api::LocalReplica) -> Vec<api
     }
 }
 
-/// Replicas that were made here once and are not on their disk, which told of what it has.
+/// The replicas that were created on a local disk, but are missing from that disk's report.
 fn damaged(
     view: &Catalogue,
     told: &BTreeMap<DiskId, Vec<GroupStatus>>,
@@ -286,7 +286,7 @@ pub async fn survey(engine: &Arc<Engine>, catalogue: &Catalogue, volume: Option<
     ask_engines(engine, catalogue, volume_id, holds).await
 }
 
-/// As [`survey`], with what each snapshot takes.
+/// Like [`survey`], with the space usage of each snapshot.
 pub async fn survey_with_snapshots(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -302,7 +302,7 @@ pub async fn survey_with_snapshots(
     ask_each(engine, catalogue, |_| Some(question.clone())).await
 }
 
-/// The same for some volumes, from the engines that hold them.
+/// Surveys some volumes, with the space usage of each snapshot.
 pub(crate) async fn survey_snapshots_of(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -350,8 +350,8 @@ pub async fn survey_nodes(engine: &Arc<Engine>, catalogue: &Catalogue, nodes: &B
     all
 }
 
-/// The state of some volumes' replicas. Each engine is asked only for those that it should have. `is_asked` is told whether it has
-/// any: one without may still have clients that get no answers.
+/// Surveys some volumes, asking each engine only for the replicas that it should have. `is_asked` selects the nodes,
+/// and is told whether a node has any: one without may still have stalled clients.
 pub(crate) async fn survey_volumes(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -459,7 +459,7 @@ pub fn leader_of<'a>(volume: &VolumeRecord, survey: &'a Survey) -> Option<(Membe
     // A new replica may lead before the catalogue has heard that it took its place.
     volume
         .members_and_coming()
-        // A witness that leads serves nobody, and does not know what the volume stores.
+        // A witness that leads serves no clients, and does not know what the volume stores.
         .filter(|member| !member.is_witness())
         .filter_map(|member| Some((member, survey.replicas.get(&member.replica)?)))
         .filter(|(_, status)| status.role == MemberRole::Leader)
@@ -472,7 +472,8 @@ pub(crate) fn is_used_elsewhere(catalogue: &Catalogue, volume: &VolumeRecord, ho
     !volume.sharing.is_active() && user.is_some_and(|user| user.id != node)
 }
 
-/// A node that is cut off keeps waiting after the volume has failed over to another. That does not count.
+/// Whether the volume's requests are stalled on some node. A partitioned node from which the volume has failed over
+/// does not count.
 fn is_stalled(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey, holder: &str) -> bool {
     let id: u64 = volume.group.get();
     survey
@@ -481,7 +482,7 @@ fn is_stalled(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey, hol
         .any(|(_, node)| !is_used_elsewhere(catalogue, volume, holder, *node))
 }
 
-/// A volume with what the survey found of it.
+/// A volume's status as the API shows it: its record in the catalogue, with the live state from the survey.
 pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -> api::Volume {
     let mut message = convert::volume(catalogue, volume);
     let hidden = catalogue.hidden_snapshots(volume.group);
@@ -489,7 +490,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         replica.status = survey.replicas.get(&ReplicaId(replica.replica_id)).cloned();
         if let Some(status) = &mut replica.status {
             status.snapshots = status.snapshots.saturating_sub(hidden);
-            // The volume has the leader's.
+            // The ranges are listed once, for the volume, from its leader.
             status.lost.iter_mut().for_each(|own| own.ranges.clear());
         }
     }
@@ -530,7 +531,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
             .name()
             .to_owned();
     }
-    // Last, because the health takes only the leader's word that it needs no other vote.
+    // This comes after the health, which may rely only on the leader's own report that it needs no other vote.
     message.one_copy |= redundancy::has_one_copy(catalogue, volume, |replica| match survey.replicas.get(&replica) {
         Some(status) if status.role == MemberRole::Damaged => Presence::Destroyed,
         status if is_alive(status) => Presence::Present,
@@ -556,7 +557,7 @@ fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_want
         let is_current: bool = convert::replica_report(status)
             .trouble(ReplicaId(replica.replica_id), Some(&leader))
             .is_none();
-        // One that is cut off from the replication network answers here, and keeps campaigning.
+        // A replica that is cut off from the replication network still answers the survey, but remains a candidate.
         let takes_entries: bool =
             status.role != MemberRole::Candidate && status.lacking_bytes == 0 && status.catch_up.is_none();
         up_to_date += u32::from(is_current);
@@ -601,7 +602,8 @@ fn rebuilds(volume: &api::Volume, leader: &api::ReplicaStatus) -> Vec<api::Rebui
         .collect()
 }
 
-/// The name of the node or the client that has a volume; the number of a client that nobody knows who was asked.
+/// The name of the node or client that the volume is attached to. A client that no surveyed engine knows is shown by
+/// its id.
 fn holder_name(catalogue: &Catalogue, survey: &Survey, holder: &str) -> String {
     match (holder.parse(), survey.holders.get(holder)) {
         (Err(_), _) => String::new(),

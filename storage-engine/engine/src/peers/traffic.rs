@@ -17,10 +17,10 @@ use crate::files::replace_file;
 use crate::state::Engine;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// In `data_dir`, while the engine is stopped.
+/// The file in `data_dir` that keeps the counters while the engine is stopped.
 const FILE_NAME: &str = "traffic.json";
 
-/// The process, and id, requests and bytes of each volume.
+/// The process number, and the id, requests and bytes of each volume.
 type Saved = (u64, Vec<[u64; 3]>);
 
 pub(crate) fn own(engine: &Engine) -> api::Traffic {
@@ -68,7 +68,7 @@ pub(crate) async fn save(engine: &Engine) {
     }
 }
 
-/// Continues those counters, under their process's number. The file is removed, since a crash would make it stale.
+/// Restores the saved counters, under their process number. The file is removed, since a crash would make it stale.
 pub(crate) fn resume(engine: &Engine) {
     let path: PathBuf = engine.config.data_dir.join(FILE_NAME);
     if let Ok(bytes) = std::fs::read(&path)
@@ -92,7 +92,7 @@ pub(crate) fn resume(engine: &Engine) {
     }
 }
 
-/// Those of all engines.
+/// The request counters of all engines, by volume.
 pub(crate) struct ClusterTraffic {
     pub(crate) volumes: BTreeMap<u64, Reading>,
     pub(crate) has_all_engines: bool,
@@ -136,7 +136,7 @@ impl ClusterTraffic {
             .is_some_and(|reading| reading.is_open)
     }
 
-    /// The volume's meter, unless it has had a request since that was read.
+    /// The volume's usage meter, if the volume has had no request since the meter's last sample.
     pub(crate) fn idle<'a>(&self, catalogue: &'a Catalogue, volume: &VolumeRecord) -> Option<&'a Meter> {
         let meter: &Meter = catalogue.accounts.meters.as_ref()?.volumes.get(&volume.group.get())?;
         self.volumes

@@ -17,12 +17,13 @@ use super::lookup;
 use super::survey::{self, Survey};
 use crate::state::Engine;
 
-/// Whether a volume is in a copy, or is being released from one.
+/// Whether a volume is replicated to another cluster, or is being released from such a copy.
 fn is_copied(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
     COPY.is_set(&volume.policy.labels) || catalogue.last_round(volume.group).is_some()
 }
 
-/// The content of a volume whose last rewrite has not ended with a round, or that waits for its first, provided that it is still fenced.
+/// The state of a standby's content while a sync round is incomplete, or before its first. It applies only while the
+/// volume is fenced.
 fn rewriting(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Content> {
     let rewrite: Option<&Rewrite> = volume.policy.protection.rewrite.as_ref();
     match catalogue.last_round(volume.group) {
@@ -39,7 +40,7 @@ pub(crate) fn leader<'a>(volume: &VolumeRecord, seen: &'a Survey) -> Result<&'a 
         .ok_or_else(|| Status::unavailable(format!("volume '{}' has no leader now", volume.name)))
 }
 
-/// The state, for which the volume's leader has to answer.
+/// The volume's state, with live data. Fails if the volume has no leader.
 pub(crate) async fn current(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -49,7 +50,7 @@ pub(crate) async fn current(
     leader(volume, &seen).map(|_| of(catalogue, volume, &seen))
 }
 
-/// The state by the catalogue, and by the volume's leader if it is in the survey.
+/// The volume's state, from the catalogue and from its leader if the survey has found one.
 pub(crate) fn of(catalogue: &Catalogue, volume: &VolumeRecord, seen: &Survey) -> State {
     let mut state: State = State::from(&survey::describe(catalogue, volume, seen));
     if volume.hidden && !volume.deleting {
@@ -61,7 +62,7 @@ pub(crate) fn of(catalogue: &Catalogue, volume: &VolumeRecord, seen: &Survey) ->
     state
 }
 
-/// The volume of this name, if it admits the operation.
+/// Finds a volume by name, and refuses the operation unless the volume's state allows it.
 pub(crate) async fn admit<'a>(
     engine: &Arc<Engine>,
     catalogue: &'a Catalogue,
@@ -72,7 +73,7 @@ pub(crate) async fn admit<'a>(
     check(engine, catalogue, volume, operation).await.map(|()| volume)
 }
 
-/// The same for a volume that may be deleted. Its leader is asked only where that can change the result.
+/// Refuses the operation unless the volume's state allows it. The leader is asked only if that can change the result.
 pub(crate) async fn check(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -85,7 +86,7 @@ pub(crate) async fn check(
     };
     let state: State = match operation {
         Snapshot | Clone if rewriting(catalogue, volume).is_some() => current(engine, catalogue, volume).await?,
-        // The volume's log refuses an attachment under a fence or a revert.
+        // These need no survey: the volume's log itself refuses an attachment during a fence or a revert.
         Attach | Share | Snapshot | Clone | Change | Round | Undelete | Rewrap | Repair | Salvage | Release => {
             of(catalogue, volume, &Survey::default())
         }
@@ -102,19 +103,20 @@ pub(crate) async fn check(
     Ok(())
 }
 
-/// Refuses `more` snapshots if they would take the places that are reserved for a copy.
+/// Refuses `more` snapshots if they would take the slots that are reserved for asynchronous replication.
 pub(crate) fn check_reserve(catalogue: &Catalogue, volume: &VolumeRecord, more: usize) -> Result<(), Status> {
     const _: () = assert!(copies::SNAPSHOTS_MAX + 10 <= cairn_core::SNAPSHOTS_MAX);
     if !is_copied(catalogue, volume) {
         return Ok(());
     }
-    // Those in the bin yield their places.
+    // Snapshots in the bin do not count, since they are purged when their slots are needed.
     let staying = catalogue.snapshots_of(volume.group).filter(|own| own.binned.is_none());
     let names = staying.map(|own| own.name.as_str());
     copies::check_snapshots(&volume.name, names, more).map_err(Status::failed_precondition)
 }
 
-/// On the meta leader: admits snapshots of this name. No round begins until the guard is dropped, so they are committed before that.
+/// On the meta leader: checks that these volumes allow a snapshot with this name. No sync round begins until the guard
+/// is dropped, so the snapshots are committed first.
 pub(crate) async fn admit_snapshots<'a>(
     engine: &'a Arc<Engine>,
     volumes: &[String],

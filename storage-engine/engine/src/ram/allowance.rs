@@ -7,14 +7,14 @@ use super::cgroup::{self, Files};
 /// What the machine, the control group and the configuration allow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Allowance {
-    /// What the engine cannot exceed: the machine's memory, or the limit of its control group.
+    /// The hard limit: the machine's memory, or the limit of the engine's control group.
     pub(crate) limit_bytes: u64,
-    /// What it plans with: `memory_budget`, or half of the machine, which it shares with workloads. At most the limit.
+    /// The memory to plan with: `memory_budget`, or half of the machine's, since workloads share it. At most the limit.
     pub(crate) budget_bytes: u64,
 }
 
 impl Allowance {
-    /// Asks the kernel. `None` if `/proc` cannot be read.
+    /// Reads the limits from the kernel. `None` if `/proc` cannot be read.
     pub(crate) fn read(proc: &Path, budget_bytes: Option<u64>) -> Option<Self> {
         // The name of an unrelated mount point need not be UTF-8.
         Self::of(proc, budget_bytes, &|path| {
@@ -36,7 +36,8 @@ impl Allowance {
         })
     }
 
-    /// The other half is for buffers, queues, and the maps of replicas that are being rebuilt.
+    /// Half of the budget is for block maps. The rest is for buffers, queues, and the maps of replicas that are being
+    /// rebuilt.
     pub(super) const fn map_bytes(self) -> u64 {
         self.budget_bytes / 2
     }

@@ -1,17 +1,19 @@
 //! Divides the memory for block maps among regions, in proportion to their sizes and with a minimum for each. A disk that is not divided
 //! is one region.
 //!
-//! The minimum is the fixed cache size of earlier releases, so that an upgrade shrinks no cache. It may exceed the budget, but it gives
-//! way to the limit, beyond which the engine would be killed. The maps get at most half of the limit, to leave headroom.
+//! The minimum is the fixed cache size of earlier releases, so that an upgrade shrinks no cache. It may exceed the
+//! budget, but not the limit, beyond which the engine would be killed. The maps get at most half of the limit, to leave
+//! headroom.
 
 use super::Allowance;
 
 const MIB: u64 = 1 << 20;
-/// The minimum of a region, if the limit allows it.
+/// A region's minimum cache size, if the memory limit allows it.
 pub(crate) const BASE_BYTES: u64 = 512 * MIB;
-/// The minimum under any limit. A smaller cache would evict pages before the requests that loaded them are done.
+/// The minimum cache size under any limit. A smaller cache would evict pages before the requests that loaded them are
+/// done.
 pub(crate) const LEAST_BYTES: u64 = 16 * MIB;
-/// What is kept of the limit for the control plane, and for the queues of each region.
+/// The memory reserved for the control plane, and for the queues of each region.
 const ENGINE_BYTES: u64 = 128 * MIB;
 const QUEUES_BYTES: u64 = 64 * MIB;
 /// A leaf maps 2 MiB. Its directory entry and its patch, about 200 bytes, are never evicted, and should take at most half of the cache.
@@ -22,13 +24,13 @@ const LEAF_NEEDS_BYTES: u64 = 400;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Region {
     pub(crate) size_bytes: u64,
-    /// Its registered I/O buffers.
+    /// The size of the region's registered I/O buffers.
     pub(crate) buffer_bytes: u64,
-    /// Its `map_memory`, which it gets whatever the allowance is.
+    /// The region's configured `map_memory`, which it gets whatever the allowance is.
     pub(crate) fixed_bytes: Option<u64>,
 }
 
-/// The smallest cache that is adequate for so much data. Very sparse data needs more.
+/// The smallest adequate block map cache for this much data. Very sparse data needs more.
 pub(crate) const fn needed_bytes(data_bytes: u64) -> u64 {
     data_bytes / LEAF_DATA_BYTES * LEAF_NEEDS_BYTES
 }
@@ -47,7 +49,7 @@ pub(crate) fn divide(allowance: Allowance, regions: &[Region]) -> Vec<u64> {
     let minimum: u64 = (ceiling / regions.len().max(1) as u64).clamp(LEAST_BYTES, BASE_BYTES);
     let mut shares: Vec<u64> = regions.iter().map(|region| region.fixed_bytes.unwrap_or(0)).collect();
     let mut left: u64 = allowance.map_bytes().min(ceiling).saturating_sub(shares.iter().sum());
-    // The smallest first: what they get beyond their proportion is taken from the larger ones.
+    // The smallest regions come first: what they get beyond their proportion is taken from the larger ones.
     let mut open: Vec<usize> = (0..regions.len())
         .filter(|index| regions[*index].fixed_bytes.is_none())
         .collect();

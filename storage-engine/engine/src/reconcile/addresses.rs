@@ -33,21 +33,23 @@ use crate::peers::route;
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// The pause between two passes without news, and the shortest between two searches.
+/// The pause between two passes while nothing changes, and the shortest between two searches.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The time without a meta leader after which engines are asked where they listen: longer than an election takes.
 const SEARCH_AFTER: Duration = Duration::from_secs(2);
-/// An engine outside the meta group asks so many others at a time. If all asked all, a large cluster could not elect a leader.
+/// How many engines a non-member of the meta group asks per search. If all asked all, a large cluster could not elect a
+/// leader.
 const ASKED_MAX: usize = 8;
 const ON_DEMAND: Dialling = Dialling::OnDemand(Duration::from_secs(300));
-/// Under a meta leader, a node records a new address well within this time.
+/// When an address that overrides the catalogue is checked again. With a meta leader, a node registers a new one much
+/// sooner.
 const RECHECK_PAUSE: Duration = Duration::from_secs(60);
 
-/// An address that a node named when it was asked.
+/// A data address that a node has reported directly, and that overrides the catalogue.
 #[derive(Debug)]
 struct Heard {
     address: String,
-    /// What the catalogue said then: once it says something else, that is newer.
+    /// The catalogue's address at that time. Once the catalogue has another, that one is newer.
     instead_of: String,
 }
 
@@ -55,14 +57,14 @@ struct Heard {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Peer {
     address: String,
-    /// The node that has it.
+    /// The name of the disk's node, which its certificate must have.
     node: String,
 }
 
-/// While none of this changes, only a name that leads elsewhere is news.
+/// The inputs of a pass. While they stay the same, only a changed DNS answer can change an address.
 struct Inputs {
     catalogue: Arc<Catalogue>,
-    /// Of each serving disk.
+    /// For each online local disk: the disks that it shares a Raft group with.
     partners: BTreeMap<DiskId, BTreeSet<DiskId>>,
     /// The peers in use, whose names are resolved often.
     linked: BTreeSet<DiskId>,
@@ -73,27 +75,27 @@ struct Inputs {
 struct Outlook {
     has_leader: bool,
     is_member: bool,
-    /// Whether its catalogue has its present addresses.
+    /// Whether this engine's copy of the catalogue has its current addresses.
     is_registered: bool,
 }
 
-/// Which engines are asked where they listen.
+/// Which engines to ask for their data addresses.
 #[derive(PartialEq, Eq, Debug)]
 enum Search {
     Everywhere,
-    /// Those at these control addresses.
+    /// The engines at these control addresses.
     At(Vec<String>),
 }
 
 /// A peer's address, its node, and when it is dialled.
 type Told = (SocketAddr, String, Dialling);
 
-/// What the disks' threads were told last.
+/// The peers' addresses, and what the disks' threads know of them.
 #[derive(Default)]
 struct PeerBook {
-    /// For each local disk, each peer as it was told.
+    /// For each local disk: the settings of each peer, as last sent to its thread.
     told: BTreeMap<DiskId, BTreeMap<DiskId, Told>>,
-    /// What the last pass went by, if the threads took all of it.
+    /// The inputs of the last pass, if the threads accepted all of its updates.
     published: Option<Inputs>,
     heard: BTreeMap<NodeId, Heard>,
     /// When engines were last asked for their addresses.
@@ -102,7 +104,7 @@ struct PeerBook {
     resolver: Resolver,
 }
 
-/// The disks that share a volume or the meta group with one.
+/// The disks that share a volume or the meta group with `disk`.
 fn partners(catalogue: &Catalogue, disk: DiskId) -> BTreeSet<DiskId> {
     let meta: BTreeSet<DiskId> = catalogue
         .group(GroupId::META)
@@ -159,7 +161,7 @@ impl PeerBook {
         peers
     }
 
-    /// Tells each serving disk what it does not know yet.
+    /// Sends the changed peer addresses to each online disk's thread.
     async fn publish(&mut self, engine: &Engine) {
         let (catalogue, serving) = (engine.meta.view(), engine.disks.serving());
         let now: Inputs = Inputs {
@@ -195,7 +197,7 @@ impl PeerBook {
         self.published = self.tell(engine, &now, &peers).then_some(now);
     }
 
-    /// Returns whether the threads took all the news.
+    /// Sends the changes to the threads, and returns whether they accepted all of them.
     fn tell(&mut self, engine: &Engine, now: &Inputs, peers: &BTreeMap<DiskId, Peer>) -> bool {
         let mut is_complete: bool = true;
         self.told.retain(|local, _| now.partners.contains_key(local));
@@ -246,7 +248,7 @@ impl PeerBook {
             .collect()
     }
 
-    /// A node may also have returned to the catalogue's address.
+    /// Records the data address that a node has reported. If it is the catalogue's, the override is dropped.
     fn hear(&mut self, node: &NodeRecord, address: String) {
         let before: Option<String> = self.heard.remove(&node.id).map(|heard| heard.address);
         if *before.as_ref().unwrap_or(&node.data_address) != address {
@@ -263,7 +265,7 @@ impl PeerBook {
         }
     }
 
-    /// Notes where an engine has said that it listens.
+    /// Records the data address in an engine's answer, if the engine is of this cluster.
     fn take_answer(&mut self, engine: &Engine, info: NodeInfo) {
         let view: Arc<Catalogue> = engine.meta.view();
         let node: Option<&NodeRecord> = info.node_id.parse().ok().and_then(|node: NodeId| view.nodes.get(&node));
@@ -274,14 +276,15 @@ impl PeerBook {
 
     /// The search that is due: of all engines while the meta group has no leader, else of those with overrides.
     fn due(&mut self, catalogue: &Catalogue, own: Outlook, now: Instant) -> Option<Search> {
-        // A member that has moved may hear a leader that has moved too. It cannot answer, so it never gets the entry that says where.
+        // A member whose address has changed may hear a leader whose address has too. It cannot reply, so it never gets
+        // the entry with the new address.
         let may_be_cut_off: bool = own.is_member && !own.is_registered;
         let search: Option<Search> = if own.has_leader && !may_be_cut_off {
             self.leaderless_since = None;
             let addresses: Vec<String> = self.overdue(catalogue, now);
             (!addresses.is_empty()).then_some(Search::At(addresses))
         } else {
-            // An engine that has moved knows that others may have.
+            // An engine whose own address has changed searches at once, since those of others may have too.
             let is_needed: bool = now - *self.leaderless_since.get_or_insert(now) >= SEARCH_AFTER || !own.is_registered;
             (is_needed && self.asked_at.is_none_or(|at| now - at >= PERIOD)).then_some(Search::Everywhere)
         };
@@ -326,7 +329,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     }
 }
 
-/// Asks the engines that are known, and the seeds.
+/// Asks the engines in the catalogue, and the seeds, for their addresses.
 async fn ask_around(engine: Arc<Engine>) -> Vec<NodeInfo> {
     let view = engine.meta.view();
     let own = engine.addresses.control.clone();

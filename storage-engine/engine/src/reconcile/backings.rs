@@ -1,8 +1,10 @@
-//! Follows the devices and files beneath the disks: a disk grows with its device, and a missing one is opened when it is back.
+//! Watches the devices and files beneath the disks: a disk is expanded with its device, and a missing one is opened
+//! when it is back.
 //!
-//! A disk grows only to a size that two looks in a row have found, so not in steps while a file is being appended to. A disk that
-//! was copied to its path ([`memory::searched_on`]) is left to a person: it may be half of a copy, and opening that would make the whole one count
-//! as rolled back. Any other is tried at each look, since its filesystem may be read-only at first.
+//! A disk is expanded only to a size that two consecutive polls have found, so not in steps while a file is being
+//! appended to. A disk that was copied to its path ([`memory::searched_on`]) is left to the administrator: the copy may
+//! be partial, and opening it would make the original count as rolled back. Any other is tried at each poll, since its
+//! filesystem may be read-only at first.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,7 +27,7 @@ use crate::tasks::spawn_boxed;
 /// The last problem of each disk that was logged.
 type Problems = BTreeMap<DiskId, DiskError>;
 
-/// The background task's memory: the last look. No other begins while it hangs on a device.
+/// The last poll of the devices, with its start time. No other poll begins while it hangs on a device.
 #[derive(Default)]
 pub(super) struct BackingWatch(Option<(Instant, JoinHandle<Problems>)>);
 
@@ -106,7 +108,7 @@ async fn follow_size(engine: &Engine, disk: DiskId, slot: &DiskView) -> Result<(
 async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(), DiskError> {
     let (backend, path): (Arc<dyn DiskBackend>, PathBuf) = (engine.disks.backend(), slot.config.path.clone());
     let examine = move || {
-        // First, so that a mount during this look is left for the next one to find.
+        // The mount is read first, so that one that appears during this poll is found by the next.
         let mount: Option<Mount> = memory::searched_on(backend.as_ref(), &path);
         let is_covered = || !path.is_file() && memory::is_covered(backend.as_ref(), &path);
         if mount.is_none() || !path.exists() || path.is_dir() || is_being_written(&path) || is_covered() {

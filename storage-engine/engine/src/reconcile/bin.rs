@@ -1,10 +1,10 @@
-//! Takes from the bin: the meta leader what has expired, and each engine what something waits for on its own disks.
-//! [`cairn_catalogue::bin`] has the argument.
+//! Frees space from the recycle bin. The meta leader purges what has expired, and each engine evicts what writes or
+//! rebuilds need on its own disks. [`cairn_catalogue::bin`] explains why that is safe.
 //!
 //! A report that a write waits may be older than the last eviction. So it only starts a measurement, and what is being freed already
 //! counts as free. If that does not happen in time, as for a replica that its volume has no quorum to remove, it stops counting.
 //!
-//! The replicas that a salvage has fenced give way to the same demand, after the bin. [`super::donors`] drops them.
+//! Replicas that a salvage has fenced yield to the same demand, after the bin. [`super::donors`] drops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,11 +32,12 @@ use crate::tasks::spawn_boxed;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a disk's part of the bin is measured while the bin is the same and nothing waits.
 const MEASURE_PAUSE: Duration = Duration::from_secs(3);
-/// What a disk may have taken for entries that it has not applied, and that a measurement misses (1 MiB).
+/// A margin for space that a disk has taken for unapplied log entries, which a measurement misses (1 MiB).
 const UNAPPLIED_BLOCKS: u64 = 256;
 /// An eviction frees at least this part of the capacity, so that a fast writer does not wait for each small entry.
 const BATCH_PART: u64 = 1024;
-/// A leader of release 0.1.0 reports no write. Beside one, a disk keeps this part of its capacity free, up to so many blocks (64 GiB).
+/// A leader of release 0.1.0 does not report waiting writes. While there is one, a disk keeps this fraction of its
+/// capacity free, up to 64 GiB.
 const HEADROOM_PART: u64 = 8;
 const HEADROOM_BLOCKS_MAX: u64 = 1 << 24;
 
@@ -45,23 +46,23 @@ type Entry = (Binned, Item);
 #[derive(Default)]
 pub(super) struct BinDriver {
     expiry: Expiry,
-    /// The bin at a revision of the catalogue.
+    /// The recycle bin's entries, and the catalogue revision that they are from.
     known: (LogIndex, Vec<Entry>),
-    /// The disks whose shortages the cores report.
+    /// The disks with space to reclaim, for which the cores report shortages, each with its last deletion.
     deletions: Arc<BTreeMap<DiskId, u64>>,
     expired_at: Option<Instant>,
     measured_at: BTreeMap<DiskId, Instant>,
     waits: BTreeMap<DiskId, Wait>,
 }
 
-/// The free blocks of capacity that a disk must have; 0 if nothing of that kind waits.
+/// The free blocks that a disk needs for waiting writes and rebuilds; 0 if none waits.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct Demand {
     for_writes: u64,
     for_catch_up: u64,
 }
 
-/// A time in which something has waited for a disk, and no space was freed there.
+/// A period in which writes or rebuilds have waited for a disk, and no space was freed there.
 #[derive(Clone, Copy)]
 struct Wait {
     since: Instant,
@@ -106,12 +107,13 @@ impl Task for BinDriver {
 }
 
 impl BinDriver {
-    /// Whether no disk has anything that could give way.
+    /// Whether no disk has any space to reclaim.
     fn is_idle(&self) -> bool {
         self.known.1.is_empty() && self.deletions.is_empty()
     }
 
-    /// What has to go for this disk. `requested` is the largest write that other disks' leaders have reported.
+    /// Decides what to evict from this disk. `requested` is the largest write that leaders on other disks have
+    /// reported.
     async fn look_at(
         &mut self,
         engine: &Arc<Engine>,
@@ -142,7 +144,7 @@ impl BinDriver {
         {
             return None;
         }
-        // Unless space is needed, only what the bin holds is of interest.
+        // Unless space is needed, only the volumes with entries in the bin are measured.
         let binned: BTreeSet<GroupId> = self.known.1.iter().map(|(_, item)| item.group).collect();
         let inspection: Command = match is_needed {
             true => Command::Inspect,
@@ -150,7 +152,7 @@ impl BinDriver {
         };
         let mut held: Holdings = measure(&view, thread, inspection).await?;
         let purged: u64 = purged_blocks(&view, thread, &space, &held).await?;
-        // The bytes of a replica that is about to go must not count as free once they are gone.
+        // A pending removal is measured again at once, so that its bytes stop counting as free when they are gone.
         if is_needed || purged > 0 || !held.leaving.is_empty() {
             self.measured_at.remove(&disk);
         } else {
@@ -200,7 +202,8 @@ impl BinDriver {
     }
 }
 
-/// What has left the bin, but not yet the disk. It goes on counting as free, or the disk would be reported as full meanwhile.
+/// Blocks that are purged from the bin, but not yet freed. They still count as free, or the disk would be reported as
+/// full meanwhile.
 async fn purged_blocks(
     view: &Catalogue,
     thread: &Arc<dyn DiskThread>,
@@ -215,14 +218,15 @@ async fn purged_blocks(
     Some(unfreed_blocks(space, &all).min(left_bin))
 }
 
-/// What is being freed on a disk, apart from replicas that are shed. `all` is of all its replicas.
+/// The blocks that are being freed on a disk, apart from replicas that are being removed. `all` covers all its
+/// replicas.
 fn unfreed_blocks(space: &SpaceStatus, all: &Holdings) -> u64 {
     let blocks: u64 = (space.live_blocks).saturating_sub(all.needed + all.leaving.values().sum::<u64>());
     if blocks > UNAPPLIED_BLOCKS { blocks } else { 0 }
 }
 
-/// Tells other disks' engines of the writes that wait for them, and returns what waits for this disk. Nothing in the bin gives way to
-/// the flattening or the rebuild of a volume that is in the bin itself, nor to an optional move.
+/// Notifies other disks' engines of the writes that wait for them, and returns the demand on this disk. Nothing is
+/// evicted for an optional move, or to flatten or rebuild a volume that is in the bin itself.
 fn share_out(
     engine: &Arc<Engine>,
     view: &Catalogue,
@@ -248,7 +252,7 @@ fn share_out(
             disk_id: full.to_string(),
             blocks,
         };
-        // The write is reported again for as long as it waits, so a failure needs no remedy.
+        // The write is reported again for as long as it waits, so a failed call needs no retry.
         if let Some(Ok(mut client)) = view
             .node_of(full)
             .map(|node| engine.channels.client(&node.control_address))
@@ -266,32 +270,32 @@ fn share_out(
     }
 }
 
-/// By how many blocks a disk with so much data misses so much free capacity.
+/// How many blocks a disk with `data_blocks` of data is short of having `free_blocks` free.
 const fn lacking(space: &SpaceStatus, data_blocks: u64, free_blocks: u64) -> u64 {
     (data_blocks + space.charged_blocks + space.transfer_blocks)
         .saturating_add(free_blocks)
         .saturating_sub(space.capacity_blocks)
 }
 
-/// The blocks that writes lack, and those that a replica lacks to catch up if `spare` blocks are enough for it.
+/// The larger of two shortfalls, in blocks: that of writes, and that of a rebuild if `spare` blocks would cover it.
 fn lacking_most(space: &SpaceStatus, held: &Holdings, demand: Demand, spare: u64) -> Option<u64> {
     let lacks = |data_blocks: u64, free_blocks: u64| {
         Some(lacking(space, data_blocks, free_blocks)).filter(|blocks| free_blocks > 0 && *blocks > 0)
     };
-    // Recovery points give way to writes first, but not to a replica that catches up.
+    // Recovery points are dropped for writes before the bin is, but never for a rebuild.
     let for_writes: Option<u64> = lacks(held.needed.saturating_sub(held.points), demand.for_writes);
-    // A rebuild that would not fit anyway takes nothing.
+    // Nothing is evicted for a rebuild that would not fit anyway.
     let for_catch_up: Option<u64> = lacks(held.needed, demand.for_catch_up).filter(|blocks| *blocks <= spare);
     for_writes.max(for_catch_up)
 }
 
-/// What the bin has to give back.
+/// The number of blocks to evict from the bin.
 fn wanted_blocks(space: &SpaceStatus, held: &Holdings, demand: Demand) -> u64 {
     lacking_most(space, held, demand, held.entries.values().sum())
         .map_or(0, |blocks| blocks.max(space.capacity_blocks / BATCH_PART))
 }
 
-/// Whether fenced replicas have to give way, because the bin has too little.
+/// Whether fenced replicas must be dropped too, because the bin cannot cover the demand.
 fn wants_fenced(space: &SpaceStatus, held: &Holdings, demand: Demand) -> bool {
     let binned: u64 = held.entries.values().sum();
     held.fenced > 0 && lacking_most(space, held, demand, binned + held.fenced).is_some_and(|blocks| blocks > binned)

@@ -1,4 +1,4 @@
-//! Measures what a disk holds for the bin, and what it needs without what is being freed already.
+//! Measures how much of a disk the recycle bin takes, and how much is in use apart from what is already being freed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,20 +12,21 @@ use cairn_core::map::SnapshotSpace;
 use super::bin::TIMEOUT;
 use crate::disks::{DiskThread, ask};
 
-/// In blocks.
+/// A disk's space usage by kind, in blocks.
 #[derive(Default)]
 pub(super) struct Holdings {
-    /// What purging each entry may free. Less is found out, and made up for, by the next pass.
+    /// The most that purging each entry of the bin may free. If it frees less, the next pass evicts more.
     pub(super) entries: BTreeMap<(Binned, Item), u64>,
-    /// The same for volumes whose replicas here are being shed or are fenced, or whose moves are about to end.
+    /// Like `entries`, for volumes whose local replicas are being removed or are fenced, or whose moves are about to
+    /// end.
     pub(super) leaving: BTreeMap<(Binned, Item), u64>,
-    /// What all of them free at least.
+    /// The least that purging all entries would free.
     pub(super) reclaimable: u64,
-    /// What its replicas store, without what is being freed already.
+    /// What the disk's replicas store, without what is already being freed.
     pub(super) needed: u64,
-    /// What recovery points keep of that.
+    /// The part of `needed` that recovery points keep.
     pub(super) points: u64,
-    /// What replicas that a salvage has fenced keep of that.
+    /// The part of `needed` in replicas that a salvage has fenced.
     pub(super) fenced: u64,
 }
 
@@ -46,7 +47,7 @@ pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, insp
             let stays: bool = (view.volumes.get(&group)).is_some_and(|volume| is_staying(volume, status.replica));
             let entries = if stays { &mut held.entries } else { &mut held.leaving };
             entries.extend(view.bin_of(group).max().map(|last| (last, stored)));
-            // A fenced replica goes only when its space is asked for.
+            // A fenced replica is dropped only on demand, so until then its space counts as needed.
             held.needed += stored * u64::from(stays || is_fenced);
             held.reclaimable += stored;
             continue;
@@ -66,7 +67,8 @@ pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, insp
     Some(held)
 }
 
-/// A move that changes voters is about to end, and until then no replica can be shed. So it is waited for, like a removal.
+/// Whether a replica is not about to leave. While a move changes voters, no replica can be shed, so its end is waited
+/// for like a removal.
 fn is_staying(volume: &VolumeRecord, replica: ReplicaId) -> bool {
     let changes = &volume.member_changes;
     volume.members_and_coming().any(|member| member.replica == replica)
@@ -74,7 +76,8 @@ fn is_staying(volume: &VolumeRecord, replica: ReplicaId) -> bool {
         && changes.moves.iter().all(|own| own.step < MoveStep::Switch)
 }
 
-/// `counted` is what the snapshots kept a moment before they were listed. One that was deleted in between is not needed either.
+/// Adds a volume's snapshots to `held`. `counted` is their size just before they were listed, so that one deleted in
+/// between is subtracted.
 fn count_snapshots(view: &Catalogue, group: GroupId, counted: u64, snapshots: &[SnapshotSpace], held: &mut Holdings) {
     let listed: u64 = snapshots.iter().map(|own| own.kept).sum();
     held.needed = held.needed.saturating_sub(counted.saturating_sub(listed));

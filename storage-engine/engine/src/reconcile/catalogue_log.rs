@@ -14,17 +14,16 @@ use crate::meta::group::MetaError;
 use crate::peers::oldest_release;
 use crate::state::Engine;
 
-/// The pause after an engine was found to be too old.
+/// The pause before the next attempt, after an engine was found to be too old for a compaction.
 const RULES_PAUSE: Duration = Duration::from_secs(10);
 
-/// The background task.
 #[derive(Default)]
 pub(super) struct LogCutter {
-    /// The revision at which there was nothing more to do, and whether this engine led then.
+    /// The revision at which nothing was left to compact, and whether this engine was the leader then.
     settled: Option<(LogIndex, bool)>,
-    /// Looking costs time in proportion to a disk's replicas, so it is not done for each command.
+    /// Rate-limits the passes, since each takes time in proportion to the number of a disk's replicas.
     not_before: Option<Instant>,
-    /// No state is written while the log has no more entries than this.
+    /// No snapshot of the catalogue is written while the log has at most this many entries.
     entries_max: u64,
 }
 
@@ -50,7 +49,8 @@ impl Task for LogCutter {
 }
 
 impl LogCutter {
-    /// Does what is due; false if that waits for other members.
+    /// Compacts the log, and on the leader writes a snapshot if one is due. Returns `false` if an old engine prevents
+    /// that.
     async fn shorten(&mut self, engine: &Arc<Engine>) -> Result<bool, MetaError> {
         let entries: u64 = engine.meta.compact_log().await?;
         if !engine.meta.is_leader() {
@@ -67,7 +67,7 @@ impl LogCutter {
         let state: Vec<u8> = codec::encode_catalogue(&view);
         let entries_max: u64 = compaction::entries_max(state.len());
         if entries > entries_max {
-            // Attempts that fail half way, on a full disk, must not fill the log by themselves.
+            // Repeated attempts that fail halfway, as on a full disk, must not fill the log.
             self.entries_max = entries + entries_max;
             engine.meta.write_state(&state, view.applied).await?;
             engine.meta.compact_log().await?;

@@ -18,11 +18,10 @@ use super::watch::Task;
 use crate::peers::{report, survey};
 use crate::state::Engine;
 
-/// The background task; it remembers nothing.
 #[derive(Default)]
 pub(super) struct CloneDriver;
 
-/// The replicas of clones that are not known to be whole.
+/// The replicas of clones that the catalogue does not list as flattened.
 fn pending(view: &Catalogue) -> BTreeSet<(GroupId, ReplicaId)> {
     let volumes = view
         .volumes
@@ -38,12 +37,10 @@ fn pending(view: &Catalogue) -> BTreeSet<(GroupId, ReplicaId)> {
 }
 
 impl Task for CloneDriver {
-    /// The pause between two looks while a clone is not known to be whole.
     const BUSY_PAUSE: Duration = Duration::from_millis(500);
-    /// The pause between two looks otherwise: whatever there is to do shows in the catalogue.
     const IDLE_PAUSE: Duration = Duration::from_secs(5);
 
-    /// Reports the whole clones that are led here; whether any was not known to be whole.
+    /// Reports the local replicas that are flattened. Returns whether any clone's replica is still pending.
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let pending = pending(&engine.meta.view());
         if pending.is_empty() {

@@ -83,7 +83,8 @@ impl Task for CopyLeases {
 }
 
 async fn fence(engine: Arc<Engine>, volume: VolumeRecord) -> Option<()> {
-    // A former primary keeps its expired lease, and that should cost the other engines nothing.
+    // The local state is checked first: a former primary keeps its expired lease, which should cause no calls to other
+    // engines.
     let local: Vec<(DiskId, GroupStatus)> = survey::local_groups(&engine, Some(&[volume.group].into())).await;
     local
         .iter()

@@ -1,5 +1,5 @@
-//! Tells each of this engine's cores the cluster's limit on rebuilds, which nodes share its zone, which volumes are exported, what
-//! those with a witness may do, which replicas differ, and which engines lack a feature.
+//! Sends cluster-wide settings to this engine's cores: the limit on rebuilds, the nodes in their zone, the iSCSI
+//! exports, the rules for volumes with a witness, the replicas that differ, and the engines that lack a feature.
 //!
 //! A core keeps these in memory only, so a disk's new thread is told again.
 
@@ -21,11 +21,10 @@ use crate::state::Engine;
 /// How long a core may take for a command.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The background task's memory.
 #[derive(Default)]
 pub(super) struct CoreSettings {
     commands: Vec<Command>,
-    /// The threads that have confirmed those.
+    /// The threads that have confirmed all of `commands`.
     told: BTreeMap<DiskId, Weak<dyn DiskThread>>,
     /// The commands about volumes with a witness, and the catalogue's index at which they were made.
     of_witnesses: (LogIndex, Vec<Command>),
@@ -67,7 +66,7 @@ impl Task for CoreSettings {
         }
         for (disk, thread) in engine.disks.serving() {
             let own: Weak<dyn DiskThread> = Arc::downgrade(&thread);
-            // Commands would pile up before a thread that is blocked.
+            // A blocked thread is skipped, or commands would pile up in its queue.
             if self.told.get(&disk).is_some_and(|told| told.ptr_eq(&own)) || thread.is_unresponsive() {
                 continue;
             }
@@ -81,7 +80,8 @@ impl Task for CoreSettings {
     }
 }
 
-/// An engine without a copy of the catalogue does not know the others.
+/// The command that enables the comparison of replicas once all engines support it. Without a catalogue, that is
+/// unknown.
 fn comparison(engine: &Engine, view: &Catalogue) -> Command {
     let mode: ComparisonMode = match feature_gates::are_known(engine, view, Feature::Comparison) {
         _ if view.cluster.is_none() => ComparisonMode::Unknown,

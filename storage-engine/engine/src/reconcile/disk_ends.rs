@@ -18,7 +18,6 @@ use crate::disks::{DiskSet, DiskView};
 use crate::peers::convert;
 use crate::state::Engine;
 
-/// The background task.
 #[derive(Default)]
 pub(super) struct DiskEnds;
 

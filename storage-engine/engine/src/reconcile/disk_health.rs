@@ -16,7 +16,7 @@ use crate::disks::DiskView;
 use crate::disks::bad_blocks::BadBlocks;
 use crate::state::Engine;
 
-/// Some drives pause their I/O while they put their log together.
+/// The pause between two reads of a drive's health log. Some drives stall their I/O while they assemble it.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
 /// The bits of an NVMe drive's critical warning. That for temperature is missing: it passes, and an evacuation would heat the drive.
@@ -27,12 +27,12 @@ const WARNINGS: [(u8, DiskSymptom); 4] = [
     (1 << 4, DiskSymptom::PowerLossProtection),
 ];
 
-/// What is known of one disk.
+/// The bad blocks and the health log of one disk.
 struct History {
     bad: BadBlocks,
-    /// As it is in the data directory.
+    /// The value of `bad` that was last written to the data directory.
     stored: BadBlocks,
-    /// The metric's count that `bad` includes.
+    /// How many of the corrupt blocks in the disk's metric were already added to `bad`.
     counted: u64,
     log: Option<HealthLog>,
     log_read_at: Option<Instant>,
@@ -40,7 +40,7 @@ struct History {
 
 type Histories = BTreeMap<DiskId, History>;
 
-/// The background task's memory: the last look, which returns what it knows. No other begins while it hangs on a device.
+/// The last health poll, which returns the disks' histories. No other poll begins while it hangs on a device.
 #[derive(Default)]
 pub(super) struct DiskHealthWatch(Option<JoinHandle<Histories>>);
 
@@ -100,13 +100,13 @@ impl History {
         let total: u64 = engine.metrics.disk(disk).harm().blocks;
         self.bad.advance(now_unix_s(), total - self.counted);
         self.counted = total;
-        // A full data directory has its own alert. The next look tries again.
+        // A failed write is retried at the next poll. A full data directory has its own alert.
         if self.bad != self.stored && self.bad.store(&engine.config.data_dir, disk).is_ok() {
             self.stored.clone_from(&self.bad);
         }
     }
 
-    /// A log that cannot be read leaves the last one in force.
+    /// Reads the drive's health log if that is due. If the read fails, the previous log stays in force.
     fn read_log(&mut self, engine: &Engine, path: &Path) {
         if self.log_read_at.is_some_and(|at| at.elapsed() < LOG_PAUSE) {
             return;

@@ -24,14 +24,13 @@ use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, on_leader, purge, route};
 use crate::state::Engine;
 
-/// How long another engine may take.
+/// How long a call to another engine may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two offers to the same leader. Each has it ask for all its lost blocks again.
+/// The pause between two offers to the same leader, since each offer makes it request all its lost blocks again.
 const OFFER_PAUSE: Duration = Duration::from_secs(10);
 /// For how long a demand for space counts. It outlasts the pauses of a client that repeats a failed write.
 const WANTED_FOR: Duration = Duration::from_secs(30);
 
-/// The background task's memory.
 #[derive(Default)]
 pub(super) struct DonorDriver {
     /// To which leader each donor was last offered, and when.
@@ -91,7 +90,7 @@ impl Task for DonorDriver {
                 .map_err(|error| error.to_string())
             {
                 Ok(()) => {
-                    // This one's space may be enough, so the next one waits for a new measurement.
+                    // This replica's space may be enough, so the next one is dropped only after a new measurement.
                     engine.fenced_wanted.lock().await.remove(&disk);
                     if donor.is_fenced && is_early {
                         audit_early_drop(engine, volume, donor);
@@ -105,7 +104,7 @@ impl Task for DonorDriver {
 }
 
 impl DonorDriver {
-    /// Returns whether a verification was asked for, and is complete.
+    /// Offers a former replica to the volume's leader. Returns whether a requested verification is complete.
     async fn offer(
         &mut self,
         engine: &Arc<Engine>,
@@ -151,7 +150,7 @@ fn audit_early_drop(engine: &Engine, volume: &VolumeRecord, donor: Donor) {
     purge::audit(engine, "DropFencedReplica", what);
 }
 
-/// A verification may have met lost blocks and read errors after the last reports of the leader and of the donor.
+/// Decides again whether a donor may be dropped, since its verification may have found new lost blocks or read errors.
 async fn may_still_go(engine: &Arc<Engine>, view: &Catalogue, volume: &VolumeRecord, mut donor: Donor) -> bool {
     let local: BTreeMap<DiskId, Vec<GroupStatus>> =
         survey::groups_by_disk(&engine.disks, Some(&[volume.group].into())).await;
@@ -202,7 +201,7 @@ async fn is_space_wanted(engine: &Engine, disk: DiskId) -> bool {
     wanted_at.is_some_and(|at| at.elapsed() < WANTED_FOR)
 }
 
-/// The donors whose disks the planner needs.
+/// The former replicas whose disks the planner needs for a rebuild.
 async fn obstacles(engine: &Arc<Engine>) -> BTreeSet<ReplicaId> {
     let request: Request<api::GetHealthRequest> = Request::new(api::GetHealthRequest::default());
     let asked = async {

@@ -23,24 +23,21 @@ use crate::disks::ask;
 use crate::peers::survey;
 use crate::state::Engine;
 
-/// How long the entry may take: a few round trips, or the leader has lost its majority.
+/// How long the resize may take to commit: a few round trips, unless the leader has lost its quorum.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The background task's memory.
 #[derive(Default)]
 pub(super) struct ExpansionDriver {
-    /// The generation of each volume's replica here, and the size that it was seen to have in that.
+    /// For each volume: the salvage generation of the local replica, and the size that it was seen to have.
     seen: BTreeMap<GroupId, (u8, u64)>,
     problems: BTreeMap<GroupId, String>,
 }
 
 impl Task for ExpansionDriver {
-    /// The pause between two looks while a volume with a replica here has not got its size.
     const BUSY_PAUSE: Duration = Duration::from_millis(100);
-    /// The pause between two looks otherwise: whatever there is to do shows in the catalogue.
     const IDLE_PAUSE: Duration = Duration::from_secs(5);
 
-    /// Takes every volume that is led here to its size; whether any is left that was not seen to have it.
+    /// Expands the volumes whose leader is on this engine. Returns whether any local replica is still too small.
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view = engine.meta.view();
         let disks: Vec<DiskId> = engine.disks.serving().iter().map(|(disk, _)| *disk).collect();
@@ -61,7 +58,7 @@ impl Task for ExpansionDriver {
 }
 
 impl ExpansionDriver {
-    /// The volumes with a replica on these disks that grew and were not seen to have their size.
+    /// The expanded volumes with a replica on these disks that has not been seen at its new size.
     fn pending<'a>(&self, view: &'a Catalogue, disks: &[DiskId]) -> Vec<&'a VolumeRecord> {
         let is_here = |volume: &VolumeRecord| volume.replicas.iter().any(|replica| disks.contains(&replica.disk));
         let has_size = |volume: &VolumeRecord| {
@@ -104,7 +101,7 @@ impl ExpansionDriver {
         self.problems.remove(&volume.group);
     }
 
-    /// Says what holds it up once, not ten times a second.
+    /// Logs why a volume is not expanded yet, but only when the reason changes.
     fn problem(&mut self, volume: &VolumeRecord, problem: String) {
         if self.problems.get(&volume.group) != Some(&problem) {
             tracing::info!(volume = volume.name, problem, "a volume is not expanded yet");

@@ -67,7 +67,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
                 .collect(),
             ..own
         };
-        // Without a leader there is nobody to tell; the next report has all of this one.
+        // A failure is ignored: there may be no leader, and the next report repeats everything.
         let _ = timeout(ROUND, report::report_silence(engine, Request::new(request))).await;
     }
 }

@@ -11,7 +11,8 @@
 //! requests could arrive under two different holds.
 //!
 //! **Crashes.** A hold times out automatically. Only the coordinator's process knows the tokens of its running attempts. The meta leader
-//! aborts every attempt whose token it does not know ([`give_up_strangers`]), which deletes what a crashed or deposed coordinator left
+//! aborts every attempt whose token it does not know ([`abort_orphaned`]), which deletes what a crashed or deposed
+//! coordinator left
 //! behind. A coordinator that is unaware of being deposed cannot complete an aborted attempt: completion and abort both go through the meta
 //! group's log, which decides their order.
 
@@ -36,18 +37,18 @@ use crate::peers::{convert, exempt, requests, volume_state};
 use crate::state::Engine;
 use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
-/// How long attempts are made, each of which takes some ten milliseconds if nothing is in its way.
+/// How long a request keeps retrying. An attempt normally takes some ten milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two attempts: what was in the way has to go, and what was made to be deleted.
+/// The pause between two attempts, in which the snapshots of the failed one can be deleted.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long snapshots that were asked for before may take to be made.
+/// How long an attempt waits for earlier snapshots of its volumes to be created.
 const EARLIER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why an attempt made nothing.
+/// Why an attempt created no snapshots.
 enum Failure {
-    /// Another one would not either.
+    /// A retry would fail too.
     Final(Status),
-    /// What was in the way may be gone soon.
+    /// A retry may succeed soon.
     Again(AttemptError),
 }
 
@@ -76,7 +77,7 @@ impl From<Status> for Failure {
     }
 }
 
-/// On the meta leader: makes all of them, or none. The caller holds the turn of `snapshot_attempts`.
+/// On the meta leader: creates all snapshots of a group, or none. The caller holds the lock of `snapshot_attempts`.
 pub(crate) async fn create(
     engine: &Arc<Engine>,
     request: &api::CreateSnapshotsTogetherRequest,
@@ -146,7 +147,7 @@ async fn attempt(
     if let Err(why) = done {
         let command = SnapshotCommand::AbortTogether { token, groups };
         if let Err(error) = engine.meta.execute(&Command::Snapshot(command)).await {
-            // Whoever leads the meta group then does it.
+            // The meta leader aborts it later, as an orphaned attempt.
             tracing::warn!(name = request.name, %error, "an attempt at a group snapshot is not abandoned yet");
         }
         return Err(Failure::Again(why));
@@ -158,7 +159,7 @@ async fn attempt(
     ))
 }
 
-/// Whether a snapshot of that name is on its way out.
+/// Whether one of the volumes has a snapshot of that name that is being deleted.
 fn is_going(catalogue: &Catalogue, wanted: &[VolumeRecord], name: &str) -> bool {
     let mut found = wanted
         .iter()
@@ -166,7 +167,7 @@ fn is_going(catalogue: &Catalogue, wanted: &[VolumeRecord], name: &str) -> bool 
     found.any(|snapshot| snapshot.phase == SnapshotPhase::Deleting)
 }
 
-/// The snapshots of that name as they are now.
+/// The current records of the volumes' snapshots of that name.
 fn records(engine: &Engine, wanted: &[VolumeRecord], name: &str) -> Vec<SnapshotRecord> {
     let view = engine.meta.view();
     let found = wanted
@@ -182,7 +183,7 @@ fn describe(catalogue: &Catalogue, wanted: &[VolumeRecord], records: &[SnapshotR
         .collect()
 }
 
-/// Holds all writes, and makes all snapshots.
+/// Quiesces all volumes, and takes their snapshots.
 async fn take(
     engine: &Arc<Engine>,
     wanted: &[VolumeRecord],
@@ -195,7 +196,7 @@ async fn take(
     wait_for_earlier(&engine.meta, records).await?;
     let began = Instant::now();
     let leaders = hold_all(engine, wanted, token).await?;
-    // From here until the first of them is asked all hold: this is the instant.
+    // All volumes are quiesced from here until the first snapshot is requested. This is the group snapshot's instant.
     let mut asked = JoinSet::new();
     for ((group, address), record) in leaders.into_iter().zip(records) {
         let (engine, snapshot) = (Arc::clone(engine), record.id);
@@ -228,10 +229,10 @@ async fn take(
     Ok(made)
 }
 
-/// The leaders' engines, by the volumes, in their order.
+/// Each volume with the address of its leader's engine (`None` for this one), in the request's order.
 type Leaders = Vec<(GroupId, Option<String>)>;
 
-/// Has every volume's leader hold its writes, all at the same time; none does any more if one does not.
+/// Has all volumes' leaders quiesce their writes, in parallel. If one fails, the others are released.
 async fn hold_all(engine: &Arc<Engine>, wanted: &[VolumeRecord], token: u64) -> Result<Leaders, AttemptError> {
     let catalogue = engine.meta.view();
     let mut asked = JoinSet::new();
@@ -266,7 +267,7 @@ async fn hold_all(engine: &Arc<Engine>, wanted: &[VolumeRecord], token: u64) -> 
     }
 }
 
-/// Lets writes go on. Nobody waits for that: a hold ends by itself, too.
+/// Releases the quiesced volumes in the background. A hold also times out, so nobody waits for this.
 fn end_all(engine: &Arc<Engine>, held: Leaders, token: u64) {
     for (group, address) in held {
         let engine = Arc::clone(engine);
@@ -279,7 +280,7 @@ fn end_all(engine: &Arc<Engine>, held: Leaders, token: u64) {
     }
 }
 
-/// Snapshots with lower numbers are made first: made later, they would find theirs spent.
+/// Waits for the volumes' pending snapshots with lower ids, which could not be created after one with a higher id.
 async fn wait_for_earlier(meta: &Meta, records: &[SnapshotRecord]) -> Result<(), AttemptError> {
     let deadline = Instant::now() + EARLIER_TIMEOUT;
     loop {
@@ -293,7 +294,7 @@ async fn wait_for_earlier(meta: &Meta, records: &[SnapshotRecord]) -> Result<(),
     }
 }
 
-/// A snapshot with a lower number on one of the volumes that is not made yet, and its volume.
+/// The name of a pending snapshot with a lower id on one of the volumes, and that volume's name.
 fn earlier(view: &Catalogue, records: &[SnapshotRecord]) -> Option<(String, String)> {
     for record in records {
         for other in view.snapshots_of(record.group) {
@@ -305,7 +306,7 @@ fn earlier(view: &Catalogue, records: &[SnapshotRecord]) -> Option<(String, Stri
     None
 }
 
-/// On the meta leader: gives up every attempt that nobody here makes, and that is not complete.
+/// On the meta leader: aborts every incomplete attempt that this process is not running.
 pub(crate) async fn give_up_strangers(engine: &Arc<Engine>) {
     let view = engine.meta.view();
     let mut strangers: BTreeMap<u64, Vec<GroupId>> = BTreeMap::new();

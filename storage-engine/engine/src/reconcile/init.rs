@@ -21,7 +21,7 @@ use crate::meta::group::Meta;
 use crate::peers::{convert, route};
 use crate::state::{Engine, Phase};
 
-/// The longest cluster name, for people.
+/// The limit of a cluster's display name.
 const CLUSTER_NAME_BYTES_MAX: usize = 63;
 /// How long fresh disks may take to come up.
 const DISKS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ const DISKS_TIMEOUT: Duration = Duration::from_secs(30);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What a request asks for, checked.
+/// A validated request to bootstrap a cluster.
 #[derive(Debug)]
 struct FoundingPlan {
     id: ClusterId,
@@ -49,7 +49,8 @@ impl FoundingPlan {
     }
 }
 
-/// Members of the meta group for so many engines: a majority must be possible, and two cannot have one.
+/// The size of the meta group in a cluster of this many engines. It is odd, since two members would tolerate no
+/// failure.
 pub fn meta_members(engines: usize) -> usize {
     match engines {
         0..=2 => 1,
@@ -95,7 +96,8 @@ fn choose_members(request: &api::InitClusterRequest, nodes: &[NodeRecord]) -> Re
         .filter(|(spec, _)| spec.meta_member)
         .collect();
     if chosen.is_empty() {
-        // Nodes without disks only if there are no others: what serves volumes there has no room for a log that grows.
+        // Diskless nodes are chosen only if there are no others, since a gateway file has little space for a growing
+        // log.
         let has_disk = |node: &NodeRecord| node.disks.iter().any(DiskRecord::takes_replicas);
         let all = || request.nodes.iter().zip(nodes);
         chosen = all().filter(|(_, node)| has_disk(node)).collect();
@@ -153,7 +155,7 @@ pub async fn init(engine: &Arc<Engine>, request: &api::InitClusterRequest) -> Re
     }
     check_own(engine, &plan)?;
     check_repeated(engine, &plan)?;
-    // What an engine has kept of a cluster that it did not come to join does not count.
+    // A stored catalogue of another cluster, which this engine never joined, is replaced.
     let view = engine.meta.view();
     let is_other = view.cluster.as_ref().is_some_and(|cluster| cluster.id != plan.id);
     if view.applied == LogIndex(0) || is_other {
@@ -211,7 +213,7 @@ fn check_repeated(engine: &Engine, plan: &FoundingPlan) -> Result<(), Status> {
     }
 }
 
-/// What the request says of this engine must be so.
+/// Checks that the request has this engine's actual name and disks.
 fn check_own(engine: &Engine, plan: &FoundingPlan) -> Result<(), Status> {
     let own = engine.node();
     let Some(spec) = plan.nodes.iter().find(|node| node.id == own) else {
@@ -298,7 +300,7 @@ pub async fn ensure_meta_group(engine: &Arc<Engine>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Recovery has found the meta group's replica on this disk.
+/// Registers the replica of the meta group that recovery has found on this disk.
 pub async fn attach_meta_group(
     engine: &Arc<Engine>,
     disk: DiskId,
@@ -311,7 +313,8 @@ pub async fn attach_meta_group(
     attach(engine, disk, thread).await
 }
 
-/// Notes that the replica was made, so that it never is again. The data directory may have no room for that; it is tried until it has.
+/// Records that the meta group's replica was created, so that it never is again. If the data directory is full, later
+/// passes retry.
 fn note_made(engine: &Engine) -> Result<(), IdentityError> {
     let identity = engine.identity.get();
     if identity.meta_made {
@@ -323,7 +326,7 @@ fn note_made(engine: &Engine) -> Result<(), IdentityError> {
     })
 }
 
-/// The meta group's commands are applied from where the own state machine stands.
+/// Starts the delivery of the meta group's commands, from the index that the local state machine has reached.
 async fn attach(engine: &Arc<Engine>, disk: DiskId, thread: &Arc<dyn DiskThread>) -> Result<(), AskError> {
     if let Err(error) = note_made(engine) {
         tracing::error!(%error, "cannot note that the meta group's replica was made: this is tried again");

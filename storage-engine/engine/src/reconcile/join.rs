@@ -28,7 +28,7 @@ use crate::state::Engine;
 
 /// How long one engine of the cluster may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The engine that is asked may ask the leader, and nobody else may.
+/// The hop count that lets the contacted engine forward the request to the leader, but no further.
 const HOPS: u32 = 1;
 
 /// Makes this engine a member of the cluster that the request names.
@@ -77,7 +77,7 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
 async fn readmit(engine: &Arc<Engine>, request: &api::JoinClusterRequest, id: ClusterId) -> Result<(), Status> {
     let catalogue: Catalogue = first_answer(engine, request, id).await?;
     let is_retired: bool = catalogue.is_retired(engine.node());
-    // The members that it knew may all be gone, or be from before a salvage.
+    // The members in the local copy may all be gone, or be from before a salvage, so the fetched catalogue replaces it.
     let view: Arc<Catalogue> = engine.meta.view();
     if catalogue.supersedes(&view) && (is_retired || catalogue.fences(view.generation())) {
         engine.meta.keep_copy(catalogue);
@@ -120,8 +120,8 @@ async fn first_answer(
     )))
 }
 
-/// An engine that has lost its data directory is still the node of its name, if it listens where that node did or has its disks: nobody
-/// else can. Without this its name would be taken, by itself.
+/// Restores the identity of an engine that has lost its data directory, if it has the address or the disks of the node
+/// with its name. Otherwise its former self would block that name.
 async fn come_back(
     engine: &Engine,
     catalogue: &Catalogue,
@@ -144,7 +144,7 @@ fn take_identity(engine: &Engine, node: NodeId) -> Result<(), Status> {
     tracing::info!(%node, "this engine has lost its data directory, and is a node of the cluster");
     let identity = Identity {
         node,
-        // Whether it had a replica of the meta group or not, it must never make an empty one.
+        // The node may have had a replica of the meta group, so it must never create an empty one.
         meta_made: true,
         ..engine.identity.get()
     };
@@ -154,7 +154,8 @@ fn take_identity(engine: &Engine, node: NodeId) -> Result<(), Status> {
         .map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Whether the engine may speak for its node. An identity that came from the disks alone is first compared with the catalogue.
+/// Whether the engine may act as its node. An identity taken from the disks alone is first checked against the
+/// catalogue.
 pub(super) async fn confirm(engine: &Arc<Engine>) -> bool {
     if !engine.probation.is_on() {
         return true;
@@ -202,7 +203,7 @@ fn only_owner(devices: &[Device], cluster: ClusterId) -> Option<NodeId> {
     owners.all(|other| other == first).then_some(first)
 }
 
-/// What the cluster would refuse later is refused before anything is claimed.
+/// Checks that the cluster would register this node, before any disk is claimed.
 fn check_newcomer(engine: &Engine, catalogue: &Catalogue) -> Result<(), Status> {
     let views = engine.disks.views();
     let free = views.iter().filter(|view| view.state == DiskState::Unclaimed);

@@ -15,7 +15,7 @@ use crate::state::Engine;
 /// How long a core may take for the command.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The background task's memory: the disks that may have been told to avoid leading.
+/// The disks whose cores may have been told to avoid leadership.
 #[derive(Default)]
 pub(super) struct Leaderships(BTreeSet<DiskId>);
 

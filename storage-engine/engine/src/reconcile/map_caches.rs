@@ -11,7 +11,7 @@ use crate::disks::DiskStats;
 use crate::ram::Allowance;
 use crate::state::Engine;
 
-/// A new disk's cache is empty, so the others need not shrink sooner.
+/// The pause between two passes. A new disk's cache starts empty, so the others need not shrink sooner.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Runs until the engine drains.
@@ -35,7 +35,7 @@ pub(super) async fn run(engine: &Engine) {
 fn resize(disks: &DiskSet, allowance: Allowance) {
     let shares: BTreeMap<DiskId, u64> = disks.map_shares(allowance);
     for (disk, thread) in disks.serving() {
-        // Commands would pile up before a thread that is blocked.
+        // A blocked thread is skipped, or commands would pile up in its queue.
         if let Some(&bytes) = shares.get(&disk)
             && bytes != thread.stats().map_bytes_max
             && !thread.is_unresponsive()
@@ -45,7 +45,7 @@ fn resize(disks: &DiskSet, allowance: Allowance) {
     }
 }
 
-/// What was logged already.
+/// The warnings that were already logged.
 #[derive(Default)]
 struct Warnings {
     short: BTreeSet<DiskId>,

@@ -15,10 +15,10 @@ use crate::disks::ask;
 use crate::peers::{report, survey};
 use crate::state::Engine;
 
-/// How long a change of members may take: a few round trips, or the leader has lost its majority.
+/// How long a membership change may take: a few round trips, unless the leader has lost its quorum.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The background task's memory: what held each group up last, which is said once.
+/// Drives membership changes, and remembers each group's last problem so that it is logged once.
 #[derive(Default)]
 pub(super) struct MoveDriver {
     problems: BTreeMap<GroupId, String>,
@@ -28,7 +28,8 @@ impl Task for MoveDriver {
     const BUSY_PAUSE: Duration = Duration::from_millis(200);
     const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-    /// Takes every group that is led here one step further; whether members change of any that has a replica here, and may be led here next.
+    /// Advances the changes of the groups led on this engine. Returns whether any group with a local replica is
+    /// changing.
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view = engine.meta.view();
         let moving: BTreeSet<GroupId> = view
@@ -68,7 +69,7 @@ impl Task for MoveDriver {
     }
 }
 
-/// Takes the steps that can be taken now, without a pause: between two changes of voters a group bears less.
+/// Takes all possible steps without a pause, because a group tolerates fewer failures between two changes of voters.
 async fn advance(
     engine: &Arc<Engine>,
     view: &Catalogue,
@@ -76,7 +77,7 @@ async fn advance(
     group: &Group<'_>,
     mut status: GroupStatus,
 ) -> Result<(), StepError> {
-    // What the catalogue has taken counts at once: the copy here may take a second to show it.
+    // Reported steps are applied to this clone at once, since the local catalogue may take a second to show them.
     let mut changes: MemberChanges = group.changes.clone();
     loop {
         let next: Option<Step> = steps::next(

@@ -28,7 +28,7 @@ const QUOTA_INTERVAL_S: u64 = 3600;
 /// With short intervals, a sample may still span a change of leader.
 const SPAN_S_MIN: u64 = 300;
 
-/// `None` while nothing needs samples. The metric of a quota for snapshot space does, even if metering is off.
+/// The sampling interval; `None` if nothing needs samples. A quota for snapshot space does, even if metering is off.
 fn interval_s(configured_s: u64, catalogue: &Catalogue) -> Option<u64> {
     let mut quotas = catalogue.accounts.quotas.values();
     Some(configured_s).filter(|seconds| *seconds > 0).or_else(|| {
@@ -101,7 +101,7 @@ async fn take(engine: &Arc<Engine>, mut sample: Sample) -> Result<(), Status> {
                 status.epoch,
             );
         }
-        // The time until the next sleep counts from the end of a wake, a restore or a stay in the bin.
+        // The idle time before archiving counts from the end of a recall, a restore or a stay in the bin.
         reading.is_open |= volume.is_restoring() || volume.binned.is_some();
         bytes += reading.encoded_len() + 16;
         sample.readings.insert(volume.group.get(), reading);

@@ -7,7 +7,6 @@ use super::watch::Task;
 use crate::peers::oldest_release;
 use crate::state::Engine;
 
-/// The background task.
 #[derive(Default)]
 pub(super) struct OldEngineWatch;
 

@@ -34,9 +34,9 @@ use crate::state::Engine;
 use crate::state::openings::{Opening, judge};
 use crate::tasks::spawn_boxed;
 
-/// How long another engine may take to answer, and to be asked in its turn by those that answer.
+/// How long another engine may take to answer, including its own probe of the disk's current holder.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the disk's thread may take to begin.
+/// How long the disk's thread may take to open the disk.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses between attempts while somebody else asks for the same disk, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 50..400;
@@ -63,7 +63,7 @@ pub(crate) enum OpenError {
     RolledBack { disk: DiskId, known: u64, own: u64 },
 }
 
-/// Answers another engine.
+/// Serves `OpenDisk`: decides whether another engine may open a disk.
 pub async fn answer(engine: &Arc<Engine>, request: &api::OpenDiskRequest) -> Result<api::OpenDiskReply, tonic::Status> {
     let disk: DiskId = request
         .disk_id
@@ -105,7 +105,7 @@ pub async fn answer(engine: &Arc<Engine>, request: &api::OpenDiskRequest) -> Res
     })
 }
 
-/// Whether the process that asked for a disk lives, and has it still.
+/// Whether the process that last asked for a disk is still running, and still has the disk.
 async fn has_disk(engine: &Arc<Engine>, opening: &Opening, disk: DiskId) -> bool {
     if opening.process == engine.openings.process() {
         return engine.disks.threads().iter().any(|(own, _)| *own == disk);
@@ -154,7 +154,7 @@ pub(crate) async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -
     Ok(())
 }
 
-/// The disk's thread. It may have asked before the engine has noted that it runs.
+/// Waits for the disk's thread, which may ask to open the disk before the engine has registered it.
 async fn thread_of(disks: &DiskSet, disk: DiskId) -> Option<Arc<dyn DiskThread>> {
     loop {
         let views = disks.views();
@@ -166,7 +166,7 @@ async fn thread_of(disks: &DiskSet, disk: DiskId) -> Option<Arc<dyn DiskThread>>
     }
 }
 
-/// The opening has written its first frame.
+/// Announces a disk's new incarnation to all engines, once its first frame is durable.
 pub async fn opened(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) {
     engine.openings.keep(disk, incarnation);
     let own = Opening {
@@ -175,11 +175,12 @@ pub async fn opened(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) {
         address: engine.addresses.control.clone(),
         stage: OpenStage::Written,
     };
-    // Who does not hear of it will let an older copy in, no more.
+    // An engine that misses the announcement only fails to detect an older copy of the disk.
     let _ = ask_everybody(engine, disk, &own).await;
 }
 
-/// The least that anybody allows; an error is final. Engines that do not answer, or know no such question, say nothing.
+/// Asks all engines, and returns the most restrictive verdict. An error is final. Engines that do not answer are
+/// ignored.
 async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) -> Result<OpenVerdict, OpenError> {
     let request = api::OpenDiskRequest {
         disk_id: disk.to_string(),
@@ -188,7 +189,8 @@ async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) ->
         control_address: opening.address.clone(),
         stage: opening.stage.into(),
     };
-    // The catalogue may name another address for this very node: then somebody else may answer there under its name.
+    // This node's own address in the catalogue is asked too if it differs, since a clone of this machine may answer
+    // there.
     let view = engine.meta.view();
     let known = view.nodes.values().map(|node| node.control_address.clone());
     let mut addresses: Vec<String> = known.chain(engine.hints.addresses()).collect();

@@ -1,4 +1,4 @@
-//! What an engine adds of itself to its report of unreachable nodes (`state::reports`).
+//! The status and active volumes that an engine adds to its report of unreachable nodes (`state::reports`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl OwnReport {
                 survey::ask_disks(&engine.disks, &Command::TakeActive)
             )
         };
-        // Commands would pile up before a thread that is blocked.
+        // Nothing is asked while a thread is blocked, or commands would pile up in its queue.
         if engine
             .disks
             .serving()

@@ -18,7 +18,7 @@ use crate::peers::observe::{self, Answer};
 use crate::peers::{fates, feature_gates, purge};
 use crate::state::Engine;
 
-/// The pause between two looks while the catalogue stays as it is, or nothing has to move: each asks every engine.
+/// The pause between two polls while the catalogue is unchanged, or nothing has to move. Each poll asks every engine.
 const QUIET_PAUSE: Duration = Duration::from_secs(3);
 
 /// Whether this engine follows a leader, and would get the operator's report whichever engine is asked.
@@ -29,12 +29,11 @@ fn follower_gets_reports(engine: &Engine) -> bool {
         && feature_gates::are_known(engine, &view, Feature::SharedReports)
 }
 
-/// The background task's memory.
 #[derive(Default)]
 pub(super) struct PlanDriver {
-    /// When it looked last, and at which revision.
+    /// The time and the catalogue revision of the last poll.
     looked: Option<(Instant, LogIndex)>,
-    /// What was logged already.
+    /// The groups whose wait for a destination was already logged.
     waiting: BTreeSet<GroupId>,
     outage: Option<String>,
     replicas: KnownReplicas,
@@ -74,7 +73,7 @@ impl Task for PlanDriver {
 }
 
 impl PlanDriver {
-    /// Says once what cannot be helped.
+    /// Logs each problem that the planner cannot solve, once.
     fn log(&mut self, findings: &Findings) {
         let new = findings
             .waiting

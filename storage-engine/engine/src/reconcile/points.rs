@@ -21,11 +21,12 @@ const PERIOD_S: u64 = 60;
 pub(super) struct PointDriver {
     minute: u64,
     seen: Arc<Catalogue>,
-    /// The volumes that were served in this minute, with their setting. A new setting takes effect at once.
+    /// The volumes that were handled in this minute, each with its setting, so that a changed setting takes effect at
+    /// once.
     served: BTreeSet<(GroupId, bool)>,
 }
 
-/// The command for a point of this moment.
+/// The command that takes a recovery point of a volume now.
 pub(crate) fn take(volume: &VolumeRecord, tag: u64) -> Command {
     let rollout: Option<Point> = ROLLOUT
         .read(&volume.policy.labels)
@@ -81,7 +82,8 @@ impl Task for PointDriver {
                 Some(true) => take(volume, 0),
                 Some(false) => Command::History(volume.group, HistoryStep::DropPoints),
             };
-            // Followers refuse it. On a blocked thread it would be of a later moment than it says.
+            // Followers refuse the command. A blocked thread is skipped, since its point would be later than its
+            // timestamp.
             let threads = volume
                 .members_and_coming()
                 .filter_map(|member| engine.disks.thread_of(member.disk));

@@ -2,7 +2,7 @@
 //!
 //! `cairn cluster salvage` only stores the new generation's catalogue as the founder's copy. Everything else follows from that copy, so
 //! a crash interrupts nothing. Every engine drops its replicas of earlier generations. The founder creates the first new one, and
-//! writes the catalogue into its log as a state, which members restore as they do after a cut.
+//! writes the catalogue into its log as a snapshot, which members restore as they do after a compaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(super) enum RefoundError {
     Meta(#[from] MetaError),
 }
 
-/// Takes the next step, if there is one.
+/// Drops the meta group's fenced replicas, and on the founder of a new generation, creates its first replica.
 pub(super) async fn follow(engine: &Arc<Engine>) -> Result<(), RefoundError> {
     for (disk, thread) in engine
         .meta
@@ -57,7 +57,7 @@ pub(super) async fn follow(engine: &Arc<Engine>) -> Result<(), RefoundError> {
         ask(&thread, create, TIMEOUT).await?;
         init::attach_meta_group(engine, own.disk, &thread).await?;
     }
-    // After a restart the log may have the state already.
+    // After a restart, the log may already have the snapshot.
     if engine.meta.is_leader() && engine.meta.barrier().await?.applied == view.applied {
         let state: Vec<u8> = codec::encode_catalogue(&view);
         engine.meta.write_state(&state, view.applied).await?;

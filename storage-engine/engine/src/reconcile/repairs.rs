@@ -21,7 +21,7 @@ use crate::peers::survey::{self, Survey};
 use crate::state::Engine;
 use crate::state::donors::{Donors, Recipient};
 
-/// How long a core may take.
+/// How long a core may take for a step of a repair.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two passes, each of which inspects every replica.
 const PAUSE: Duration = Duration::from_secs(15);
@@ -59,7 +59,7 @@ pub(crate) async fn take_offer(
     Ok(api::OfferDonorReply { verified })
 }
 
-/// The background task's memory: when its last pass was.
+/// Periodically refreshes the donors of local replicas. It remembers when the current pause began.
 #[derive(Default)]
 pub(super) struct RepairDriver {
     passed: Option<Instant>,
@@ -87,7 +87,8 @@ impl Task for RepairDriver {
     }
 }
 
-/// The followers here that have lost more than their leaders. A rebuild may have carried a block on that was repaired afterwards.
+/// The local followers that have more lost blocks than their leaders. A rebuild may have copied a lost block that was
+/// repaired afterwards.
 async fn behind_their_leaders(engine: &Arc<Engine>) -> Vec<Recipient> {
     let view: Arc<Catalogue> = engine.meta.view();
     let local = survey::local_groups(engine, None).await.into_iter();

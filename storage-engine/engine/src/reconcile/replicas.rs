@@ -17,20 +17,20 @@ use crate::state::Engine;
 
 /// How long a core may take for a control command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the first replica of a volume waits for others.
+/// How long the creation of a volume's first replica waits for the others.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What is remembered from one look to the next.
+/// The state that the reconciliation of local replicas keeps between passes.
 #[derive(Default)]
 pub(super) struct LocalReplicas {
-    /// Those that were complained of.
+    /// The replicas that were already logged as missing from their disks.
     damaged: BTreeSet<ReplicaId>,
-    /// First replicas of new volumes that wait for the others, since when.
+    /// The first replicas of new volumes that wait for the others, each with the start of its wait.
     waiting: BTreeMap<ReplicaId, Instant>,
 }
 
 impl LocalReplicas {
-    /// Does the duties of a disk that has these groups; gives what came of each.
+    /// Creates and drops the replicas of a disk that has these groups, and returns the result of each step.
     pub(super) async fn make_and_drop(
         &mut self,
         engine: &Arc<Engine>,
@@ -65,7 +65,7 @@ impl LocalReplicas {
                     .await
                     .map_err(StepError::NotReported),
                 Duty::Drop => drop(engine, disk, &name, group, replica).await,
-                // It waits for other engines, so it has a task of its own.
+                // Donating waits for other engines, so it has a task of its own.
                 Duty::Donate => continue,
                 Duty::Missing => {
                     if self.damaged.insert(replica) {
@@ -94,12 +94,12 @@ impl LocalReplicas {
         results
     }
 
-    /// Whether a replica is better made a little later. The first one of a volume asks at once to lead it, and again only after a while: if
-    /// others are there already, they let it, and the volume can be used at once.
+    /// Whether to delay a replica's creation. A volume's first replica campaigns at once, and again only after a
+    /// timeout. If the others exist by then, it wins, and the volume is usable immediately.
     fn waits_for_others(&mut self, volume: &VolumeRecord, replica: ReplicaId) -> bool {
         let is_first = volume.replicas.first().is_some_and(|first| first.id == replica);
         let made = volume.replicas.iter().filter(|other| other.created).count();
-        // With this one they are a majority.
+        // Together with this replica, those that exist form a quorum.
         let is_enough = made + 1 > volume.replicas.len() / 2;
         if !is_first || is_enough {
             self.waiting.remove(&replica);

@@ -8,16 +8,16 @@ use tokio::net::{TcpStream, lookup_host};
 
 use crate::tasks::spawn_boxed;
 
-/// How long an answer is good for: peers that moved should be found within seconds, without asking at every look.
+/// How long a DNS answer is cached. Peers whose address has changed should be found within seconds.
 const FRESH: Duration = Duration::from_secs(3);
 /// Names that are not urgent are resolved this far apart on average, or a large cluster would flood its name servers.
 const SPACING: Duration = Duration::from_millis(50);
 /// How long names may take to be resolved.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long one of several addresses may take to be tried.
+/// The connect timeout when one of a name's several addresses is chosen.
 const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// All addresses that `HOST:PORT` leads to now, in order; none if nobody knows.
+/// Resolves `HOST:PORT` to its sorted addresses; empty if the lookup fails.
 pub(super) async fn all(address: &str) -> Vec<SocketAddr> {
     if let Ok(address) = address.parse() {
         return vec![address];
@@ -40,7 +40,7 @@ struct Addresses {
 /// The address at which each peer is dialled.
 #[derive(Default)]
 pub(super) struct Resolver {
-    /// Whether each is urgent.
+    /// The names to resolve, each with whether a change of its address is urgent.
     names: BTreeMap<String, bool>,
     answers: BTreeMap<String, Addresses>,
 }
@@ -70,7 +70,7 @@ impl Resolver {
         self.names.iter().filter(is_due).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Resolves the names that are due, all at once. Returns whether one leads elsewhere now.
+    /// Resolves the names that are due, in parallel. Returns whether any chosen address has changed.
     pub(super) async fn refresh(&mut self) -> bool {
         let mut has_changed: bool = false;
         let asked: Vec<_> = self
@@ -89,7 +89,7 @@ impl Resolver {
             })
             .collect();
         for task in asked {
-            // A name that nobody knows now leads where it led: the peer may still be there.
+            // A name that fails to resolve keeps its last address, since the peer may still be there.
             if let Ok((name, all, Some(chosen))) = task.await {
                 let since = Instant::now();
                 has_changed |= self
@@ -101,14 +101,14 @@ impl Resolver {
         has_changed
     }
 
-    /// Where `address` is, as far as is known.
+    /// The socket address for `address`: the literal, or the last result for its name.
     pub(super) fn get(&self, address: &str) -> Option<SocketAddr> {
         let known = || self.answers.get(address).map(|answer| answer.chosen);
         address.parse().ok().or_else(known)
     }
 }
 
-/// One of several addresses: the one that is in use, unless there are others now; then the first that takes a connection.
+/// Chooses among a name's addresses: the current one if the set is unchanged, else the first that accepts a connection.
 async fn choose(all: &[SocketAddr], known: Option<(Vec<SocketAddr>, SocketAddr)>) -> Option<SocketAddr> {
     if let Some((before, chosen)) = known
         && before == all

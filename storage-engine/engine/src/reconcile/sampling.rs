@@ -12,7 +12,7 @@ use crate::files::replace_file;
 use crate::metrics::{Counts, SpaceHistory, WINDOW};
 use crate::state::Engine;
 
-/// In `data_dir`.
+/// The file in `data_dir` with the history of the disks' usage.
 const FILE_NAME: &str = "space.log";
 
 /// Runs until the engine drains.
@@ -42,7 +42,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     }
 }
 
-/// Of the disks whose regions have all told it.
+/// The used bytes of each disk whose regions have all reported theirs.
 fn used(engine: &Engine) -> BTreeMap<DiskId, u64> {
     let mut used: BTreeMap<DiskId, Option<u64>> = BTreeMap::new();
     for view in engine.disks.views().iter().filter(|view| !view.is_gateway()) {

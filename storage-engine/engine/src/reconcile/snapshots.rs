@@ -24,10 +24,10 @@ use crate::peers::survey;
 use crate::reconcile::group_snapshots;
 use crate::state::Engine;
 
-/// How long an entry may take.
+/// How long a snapshot's log entry may take to commit.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The background task's memory: what it said of each volume last.
+/// Creates and deletes snapshots, and remembers each volume's last problem so that it is logged once.
 #[derive(Default)]
 pub(super) struct SnapshotDriver {
     problems: BTreeMap<GroupId, String>,
@@ -40,7 +40,7 @@ struct Leader {
     generation: u8,
 }
 
-/// The volumes that have something to do, of which a replica is here.
+/// The volumes with snapshots that are pending creation or deletion.
 fn wanted(view: &Catalogue) -> BTreeSet<GroupId> {
     let pending = view.snapshots.with(SnapshotKey::Pending);
     let is_there = |group: &GroupId| view.volumes.get(group).is_some_and(|volume| !volume.deleting);
@@ -48,12 +48,10 @@ fn wanted(view: &Catalogue) -> BTreeSet<GroupId> {
 }
 
 impl Task for SnapshotDriver {
-    /// The pause between two looks while there is something to do.
     const BUSY_PAUSE: Duration = Duration::from_millis(100);
-    /// The pause between two looks otherwise: the catalogue tells of new ones by itself.
     const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-    /// Does what is to be done for every volume that is led here; whether there is anything anywhere.
+    /// Handles the pending snapshots of the volumes led on this engine. Returns whether the cluster has any.
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view = engine.meta.view();
         let wanted = wanted(&view);
@@ -86,7 +84,8 @@ impl Task for SnapshotDriver {
     }
 }
 
-/// What is to be done for one volume, in the order of the numbers: a later one spends those before it.
+/// Handles one volume's pending snapshots in the order of their ids, since a lower id cannot be created after a higher
+/// one.
 async fn volume(engine: &Arc<Engine>, view: &Catalogue, leader: Leader, group: GroupId) -> Result<(), StepError> {
     // The salvage would delete a snapshot that it has not found on the survivor.
     if view
@@ -98,7 +97,7 @@ async fn volume(engine: &Arc<Engine>, view: &Catalogue, leader: Leader, group: G
     }
     for snapshot in view.snapshots_of(group) {
         match snapshot.phase {
-            // Whoever coordinates those that are made together makes it, and it comes before those with higher numbers.
+            // A group snapshot is taken by its coordinator, and those with higher ids must wait for it.
             SnapshotPhase::Creating if snapshot.together.is_some() => return Ok(()),
             SnapshotPhase::Creating => make(engine, leader, snapshot).await?,
             SnapshotPhase::Deleting => delete(engine, leader, snapshot).await?,

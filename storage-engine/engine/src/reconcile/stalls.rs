@@ -25,7 +25,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
         if !volumes.is_empty() {
             let seen: Survey = survey::survey_volumes(engine, &view, &volumes, |_, has_any| has_any).await;
             let is_taken_over = |volume: &&VolumeRecord| match survey::leader_of(volume, &seen) {
-                // Its next user has come and gone.
+                // Nobody has the volume now, so it keeps its last verdict: another node may have used and detached it.
                 Some((_, leader)) if Holder::from_api(&leader.holder).is_nobody() => {
                     engine.metrics.taken_over().contains(&volume.group)
                 }

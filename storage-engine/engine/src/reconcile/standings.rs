@@ -17,7 +17,7 @@ use super::watch::Task;
 use crate::peers::{standing, survey};
 use crate::state::Engine;
 
-/// Bounds that a volume's log may lack.
+/// Deletions that a volume's log may not have recorded yet.
 #[derive(Clone, Copy)]
 struct Due {
     bounds: Standing,
@@ -25,7 +25,6 @@ struct Due {
     after: LogIndex,
 }
 
-/// The background task's memory.
 #[derive(Default)]
 pub(super) struct StandingDriver {
     seen: Option<Arc<Catalogue>>,
@@ -48,7 +47,7 @@ impl Task for StandingDriver {
         let groups: BTreeSet<GroupId> = self.due.keys().copied().collect();
         for (_, status) in survey::local_groups(engine, Some(&groups)).await {
             let group: GroupId = status.spec.group;
-            // A group without a leader would keep the others waiting.
+            // A group without a leader is skipped, since its timeout would delay the others.
             if let (Some(_), Some(volume), Some(&due)) = (status.leader, view.volumes.get(&group), self.due.get(&group))
                 && settle(engine, volume, due).await.is_ok()
             {
@@ -60,7 +59,7 @@ impl Task for StandingDriver {
 }
 
 impl StandingDriver {
-    /// Adds what has become due up to `view`.
+    /// Adds the deletions between the last seen catalogue and `view`.
     fn note(&mut self, view: &Arc<Catalogue>) {
         let Some(before) = self.seen.replace(Arc::clone(view)) else {
             let volumes = view.volumes.with(VolumeKey::Hidden).map(|own| own.group);

@@ -24,8 +24,8 @@ use crate::peers::{convert, report, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
-/// How often to look although nothing was heard: what failed is tried again, and an engine outside the meta group asks for
-/// news.
+/// The pause between passes without a trigger. Each retries what has failed, and outside the meta group polls the
+/// catalogue.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long another engine may take to send its catalogue.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,10 +34,10 @@ const LEADERLESS_PASSES: u32 = 3;
 
 /// How often all replicas are compared with the catalogue. In between, only those of changed and unsettled volumes are.
 const FULL_PAUSE: Duration = Duration::from_secs(15);
-/// Passes between two greetings of the meta leader to every engine.
+/// The meta leader probes every engine once in this many passes.
 const GREETING_PASSES: u32 = 5;
 
-/// The background task's memory.
+/// The state that this reconciliation keeps between passes.
 #[derive(Default)]
 struct Task {
     leaderless: u32,
@@ -45,17 +45,17 @@ struct Task {
     local: LocalReplicas,
     /// The catalogue that the disks were last compared with, and when all their replicas were.
     reconciled: Option<(Arc<Catalogue>, Instant)>,
-    /// Groups for which something was to be done then.
+    /// The groups that had work in the last pass.
     unfinished: BTreeSet<GroupId>,
-    /// The catalogue whose deleted volumes' clients are disconnected.
+    /// The catalogue up to which the clients of deleted volumes have been disconnected.
     closed: Arc<Catalogue>,
     /// When the meta leader's catalogue last arrived.
     watched: Option<Instant>,
     disks: Vec<DiskId>,
-    /// The disks here that were replaced, as they were complained of.
+    /// The local disks that were already logged as replaced.
     removed: BTreeSet<DiskId>,
     passes: u32,
-    /// What this node was registered as last, with which leader.
+    /// The last registration of this node: the meta leader at that time, and the record.
     registered: Option<(Option<ReplicaId>, NodeRecord)>,
 }
 
@@ -163,11 +163,12 @@ impl Task {
             self.problem(status.message());
         }
         init::found(&engine.meta).await;
-        // Who knows the others' catalogue makes no replica of the meta group any more: his disks may have lost one. So a new member whose disk
-        // does not serve yet must not ask for it.
+        // An engine that has fetched the catalogue never creates a replica of the meta group, since its disks may have
+        // lost one. So a founding member must not fetch it while its disk is not online.
         self.watched.take_if(|at| made.is_err() || at.elapsed() >= PERIOD);
         if made.is_ok() && !engine.meta.counts() && self.watched.is_none() {
-            // A member whose disk is late asks like an outsider, and each offline engine costs it a timeout.
+            // A member whose disk is slow to start fetches like a non-member, and each offline engine costs it a
+            // timeout. So this ends as soon as its replica knows a leader.
             tokio::select! {
                 fetched = route::current_catalogue(engine) => self.take_catalogue(engine, fetched).await,
                 () = led_as_member(&engine.meta) => {}
@@ -217,7 +218,7 @@ impl Task {
         Some(groups)
     }
 
-    /// Says what is wrong once, not every second.
+    /// Logs a problem, unless it is the same as the last one.
     fn problem(&mut self, text: &str) {
         if self.last_problem != text {
             tracing::info!(problem = text, "not in sync with the catalogue yet");
@@ -245,8 +246,8 @@ impl Task {
         }
     }
 
-    /// A replica of the meta group that was removed while this engine was away hears from nobody any more. Without a leader
-    /// for some time, this engine asks the others for the catalogue, which says if that is so.
+    /// Asks the other engines for the catalogue after some time without a leader. This engine's replica of the meta
+    /// group may have been removed while it was offline, and would then never hear from anybody.
     async fn look_outside(&mut self, engine: &Arc<Engine>) {
         let view = engine.meta.view();
         let may_be_founding: bool = view.applied == LogIndex(0) && self.leaderless < LEADERLESS_PASSES;
@@ -275,7 +276,7 @@ impl Task {
     /// build stored may lack the disks' pools, so each new leader is told once.
     async fn register(&mut self, engine: &Arc<Engine>) {
         let own = engine.own_record();
-        // Nobody is told of an engine that may not open its disks: it may be a copy of the one that is meant.
+        // An engine that may not open its disks does not register, since it may be a clone of the real node.
         if engine.disks.serving().is_empty() {
             return;
         }
@@ -333,7 +334,7 @@ impl Task {
         }
     }
 
-    /// A disk that was replaced has nothing to do here, once its former replicas are dropped.
+    /// Warns once about each local disk that was replaced, after its former replicas are dropped.
     fn note_removed(&mut self, view: &Catalogue, disks: &[DiskId]) {
         for disk in disks.iter().filter(|disk| view.is_removed(**disk)) {
             if let Some(replacement) = view.replacements.get(disk)
@@ -351,7 +352,7 @@ impl Task {
         }
     }
 
-    /// No frontend keeps a volume that is being deleted, wherever its connection is. Snapshots that outlive it can still be read.
+    /// Closes all client connections to deleted volumes. Snapshots that outlive their volume can still be read.
     fn close_deleted(&mut self, engine: &Engine, view: &Arc<Catalogue>, is_full: bool) {
         let mut groups: BTreeSet<GroupId> = view.volumes_changed(&self.closed);
         self.closed = Arc::clone(view);
@@ -367,7 +368,7 @@ impl Task {
                 Some(volume) if volume.deleting || volume.hidden => {
                     !volume.deleting && view.has_visible_snapshots(group)
                 }
-                // An engine without a replica may never see it being deleted.
+                // An engine without a replica may miss the volume's deletion, and only see that it is gone.
                 None if view.is_forgotten(group) => false,
                 _ => continue,
             };
@@ -381,8 +382,8 @@ impl Task {
     }
 }
 
-/// Asks every engine who it is, without waiting for the answers. One that has lost its catalogue, and with it everybody's
-/// address, learns from being asked whom it can ask.
+/// Probes every engine that does not report, without waiting for the answers. One that has lost its catalogue, and with
+/// it all addresses, learns from the probe whom to ask.
 fn greet_everyone(engine: &Arc<Engine>) {
     let view = engine.meta.view();
     let reports = |node: &NodeRecord| engine.planning.reports().info(node.id, engine.planning.now()).is_some();
@@ -395,8 +396,8 @@ fn greet_everyone(engine: &Arc<Engine>) {
     }
 }
 
-/// A member of the meta group that hears from no leader may be one that others do not find, because it has moved. They hear of
-/// its new address from whichever engine it reaches.
+/// Registers this node through any engine that answers. A member of the meta group that hears no leader may have
+/// changed its address, so that the others cannot find it.
 async fn register_elsewhere(engine: &Arc<Engine>, message: &api::RegisterNodeRequest) -> Result<(), Status> {
     let view = engine.meta.view();
     let others = view.nodes.values().filter(|node| node.id != engine.node());

@@ -23,18 +23,18 @@ use crate::state::Engine;
 /// How long a core may take for a command.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The background task's memory: what was told of each volume last.
+/// Sends volumes' changes to the gateways, and remembers the last update of each volume.
 #[derive(Default)]
 pub(super) struct Teller {
     told: BTreeMap<GroupId, VolumeUpdate>,
     seen: Arc<Catalogue>,
-    /// Volumes that have changed up to that catalogue, and were not looked at yet.
+    /// The volumes that have changed up to the catalogue in `seen`, and are not handled yet.
     pending: BTreeSet<GroupId>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 struct VolumeUpdate {
-    /// The change of members.
+    /// The revision of the volume's membership.
     revision: LogIndex,
     update: CoreCommand,
 }
@@ -79,7 +79,7 @@ impl Task for Teller {
 }
 
 impl Teller {
-    /// What is to be told of a volume; nothing if the gateways know it, or could not know anything else.
+    /// The update to send for a volume; `None` if the gateways have it, or the volume has never changed.
     fn news(&self, volume: &VolumeRecord) -> Option<VolumeUpdate> {
         let now = VolumeUpdate::of(volume);
         match self.told.get(&volume.group) {
@@ -95,7 +95,8 @@ async fn tell(disks: &DiskSet, volume: &VolumeRecord, news: &VolumeUpdate) -> Re
         revision: news.revision,
         voters: volume.members(),
     });
-    // A core that has no gateway of the volume ignores it. One whose thread is blocked finds it in its mailbox, before any request.
+    // A core without a gateway for the volume ignores the update. A blocked one finds it in its mailbox, before any
+    // request.
     for (_, thread) in disks.serving() {
         for command in std::iter::once(news.update.clone()).chain(members.clone()) {
             match ask(&thread, command, TIMEOUT).await {

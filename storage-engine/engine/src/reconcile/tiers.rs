@@ -1,5 +1,5 @@
-//! On the meta leader: sends idle volumes to their cold pools and used ones back, and ends what attempts to sleep have left
-//! (`docs/internals/sleep.md`).
+//! On the meta leader: moves idle volumes to their cold pools and active ones back, and cleans up after failed attempts
+//! to archive a volume (`docs/internals/sleep.md`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::state::Engine;
 const PAUSE_S_MAX: u64 = 10;
 /// A pass asks every engine, so the pause grows with a large cluster.
 const NODES_PER_S: u64 = 10;
-/// Volumes on their way to a cold pool at a time.
+/// The limit of concurrent moves to cold pools.
 const COOLING_MAX: usize = 8;
 
 pub(super) async fn run(engine: &Arc<Engine>) {
@@ -45,7 +45,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     }
 }
 
-/// Whether it is to go to its cold pool, or back.
+/// `Some(true)` if the volume should move to its cold pool, and `Some(false)` if it should move back.
 fn direction(policy: &VolumePolicy, idle_s: u64) -> Option<bool> {
     let cold: &str = &policy.terms.cold_pool;
     let is_cold: bool = !cold.is_empty() && idle_s >= policy.terms.cold_after_s;
@@ -99,7 +99,7 @@ async fn cool(engine: &Arc<Engine>, view: &Catalogue, mut volumes: Vec<&VolumeRe
     if volumes.is_empty() || moving >= COOLING_MAX {
         return Ok(());
     }
-    // Those that do not fit must not keep the others from being tried.
+    // The order is random, so that volumes that do not fit cannot starve the others.
     volumes.sort_by_cached_key(|_| uuid::Uuid::new_v4());
     let seen: Observation = observe::everything(engine, view).await;
     let _turn = engine.planning.lock_admission().await;
@@ -123,7 +123,7 @@ async fn cool(engine: &Arc<Engine>, view: &Catalogue, mut volumes: Vec<&VolumeRe
     Ok(())
 }
 
-/// The holder that an attempt to sleep has left.
+/// The fence that an attempt to archive the volume has left on it, if any.
 fn fence_of(volume: &VolumeRecord, seen: &Survey) -> Option<ClientId> {
     Holder::from_api(&survey::leader_of(volume, seen)?.1.holder)
         .client()
@@ -132,12 +132,12 @@ fn fence_of(volume: &VolumeRecord, seen: &Survey) -> Option<ClientId> {
         })
 }
 
-/// Makes sure that no attempt so far can succeed, and only then lifts a fence that one of them has left.
+/// Ensures that no earlier attempt to archive the volume can succeed, and only then lifts the fence that one has left.
 pub(crate) async fn end_attempts(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result<(), Status> {
     let seen: Survey = survey::survey(engine, &engine.meta.view(), Some(volume)).await;
     let fence: Option<ClientId> = fence_of(volume, &seen);
     if fence.is_some() || volume.policy.tier.is_falling_asleep {
-        // Refused if one has succeeded: that deletes this record.
+        // This is refused if an attempt has succeeded, which deletes the volume's record.
         engine.meta.execute(&TenancyCommand::Wake(volume.group).into()).await?;
     }
     if let Some(fence) = fence {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use crate::state::Engine;
 
-/// A task with what it remembers from one look to the next.
+/// A reconciliation task, with the state that it keeps between passes.
 pub(super) trait Task: Default + Send {
-    /// The pause between two looks while there is something to do.
+    /// The pause between two passes while there is work.
     const BUSY_PAUSE: Duration;
-    /// The pause between two looks otherwise; changes of the catalogue are looked at as they come.
+    /// The pause between two passes otherwise. A change of the catalogue starts a pass at once.
     const IDLE_PAUSE: Duration;
 
-    /// Looks, in an engine that has a cluster, and does what is to be done; whether there is more.
+    /// Reconciles once, and returns whether work is left. It is only called once the engine is in a cluster.
     fn pass(&mut self, engine: &Arc<Engine>) -> impl Future<Output = bool> + Send;
 }
 

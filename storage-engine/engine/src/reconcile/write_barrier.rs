@@ -19,7 +19,7 @@ use crate::peers::route;
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
-/// How long a core, or another engine, may take. A hold lasts no longer, so that waiting for more is of no use.
+/// How long a core, or another engine, may take. A hold lasts no longer, so a longer wait would be useless.
 const TIMEOUT: Duration = cairn_core::event::BARRIER_TIME_MAX;
 
 /// No engine has quiesced the named volume, for these reasons.
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = cairn_core::event::BARRIER_TIME_MAX;
 #[error("no leader of volume '{0}' has paused its writes: {1}")]
 pub(crate) struct NotQuiesced(String, String);
 
-/// On the engine that was asked: has it done if a replica here leads the volume.
+/// Serves `HoldVolume`: carries out a step of a write barrier, if a local replica leads the volume.
 pub(crate) async fn serve(
     engine: &Arc<Engine>,
     request: api::HoldVolumeRequest,
@@ -53,7 +53,7 @@ pub(crate) async fn serve(
                     size_bytes: size_of(&thread, wanted).await?,
                 });
             }
-            // Any replica that holds nothing has ended what it held.
+            // The end of a barrier goes to all disks, and succeeds on one that has no barrier too.
             Ok(_) if step == BarrierStep::End => {}
             Ok(_) => return Ok(api::HoldVolumeReply::default()),
             Err(AskError::Core(error @ (CommandError::UnknownGroup(_) | CommandError::NotLeader { .. }))) => {
@@ -85,7 +85,6 @@ async fn size_of(thread: &Arc<dyn DiskThread>, wanted: BarrierRequest) -> Result
     Ok(found.size_blocks * BLOCK_BYTES)
 }
 
-/// What an engine is asked for.
 pub(crate) fn request(group: GroupId, token: u64, step: api::HoldStep, snapshot_id: u64) -> api::HoldVolumeRequest {
     api::HoldVolumeRequest {
         volume_id: group.get(),
@@ -95,7 +94,7 @@ pub(crate) fn request(group: GroupId, token: u64, step: api::HoldStep, snapshot_
     }
 }
 
-/// Asks one engine.
+/// Sends a step of a write barrier to the engine at `address`, or serves it here if there is none.
 pub(crate) async fn ask_engine(
     engine: &Arc<Engine>,
     address: Option<&str>,
@@ -114,7 +113,7 @@ pub(crate) async fn ask_engine(
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the engine did not answer in time")))
 }
 
-/// The engines with a replica of a volume, this one without an address.
+/// The control addresses of the engines with a replica of a volume; `None` for this engine.
 fn holders(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord) -> Vec<Option<String>> {
     let nodes: BTreeSet<NodeId> = volume.members_and_coming().map(|member| member.node).collect();
     let found = nodes.iter().filter_map(|node| catalogue.nodes.get(node));
@@ -123,7 +122,7 @@ fn holders(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord) -> Vec
         .collect()
 }
 
-/// Has the leader of a volume hold its writes, whoever that is; the address of its engine, none for this one.
+/// Has the volume's leader quiesce its writes. Returns the address of the leader's engine, or `None` for this one.
 pub(crate) async fn begin(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,

@@ -19,10 +19,10 @@ use tokio::sync::watch;
 /// Bytes of payload that are copied at once.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// For each request without a reply, by its cookie, how many bytes a simple reply brings.
+/// The outstanding requests by cookie, each with the payload length of its simple reply.
 type Owed = watch::Sender<BTreeMap<u64, u64>>;
 
-/// Carries `unread` and then what the client sends, until `stop` has ended. After an error the connection is of no use.
+/// Proxies `unread` and then the client's requests until `stop` ends. After an error, the connection is unusable.
 pub(super) async fn until(
     client: &mut UnixStream,
     unread: &[u8],
@@ -65,7 +65,8 @@ async fn requests(
         };
         client.read_exact(&mut header[begun..]).await?;
         let request = Request::decode(&header, dialect).map_err(io::Error::other)?;
-        // What a client has left in the socket must not come after what it writes elsewhere.
+        // Requests that a disconnected client has left in the socket must not overwrite what it has written elsewhere
+        // since.
         if has_peer_left(client.get_ref().1.as_ref()) {
             return Err(io::Error::other("the client has left"));
         }
@@ -87,7 +88,7 @@ struct Head {
     bytes: Vec<u8>,
     cookie: u64,
     error: u32,
-    /// Bytes that follow; `None` for a simple reply, which does not say.
+    /// The length of the remaining payload; `None` for a simple reply, whose header has no length.
     rest_bytes: Option<u64>,
     is_last: bool,
 }
@@ -124,7 +125,7 @@ impl Head {
     }
 }
 
-/// Appends so many bytes, and returns them.
+/// Reads `count` more bytes into `bytes`, and returns the new part.
 async fn read_more<'a>(
     from: &mut (impl AsyncRead + Unpin),
     bytes: &'a mut Vec<u8>,
@@ -136,7 +137,7 @@ async fn read_more<'a>(
     Ok(&bytes[before..])
 }
 
-/// Ends with an error only.
+/// Proxies the engine's replies to the client. It returns only with an error.
 async fn replies(engine: ReadHalf<'_>, mut client: WriteHalf<'_>, owed: &Owed) -> io::Result<()> {
     let mut engine = BufReader::new(engine);
     loop {

@@ -40,7 +40,7 @@ struct Relay {
     connector: Connector,
 }
 
-/// Takes connections until `stop` ends, and returns when it has given all of them back.
+/// Relays connections until `stop` ends, and returns once it has handed all of them back to the engine.
 pub async fn run(config: &Config, stop: impl Future<Output = &'static str>) -> Result<()> {
     let nbd_socket: PathBuf = config
         .nbd
@@ -106,8 +106,8 @@ impl Relay {
         Ok(tokio::task::spawn_blocking(move || back.send(&to)).await??)
     }
 
-    /// A connection to the export at another engine; where none serves, at the next one of this machine. Fails if the export does not
-    /// exist any more.
+    /// Opens the export at another engine, or else at this machine's restarted one. Fails if the export does not exist
+    /// any more.
     async fn find_engine(&self, route: &Route) -> Result<UnixStream> {
         loop {
             for address in route
@@ -130,7 +130,7 @@ impl Relay {
         }
     }
 
-    /// Without an address, at this machine's engine.
+    /// Opens an export at the engine at `address`, or at this machine's engine if there is none.
     async fn open(&self, address: Option<&str>, export: &str, agreement: Agreement) -> Result<UnixStream> {
         let open = async {
             let mut stream: UnixStream = match address {
@@ -146,7 +146,8 @@ impl Relay {
         timeout(OPEN_TIMEOUT, open).await?
     }
 
-    /// Ends when this machine's engine has read from the volume: then its links stand, and it knows the leader.
+    /// Waits until this machine's engine can read from the volume, which shows that its links are up and it knows the
+    /// leader.
     async fn own_engine_serves(&self, export: &str) {
         let reader: String = format!("{},access=read", export.split(',').next().unwrap_or(export));
         loop {

@@ -27,15 +27,15 @@ const VERSION_SIMPLE: u8 = 1;
 const VERSION: u8 = 2;
 /// How long either side waits for the other.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// A request, and what was received ahead.
+/// The size limit of each part of a transfer: enough for one request and the bytes received after it.
 const PART_BYTES_MAX: u32 = 2 * REQUEST_BYTES_MAX;
 
-/// Where the relay takes connections.
+/// The socket on which the relay receives connections.
 pub(crate) fn of_relay(nbd_socket: &Path) -> PathBuf {
     beside(nbd_socket, ".relay")
 }
 
-/// Where the engine takes them back.
+/// The socket on which the engine gets connections back.
 pub(crate) fn of_engine(nbd_socket: &Path) -> PathBuf {
     beside(nbd_socket, ".resume")
 }
@@ -46,7 +46,7 @@ fn beside(path: &Path, suffix: &str) -> PathBuf {
     path
 }
 
-/// Where a connection's requests go.
+/// The export of a relayed connection, and the engines that can serve it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Route {
     pub(crate) export: String,
@@ -73,16 +73,16 @@ enum SentDialect {
     Extended,
 }
 
-/// A client's connection on which no reply is owed.
+/// A client's connection without outstanding requests.
 pub(crate) struct Connection {
     pub(crate) socket: UnixStream,
     pub(crate) route: Route,
-    /// What comes before the bytes in the socket.
+    /// Bytes that were received but not processed. They precede those still in the socket.
     pub(crate) unread: Vec<u8>,
 }
 
 impl Connection {
-    /// Blocks while the receiver does not read.
+    /// Passes the connection to the process that listens at `to`. Blocks while that does not read.
     pub(crate) fn send(&self, to: &Path) -> io::Result<()> {
         let mut stream = UnixStream::connect(to)?;
         stream.set_write_timeout(Some(TIMEOUT))?;
@@ -142,7 +142,7 @@ fn part(mut stream: &UnixStream) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A socket that takes connections, and is removed with this.
+/// A Unix socket that receives client connections from the other process. Its file is removed on drop.
 pub(crate) struct Inbox {
     listener: UnixListener,
     path: PathBuf,
@@ -163,7 +163,7 @@ impl Inbox {
         }
     }
 
-    /// The next one that arrives whole.
+    /// Waits for the next connection that is transferred completely.
     pub(crate) async fn next(&self) -> Connection {
         loop {
             let received = async {
@@ -181,7 +181,7 @@ impl Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        // One that stays is replaced by the next listener.
+        // If the removal fails, the next listener replaces the stale file.
         let _ = std::fs::remove_file(&self.path);
     }
 }

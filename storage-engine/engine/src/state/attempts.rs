@@ -6,16 +6,15 @@ use std::sync::Mutex;
 
 use crate::mutex::locked;
 
-/// The attempts of this process.
 #[derive(Default)]
 pub(crate) struct SnapshotAttempts {
-    /// One at a time: they would only be in each other's way.
+    /// Serialises group snapshots, since concurrent attempts would only abort each other.
     turn: tokio::sync::Mutex<()>,
     tokens: Mutex<BTreeSet<u64>>,
 }
 
 impl SnapshotAttempts {
-    /// Waits until nobody else makes snapshots, and keeps others from it.
+    /// Waits until no other group snapshot is in progress, and blocks others until the guard is dropped.
     pub(crate) async fn take_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.turn.lock().await
     }
@@ -34,13 +33,13 @@ impl SnapshotAttempts {
         is_first.then(|| SnapshotAttempt { of: self, token })
     }
 
-    /// Whether an attempt with this token goes on here.
+    /// Whether this process is running the attempt with this token.
     pub(crate) fn is_of_here(&self, token: u64) -> bool {
         locked(&self.tokens).contains(&token)
     }
 }
 
-/// An attempt: it goes on for as long as this is there.
+/// An attempt, which counts as running until this is dropped.
 pub(crate) struct SnapshotAttempt<'a> {
     of: &'a SnapshotAttempts,
     token: u64,

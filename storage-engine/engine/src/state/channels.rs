@@ -11,19 +11,19 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::mutex::locked;
 
-/// How long a dial may take: peers are near.
+/// The connect timeout. It is short, since peers are on a nearby network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a call may take in all; longer than the longest wait of a request (a volume's creation).
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A peer that answers no ping for so long is gone, although its connection stands.
+/// A peer that answers no ping for this long counts as gone, even if its connection is still open.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// The longest message: the status of a hundred thousand volumes.
 pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
-/// A client whose calls are a part of the one that is being answered.
+/// A client of another engine's control API. Its calls join the trace of the call that is being served.
 pub type Client = ControlClient;
 
-/// The connections.
+/// The pool of connections to other engines.
 #[derive(Debug)]
 pub struct Channels {
     connector: Connector,
@@ -31,7 +31,7 @@ pub struct Channels {
 }
 
 impl Channels {
-    /// None yet.
+    /// Creates an empty pool.
     pub const fn new(connector: Connector) -> Self {
         Self {
             connector,

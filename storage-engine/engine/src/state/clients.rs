@@ -13,10 +13,10 @@ use crate::file_worker::FileWorker;
 use crate::files::replace_file;
 use crate::mutex::locked;
 
-/// Names that are remembered, the latest last.
+/// How many client names are remembered. The least recently used is evicted.
 const NAMES_MAX: usize = 1024;
 
-/// Clients that have named themselves here.
+/// The names of the clients that have connected to this engine.
 pub(crate) struct KnownClients {
     names: Mutex<VecDeque<String>>,
     file: PathBuf,
@@ -34,7 +34,7 @@ impl KnownClients {
         }
     }
 
-    /// A client has named itself.
+    /// Remembers a client's name, and saves the list in the background if the name is new.
     pub(crate) fn note(&self, name: &str) {
         let mut names = locked(&self.names);
         if names.back().is_some_and(|last| last == name) {
@@ -56,7 +56,7 @@ impl KnownClients {
         }
     }
 
-    /// What the client is called that holds a volume, if it is one that came here.
+    /// The name of the client that a volume is attached to, if that client has connected to this engine.
     pub(crate) fn name_of(&self, holder: Holder) -> Option<String> {
         let client = holder.client()?;
         let names = locked(&self.names);

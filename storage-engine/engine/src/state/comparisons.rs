@@ -1,4 +1,5 @@
-//! The comparisons of replicas that this engine has begun. Each may take longer than a call, so its callers ask again.
+//! The comparisons of replicas' content that this engine has started. Each may outlast a call, so callers poll for the
+//! result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -14,19 +15,18 @@ use crate::mutex::locked;
 /// The result of a comparison, once it has one.
 pub(crate) type Outcome = watch::Receiver<Option<Result<CommandReply, AskError>>>;
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct Comparisons(Mutex<Running>);
 
 #[derive(Default)]
 pub(crate) struct Running {
-    /// Of volumes that are led here, by the ids of their requests.
+    /// The comparisons of volumes led on this engine, by volume and request id.
     pub(crate) volumes: BTreeMap<(GroupId, u64), Outcome>,
     /// The task that goes through the volumes of a disk or region, for its scrub.
     pub(crate) disks: BTreeMap<DiskId, JoinHandle<()>>,
-    /// The volumes of which that task has not compared all replicas.
+    /// For each disk: the volumes whose replicas its task could not all compare.
     pub(crate) uncompared: BTreeMap<DiskId, Vec<GroupId>>,
-    /// The disks whose present scrub was requested. It has compared their volumes from its beginning.
+    /// The disks whose current scrub was requested by a user, and has compared their volumes from its start.
     pub(crate) requested: BTreeSet<DiskId>,
 }
 

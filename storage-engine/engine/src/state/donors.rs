@@ -6,7 +6,8 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId};
 use tokio::time::Instant;
 
-/// A donor that has not renewed its offer for so long is gone. It would keep the verification for the others from ending.
+/// A donor that has not renewed its offer for this long is dropped, or the verification could never end for the other
+/// donors.
 const OFFER_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A replica on this engine: its disk and its group.
@@ -21,7 +22,7 @@ impl Donors {
         self.0.entry(recipient).or_default().insert(donor, now);
     }
 
-    /// In a fixed order, since another list restarts a verification.
+    /// The disks of a replica's donors. The order is fixed, since a changed list restarts a verification.
     pub(crate) fn of(&self, recipient: Recipient) -> Vec<DiskId> {
         self.0
             .get(&recipient)

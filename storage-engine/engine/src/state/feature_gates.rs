@@ -13,7 +13,8 @@ use crate::mutex::locked;
 /// The versions of the other engines.
 #[derive(Debug, Default)]
 pub(crate) struct KnownRules {
-    /// What engines have said of themselves, by id. One that is away now knows them still: versions only rise.
+    /// The version that each engine has reported, by node id. It stays valid while the engine is offline, since
+    /// versions only rise.
     said: Mutex<BTreeMap<String, u32>>,
     /// When a probe of each engine last timed out, by id, unless the engine has answered since.
     timeouts: Mutex<BTreeMap<String, Instant>>,
@@ -22,7 +23,7 @@ pub(crate) struct KnownRules {
 }
 
 impl KnownRules {
-    /// Notes what an engine says.
+    /// Records the version that an engine has reported.
     pub(crate) fn note(&self, info: &api::NodeInfo) {
         locked(&self.said).insert(info.node_id.clone(), info.rules);
         locked(&self.timeouts).remove(&info.node_id);
@@ -33,12 +34,12 @@ impl KnownRules {
         locked(&self.timeouts).insert(node.id.to_string(), now);
     }
 
-    /// When that last happened, unless the engine has answered since.
+    /// When a probe of the engine last timed out, unless it has answered since.
     pub(crate) fn last_timeout(&self, node: &NodeRecord) -> Option<Instant> {
         locked(&self.timeouts).get(&node.id.to_string()).copied()
     }
 
-    /// An engine's version: by what it said here, else by its record.
+    /// An engine's version: the one that it has reported to this engine, or else that in its record.
     pub(crate) fn of(&self, node: &NodeRecord) -> u32 {
         *locked(&self.said).get(&node.id.to_string()).unwrap_or(&node.rules)
     }

@@ -15,9 +15,9 @@ pub(crate) struct Gateways {
 }
 
 impl Gateways {
-    /// The disk that serves a frontend's connection to a volume: the one with the local replica, else a fixed one. Once
-    /// chosen it stays for as long as it serves, wherever the replica moves to: two gateways of one node would share its
-    /// attachment, and neither would know of the other's writes.
+    /// Chooses the disk whose thread serves this node's connections to a volume: that of the local replica, else one by
+    /// hash. The choice is kept while the disk is online, even if the replica moves: two gateways on one node would
+    /// share its attachment, and neither would know of the other's writes.
     pub(super) fn choose(&self, disks: &DiskSet, view: &Catalogue, volume: &VolumeRecord) -> Option<DiskId> {
         let serving: Vec<DiskId> = disks.serving().iter().map(|(disk, _)| *disk).collect();
         let mut gateways = locked(&self.chosen);
@@ -42,13 +42,13 @@ impl Gateways {
         Some(disk)
     }
 
-    /// The volume is being deleted: nobody uses it any more.
+    /// Forgets the gateway of a deleted volume.
     pub(crate) fn forget(&self, group: GroupId) {
         locked(&self.chosen).remove(&group);
     }
 }
 
-/// The disk with the highest score for this volume: adding or losing another disk moves no other volume.
+/// Rendezvous hashing: the disk with the highest score for this volume. Adding or losing a disk moves no other volume.
 fn fixed_choice(disks: &[DiskId], group: GroupId) -> Option<DiskId> {
     disks.iter().copied().max_by_key(|disk| {
         let (high, low) = uuid::Uuid::from_bytes(disk.to_bytes()).as_u64_pair();

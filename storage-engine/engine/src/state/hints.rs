@@ -4,12 +4,12 @@ use std::sync::{Mutex, MutexGuard};
 
 use crate::mutex::locked;
 
-/// Engines remembered for having asked this one: one that knows the leader is enough.
+/// How many senders of probes are remembered. One that knows the leader is enough.
 const ASKERS_MAX: usize = 8;
 
 pub(crate) struct Hints {
     seeds: Vec<String>,
-    /// Control addresses of engines that have asked this one, the latest last.
+    /// The control addresses of the engines that have probed this one, the latest last.
     askers: Mutex<Vec<String>>,
 }
 
@@ -21,7 +21,7 @@ impl Hints {
         }
     }
 
-    /// Notes an engine that has asked this one.
+    /// Remembers an engine that has probed this one.
     pub(crate) fn note(&self, address: &str) {
         let mut askers: MutexGuard<'_, Vec<String>> = locked(&self.askers);
         askers.retain(|known| known != address);
@@ -31,7 +31,7 @@ impl Hints {
         askers.push(address.to_owned());
     }
 
-    /// The configured seeds, and then the engines that have asked, the latest first.
+    /// The configured seeds, and then the engines that have probed this one, the latest first.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let askers: MutexGuard<'_, Vec<String>> = locked(&self.askers);
         self.seeds.iter().chain(askers.iter().rev()).cloned().collect()

@@ -11,22 +11,23 @@ pub(crate) struct Locks {
 }
 
 impl Locks {
-    /// Each encrypted volume that is created names the number that the next one gets.
+    /// Serialises the creation of encrypted volumes, because each key is wrapped for the id that its volume is going to
+    /// get.
     pub(crate) async fn encrypting(&self) -> MutexGuard<'_, ()> {
         self.encrypting.lock().await
     }
 
-    /// Adding, reopening or removing a disk.
+    /// Serialises adding, reopening and removing disks.
     pub(crate) async fn adding(&self) -> MutexGuard<'_, ()> {
         self.adding.lock().await
     }
 
-    /// Founding, joining or salvaging a cluster.
+    /// Serialises bootstrapping, joining and salvaging a cluster.
     pub(crate) async fn initialising(&self) -> MutexGuard<'_, ()> {
         self.initialising.lock().await
     }
 
-    /// Creating the meta group's replica, and attaching it.
+    /// Serialises the creation and registration of the meta group's local replica.
     pub(crate) async fn attaching(&self) -> MutexGuard<'_, ()> {
         self.attaching.lock().await
     }

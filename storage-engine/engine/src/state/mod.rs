@@ -48,12 +48,12 @@ pub use observer::{DiskEvent, DiskReporter};
 use openings::Openings;
 use planning::Planning;
 
-/// What others dial, as advertised.
+/// The addresses that this engine advertises.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Addresses {
     /// The control API.
     pub control: String,
-    /// The peers' listener.
+    /// The listener for replication traffic.
     pub data: String,
     /// NBD over TCP; empty if off.
     pub nbd: String,
@@ -63,16 +63,16 @@ pub struct Addresses {
     pub iscsi: String,
 }
 
-/// Where the engine is in its life.
+/// The stage of the engine's lifecycle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
     /// No cluster yet.
     Uninitialised,
-    /// Some disk reads its log.
+    /// A disk is still replaying its log.
     Recovering,
-    /// It serves.
+    /// The engine serves clients.
     Ready,
-    /// It hands over before it stops.
+    /// The engine is transferring its leaderships before it stops.
     Draining,
 }
 
@@ -97,45 +97,45 @@ pub enum NotReady {
 
 /// The parts that the engine's tasks share. Each owns its state, and a function that needs only one takes that one.
 pub struct Engine {
-    /// What it runs on.
+    /// The validated configuration.
     pub config: Config,
-    /// What it proves with who it is; none without `[tls]`.
+    /// The engine's certificate and key, if it has any.
     pub credentials: Option<Arc<Credentials>>,
-    /// Makes certificates for others; none without the authority's key.
+    /// Issues certificates for join tokens; `None` without the CA's key.
     pub issuer: Option<Arc<Issuer>>,
-    /// What it shows to NBD clients; set once it listens for them on TCP.
+    /// The TLS settings for NBD clients; set once the TCP listener runs.
     pub(crate) nbd_tls: std::sync::OnceLock<nbd_tls::NbdTls>,
-    /// What others dial.
+    /// The addresses that this engine advertises.
     pub addresses: Addresses,
-    /// Its disks.
+    /// The engine's disks and their threads.
     pub disks: DiskSet,
     /// The meta group as seen from here.
     pub meta: Meta,
-    /// What it measures.
+    /// The counters and histograms for Prometheus.
     pub metrics: Arc<Metrics>,
     /// Connections to other engines' control APIs.
     pub channels: Channels,
-    /// Which rules of the catalogue other engines know.
+    /// The versions of the other engines, for feature gates.
     pub(crate) rules: KnownRules,
-    /// What it remembers while it leads the meta group.
+    /// The planner and the failure detector's votes, used while this engine leads the meta group.
     pub(crate) planning: Planning,
-    /// Clients that have named themselves here.
     pub(crate) clients: KnownClients,
-    /// The iSCSI exports that it serves.
+    /// The iSCSI exports that this engine serves.
     pub(crate) targets: targets::Targets,
-    /// Who has which disk open.
+    /// Which process has each disk of the cluster open, to detect cloned disks.
     pub openings: Openings,
     /// The keys of encrypted volumes.
     pub keys: Keyring,
     /// Probes the machine's devices.
     pub prober: Prober,
-    /// Snapshots of several volumes that are made from here.
+    /// The group snapshots that this engine is coordinating.
     pub(crate) snapshot_attempts: SnapshotAttempts,
     pub(crate) freezes: freezes::Freezes,
     pub(crate) comparisons: comparisons::Comparisons,
-    /// Held while a core is told of them, so that it never verifies with an older list.
+    /// The former replicas that offer blocks. Locked while a core is sent the list, so that it never verifies with a
+    /// stale one.
     pub(crate) donors: tokio::sync::Mutex<donors::Donors>,
-    /// Whether the identity is in doubt.
+    /// Whether the node's identity was taken from the disks, and is not confirmed yet.
     pub probation: probation::Probation,
     pub(crate) identity: own_identity::OwnIdentity,
     pub(crate) gateways: gateways::Gateways,
@@ -143,17 +143,18 @@ pub struct Engine {
     pub(crate) rivals: rivals::Rivals,
     pub(crate) locks: locks::Locks,
     pub(crate) signals: signals::Signals,
-    /// None if it is switched off.
+    /// `None` if the audit log is disabled.
     pub(crate) audit: Option<Arc<AuditLog>>,
-    /// The largest write in blocks that leaders have reported for each of its disks, since the bin was last asked for their space.
+    /// For each local disk: the largest waiting write, in blocks, that leaders have reported since the last pass over
+    /// the bin.
     pub(crate) bin_requests: tokio::sync::Mutex<BTreeMap<DiskId, u64>>,
-    /// When something last waited for the space of the fenced replicas on each of its disks.
+    /// For each local disk: when a write or rebuild last waited for the space of its fenced replicas.
     pub(crate) fenced_wanted: tokio::sync::Mutex<BTreeMap<DiskId, tokio::time::Instant>>,
     events: mpsc::UnboundedSender<DiskEvent>,
 }
 
 impl Engine {
-    /// Puts the parts together.
+    /// Assembles the shared state, and loads the parts that are stored in the data directory.
     pub fn new(
         config: Config,
         credentials: Option<Arc<Credentials>>,
@@ -204,17 +205,17 @@ impl Engine {
         }
     }
 
-    /// This node.
+    /// This node's id.
     pub fn node(&self) -> NodeId {
         self.identity.get().node
     }
 
-    /// The cluster, once there is one.
+    /// The cluster's id, once this engine has joined one.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.identity.get().cluster
     }
 
-    /// Where it is in its life.
+    /// The current stage of the engine's lifecycle.
     pub fn phase(&self) -> Phase {
         if self.signals.is_draining() {
             return Phase::Draining;
@@ -236,7 +237,7 @@ impl Engine {
         }
     }
 
-    /// Whether it can serve, or why not yet.
+    /// Whether the engine can serve clients, or why not.
     pub fn readiness(&self) -> Result<(), NotReady> {
         match self.phase() {
             Phase::Uninitialised => return Err(NotReady::Uninitialised),
@@ -273,9 +274,9 @@ impl Engine {
         claimed
     }
 
-    /// Has a disk given up in turn with the failures that threads report.
+    /// Queues a disk's failure, so that it is handled in order with the events of the disks' threads.
     pub(crate) fn report_failure(&self, disk: DiskId, reason: String) {
-        // Nobody receives it only if the engine is stopping.
+        // The send fails only if the engine is stopping.
         let _ = self.events.send(DiskEvent::Failed(disk, reason));
     }
 
@@ -317,7 +318,7 @@ impl Engine {
         self.gateways.choose(&self.disks, &self.meta.view(), volume)
     }
 
-    /// The path at which the catalogue lives.
+    /// The directory of the catalogue's database.
     pub fn database_path(config: &Config) -> PathBuf {
         config.data_dir.join("catalogue")
     }

@@ -11,14 +11,14 @@ use cairn_tls::{Credentials, Identity, IdentityError, Validity, Watched, pem};
 use crate::config::TlsConfig;
 use crate::mutex::locked;
 
-/// `None` without TLS.
+/// The TLS settings of the NBD listener, with the loaded files. It is empty if TLS is off.
 #[derive(Debug)]
 pub struct NbdTls(Option<(TlsConfig, Mutex<Watched<Loaded>>)>);
 
 #[derive(Clone, Debug)]
 struct Loaded {
     policy: TlsPolicy,
-    /// `None` if the dates cannot be read.
+    /// The certificate's validity period; `None` if its dates cannot be read.
     validity: Option<Validity>,
     /// The cluster that the server's certificate names.
     cluster: Option<String>,
@@ -54,7 +54,8 @@ pub(crate) enum ClientRefusal {
 }
 
 impl ClientNames {
-    /// Judges what was read from a client's certificate. `None` is a client without a name, which may use all volumes.
+    /// Accepts or refuses the identity in a client's certificate. `None` is a client without a name, which may use all
+    /// volumes.
     pub(crate) fn admit(&self, named: Result<Identity, IdentityError>) -> Result<Option<Identity>, ClientRefusal> {
         match (named, &self.cluster) {
             (Ok(identity), Some(own)) if identity.cluster == *own => Ok(Some(identity)),
@@ -68,10 +69,7 @@ impl ClientNames {
 }
 
 impl NbdTls {
-    /// Reads the files.
-    ///
-    /// # Errors
-    /// Which cannot be used, and why.
+    /// Loads the certificate, key and client CA.
     pub fn load(config: Option<TlsConfig>) -> Result<Self, TlsConfigError> {
         let Some(config) = config else { return Ok(Self(None)) };
         let files = [&config.certificate, &config.key].into_iter().chain(&config.client_ca);
@@ -79,7 +77,7 @@ impl NbdTls {
         Ok(Self(Some((config, Mutex::new(loaded)))))
     }
 
-    /// What counts for the next client.
+    /// The TLS policy for the next client, from the current files.
     pub(crate) fn policy(&self) -> TlsPolicy {
         self.current().map_or(TlsPolicy::Off, |loaded| loaded.policy)
     }
@@ -98,7 +96,8 @@ impl NbdTls {
         Some(self.current()?.validity?.ends_unix_s)
     }
 
-    /// Files that cannot be used leave those before them in force, and so does a certificate that is not valid now while they are.
+    /// Reloads the files if they have changed. The previous ones stay in force if the new ones are unusable, or would
+    /// replace a valid certificate with an invalid one.
     fn current(&self) -> Option<Loaded> {
         let (config, watched) = self.0.as_ref()?;
         let mut watched = locked(watched);

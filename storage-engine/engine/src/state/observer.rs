@@ -13,30 +13,30 @@ use crate::metrics::{DiskMetrics, Metrics, ThreadTraffic};
 /// Something that happened on a disk's thread.
 #[derive(Debug)]
 pub enum DiskEvent {
-    /// The disk was read; whether it may be opened, as the opening of this number, is for the cluster to say.
+    /// The disk has been read, and needs the other engines' permission to open with this incarnation number.
     AsksToOpen(DiskId, u64),
-    /// Recovery is over.
+    /// The disk has finished its recovery.
     Recovered(DiskId, RecoverySummary),
     /// The meta group's leader changed.
     MetaLeader {
-        /// On whose view.
+        /// The disk whose replica reports the change.
         disk: DiskId,
-        /// Who leads.
+        /// The new leader, if there is one.
         leader: Option<ReplicaId>,
-        /// Whether it is the replica on that disk.
+        /// Whether the leader is the replica on that disk.
         is_local: bool,
     },
-    /// A gateway holds writes of this client of a shared volume.
+    /// A gateway holds back this client's writes to a shared volume, until the client becomes its writer.
     WantsTakeover(DiskId, GroupId, ClientId),
-    /// Replicas of a volume differ from this one.
+    /// A comparison has found that other replicas of a volume differ from the given one.
     ReplicasDiffer(GroupId, ReplicaId, Difference),
     /// A pass of scrubbing has ended.
     Scrubbed(DiskId),
-    /// The disk serves no more.
+    /// The disk has failed, for this reason.
     Failed(DiskId, String),
 }
 
-/// The observer of one disk.
+/// Routes the reports of one disk's core to the metrics, the catalogue and the engine's event loop.
 pub struct DiskReporter {
     disk: DiskId,
     events: mpsc::UnboundedSender<DiskEvent>,
@@ -47,7 +47,7 @@ pub struct DiskReporter {
 }
 
 impl DiskReporter {
-    /// The observer of `disk`.
+    /// Creates the reporter for `disk`.
     pub fn new(
         disk: DiskId,
         events: mpsc::UnboundedSender<DiskEvent>,
@@ -65,11 +65,11 @@ impl DiskReporter {
     }
 
     fn tell(&self, event: DiskEvent) {
-        // The receiver goes away only when the engine stops; then nobody needs to know.
+        // The send fails only if the engine is stopping.
         let _ = self.events.send(event);
     }
 
-    /// Takes what the disk's core tells.
+    /// Handles one report of the disk's core, on the disk's thread.
     pub fn take(&self, report: Report) {
         let disk = self.disk;
         match report {
@@ -131,7 +131,8 @@ impl DiskReporter {
             }
             Report::Startable(is_startable) => self.own.note_startable(disk, is_startable),
             Report::Stalled(volumes) => self.metrics.note_stalled(disk, volumes),
-            // The reason follows in words, and the disk's thread keeps the space.
+            // A refused recovery is also reported as a failure, with its reason. The disk's thread tracks the space
+            // itself.
             Report::RecoveryRefused(_) | Report::Space(_) => {}
         }
     }

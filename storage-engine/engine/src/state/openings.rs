@@ -13,16 +13,16 @@ use crate::file_worker::FileWorker;
 use crate::files::replace_file;
 use crate::mutex::locked;
 
-/// In the data directory.
+/// The file in the data directory with each disk's last incarnation.
 const FILE: &str = "openings.toml";
-/// How long the engine waits for it to be written: less than another engine waits for its answer.
+/// How long the engine waits for the file to be written: less than another engine waits for its answer.
 const WRITE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// An opening that this engine knows of.
+/// A process's request to open a disk, and the stage that it has reached.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Opening {
     pub(crate) incarnation: u64,
-    /// The process that asked for it; 0 if that was before this engine was started.
+    /// The random number of the requesting process; 0 if the request is from before this engine's start.
     pub(crate) process: u64,
     pub(crate) address: String,
     pub(crate) stage: OpenStage,
@@ -30,26 +30,27 @@ pub(crate) struct Opening {
 
 #[derive(Default, Serialize, Deserialize)]
 struct KeptOpenings {
-    /// The last opening of each disk that wrote to it.
+    /// The last incarnation of each disk that has written to it.
     #[serde(default)]
     written: BTreeMap<DiskId, u64>,
 }
 
-/// What is known here of who has which disk open.
+/// This engine's record of which process has each disk open.
 pub struct Openings {
-    /// Names this process, in this life.
+    /// A random number that identifies this process. It changes with each restart.
     process: u64,
     path: PathBuf,
     known: Mutex<BTreeMap<DiskId, Opening>>,
-    /// The last openings that wrote something.
+    /// The last incarnation of each disk that has written to it.
     written: Mutex<BTreeMap<DiskId, u64>>,
-    /// Whether the file lacks some of them.
+    /// Whether the last write of the file has failed.
     is_unwritten: AtomicBool,
     worker: FileWorker,
 }
 
 impl Openings {
-    /// With what was kept in the data directory. What cannot be read is forgotten, with a warning: it only guards against accidents.
+    /// Loads the record from the data directory. An unreadable file is discarded with a warning, since it only guards
+    /// against accidents.
     pub fn load(data_dir: &Path) -> Self {
         let path = data_dir.join(FILE);
         let file = match std::fs::read_to_string(&path) {
@@ -71,12 +72,12 @@ impl Openings {
         }
     }
 
-    /// The last that was heard of.
+    /// The last request to open the disk that this engine has seen.
     pub(crate) fn known(&self, disk: DiskId) -> Option<Opening> {
         locked(&self.known).get(&disk).cloned()
     }
 
-    /// Notes `new`, unless something else than `seen` was noted meanwhile.
+    /// Compare-and-swap: records `new` if the disk's last request is still `seen`, and returns whether it did.
     pub(crate) fn note(&self, disk: DiskId, seen: Option<&Opening>, new: Opening) -> bool {
         let mut known = locked(&self.known);
         let is_unchanged = known.get(&disk) == seen;
@@ -86,12 +87,12 @@ impl Openings {
         is_unchanged
     }
 
-    /// The number of the last opening that wrote something; 0 for none.
+    /// The disk's last incarnation that has written something; 0 for none.
     pub(crate) fn last_written(&self, disk: DiskId) -> u64 {
         locked(&self.written).get(&disk).copied().unwrap_or(0)
     }
 
-    /// The opening has written something: whoever opens the disk next must have seen that.
+    /// Records that an incarnation has written to the disk, so that the next opening must have a higher one.
     pub(crate) fn keep(&self, disk: DiskId, incarnation: u64) {
         let mut written = locked(&self.written);
         let last = written.entry(disk).or_default();
@@ -102,15 +103,15 @@ impl Openings {
         self.write(&written);
     }
 
-    /// Writes again what could not be written: the data directory may have had no room.
+    /// Retries a failed write of the file, as after the data directory was full.
     pub(crate) fn write_again(&self) {
         if self.is_unwritten.load(Ordering::Relaxed) && !self.worker.is_stuck() {
             self.write(&locked(&self.written));
         }
     }
 
-    /// An engine goes on whatever comes of this: what is kept guards against disks that are put back to an older copy after all engines were
-    /// restarted, and until then every engine knows it.
+    /// Writes the file, and only logs a failure. The file detects a rolled-back disk after all engines were restarted,
+    /// and until then every engine has the record in memory.
     fn write(&self, written: &BTreeMap<DiskId, u64>) {
         let file = KeptOpenings {
             written: written.clone(),
@@ -133,12 +134,13 @@ impl Openings {
     }
 }
 
-/// What is asked, of whom it is asked, and in what state that is: the whole decision.
+/// Decides whether a process may open a disk, given the last known request, whether its process lives, and the last
+/// written incarnation.
 pub(crate) fn judge(asked: &Opening, known: Option<&Opening>, is_known_alive: bool, last_written: u64) -> OpenVerdict {
     let other = known.filter(|known| known.process != asked.process && is_known_alive);
     match other {
         Some(other) if other.stage != OpenStage::Ask => return OpenVerdict::Elsewhere,
-        // Of two that have only asked, the lower number goes first.
+        // Of two processes that have only asked, the one with the lower number goes first.
         Some(other) if asked.stage == OpenStage::Claim || other.process < asked.process => return OpenVerdict::Wait,
         _ => {}
     }
@@ -146,7 +148,7 @@ pub(crate) fn judge(asked: &Opening, known: Option<&Opening>, is_known_alive: bo
     if !is_repeated && asked.incarnation <= last_written {
         return OpenVerdict::Forgotten;
     }
-    // A claim follows a question. If it was overtaken since, it begins anew.
+    // A claim must follow the same process's request. If another one came in between, it starts again.
     if asked.stage == OpenStage::Claim && !is_repeated {
         return OpenVerdict::Wait;
     }

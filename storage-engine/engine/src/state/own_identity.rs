@@ -30,7 +30,7 @@ impl OwnIdentity {
         *locked(&self.current)
     }
 
-    /// Changes it, on the media first.
+    /// Changes the identity, after storing it durably.
     pub(crate) fn set(&self, identity: Identity) -> Result<(), IdentityError> {
         let data_dir: PathBuf = self.data_dir.clone();
         self.files

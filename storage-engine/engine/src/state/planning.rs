@@ -15,26 +15,28 @@ use cairn_catalogue::planner::{Planner, Settings};
 use cairn_catalogue::vote::{Silences, Verdict, Vote};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
-/// If all engines were served at once after a power failure, all would time out.
+/// The limit of concurrent transfers of a whole catalogue. If all engines were served at once after a power failure,
+/// all would time out.
 const TRANSFERS_MAX: usize = 4;
 
-/// Vote and planner, with the clock that both go by.
+/// The failure detector's votes and the planner, with the monotonic clock that both use.
 pub(crate) struct Planning {
     started: Instant,
     reports: Mutex<Reports>,
     problems: Mutex<ReportedProblems>,
-    /// For sending a large catalogue whole.
+    /// Limits the concurrent transfers of a whole catalogue.
     transfers: Arc<Semaphore>,
     vote: Mutex<Vote>,
-    /// Never held while another engine is waited for.
+    /// This lock is never held across a call to another engine.
     planner: Arc<tokio::sync::Mutex<Planner>>,
-    /// Held from the check that work has room until it is committed.
+    /// Held from the check that an operation has enough free space until it is committed.
     admission: tokio::sync::Mutex<()>,
-    /// The same for the overcommit limit. Whoever needs both takes this one last.
+    /// Held from the check of the overcommit limit until the commit. Whoever also needs `admission` takes this one
+    /// last.
     provisioning: tokio::sync::Mutex<()>,
     /// The vote on which nodes are cut off from the replication network only.
     isolation: Mutex<Vote>,
-    /// Held during an attempt to put a volume to sleep.
+    /// Held during an attempt to archive a volume.
     sleeping: tokio::sync::Mutex<()>,
 }
 
@@ -58,18 +60,18 @@ impl Planning {
         self.started.elapsed()
     }
 
-    /// A watcher reports.
+    /// Takes one engine's report of the nodes that it finds unreachable, or cut off from the replication network.
     pub(crate) fn take_report(&self, watcher: NodeId, silences: Silences, isolations: Silences) {
         locked(&self.isolation).take(watcher, isolations, self.now());
         locked(&self.vote).take(watcher, silences, self.now());
     }
 
-    /// What the watchers of each node say.
+    /// The vote on whether each node is unreachable.
     pub(crate) fn verdicts(&self) -> BTreeMap<NodeId, Verdict> {
         locked(&self.vote).count(self.now())
     }
 
-    /// The same for nodes that are only cut off from the replication network.
+    /// The vote on whether each node is cut off from the replication network only.
     pub(crate) fn isolations(&self) -> BTreeMap<NodeId, Verdict> {
         locked(&self.isolation).count(self.now())
     }
@@ -87,7 +89,7 @@ impl Planning {
         voted_out(self.verdicts())
     }
 
-    /// Those of them that are only cut off from the replication network.
+    /// The nodes that answer on the control network, but are cut off from the replication network.
     pub(crate) fn isolated(&self) -> BTreeSet<NodeId> {
         voted_out(self.isolations())
     }

@@ -13,14 +13,15 @@ use tokio::sync::Notify;
 use crate::files::replace_file;
 
 const FILE: &str = "unconfirmed";
-/// What says who the engine is, in the order of removal: the identity would come back from either kind of disk.
+/// The files that determine the engine's identity, in the order of removal. A disk or gateway file that stayed would
+/// restore it.
 const IDENTITY_FILES: [&str; 4] = ["disks.toml", "gateway.disk", "node.toml", FILE];
 
-/// Whether the identity is still in doubt.
+/// Tracks whether an identity that was taken from the disks is still unconfirmed.
 pub struct Probation {
     data_dir: PathBuf,
     is_on: AtomicBool,
-    /// Notified when the identity was given up.
+    /// Notified when the identity is discarded.
     disowned: Notify,
 }
 
@@ -37,7 +38,7 @@ impl Probation {
         self.is_on.load(Ordering::Acquire)
     }
 
-    /// To be called before the identity is taken.
+    /// Starts the probation. This must be durable before the identity is adopted.
     pub(crate) fn begin(&self) -> std::io::Result<()> {
         self.is_on.store(true, Ordering::Release);
         replace_file(&self.data_dir.join(FILE), "")
@@ -49,7 +50,7 @@ impl Probation {
         Ok(())
     }
 
-    /// The probation stays on for what is left of this process.
+    /// Removes the identity's files. The probation stays on until this process exits.
     pub(crate) fn disown(&self) -> std::io::Result<()> {
         IDENTITY_FILES.iter().try_for_each(|file| self.remove(file))?;
         self.disowned.notify_one();

@@ -16,19 +16,19 @@ use cairn_client::diagnosis::OPERATOR_SOURCE;
 use prost::Message as _;
 use tonic::Status;
 
-/// Together these keep the reply to `GetHealth` within a message.
+/// These two limits keep the reply to `GetHealth` within the size limit of a message.
 const SOURCES_MAX: usize = 64;
 const REPORT_BYTES_MAX: usize = 16 << 10;
 /// The operator reports every minute, and its report is valid for this long.
 const OPERATOR_SILENCE_MAX: Duration = Duration::from_secs(300);
-/// An election takes a few seconds.
+/// How long the operator's reports stay expected without a leader. An election takes only a few seconds.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct ReportedProblems {
-    /// By source, each with the time at which it expires.
+    /// The last report of each source, with the time at which it expires.
     reports: BTreeMap<String, (Duration, ReportProblemsRequest)>,
-    /// When the operator last reported, or this engine began to expect that. `None` while it does not.
+    /// When the operator last reported, or this engine began to expect its reports. `None` while it expects none.
     operator_silent_since: Option<Duration>,
     /// The last time at which the operator's reports could reach this engine.
     operator_expected_at: Duration,
@@ -57,7 +57,7 @@ impl ReportedProblems {
         }
         self.reports
             .retain(|source, (until, _)| now < *until && *source != report.source);
-        // With so many others, the cluster is not taken for healthy anyway.
+        // A report beyond the limit is dropped: with that many others, the cluster does not look healthy anyway.
         if !report.problems.is_empty() && self.reports.len() < SOURCES_MAX {
             let until: Duration = now + Duration::from_secs(report.valid_s.into());
             self.reports.insert(report.source.clone(), (until, report));

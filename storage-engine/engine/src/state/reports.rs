@@ -13,10 +13,10 @@ use cairn_api::ids::{GroupId, NodeId};
 use cairn_catalogue::Catalogue;
 
 const AGE_MAX: Duration = Duration::from_millis(2500);
-/// With so many deleted volumes remembered, a new epoch starts.
+/// The change tracking is reset, with a new epoch, once it remembers this many deleted volumes.
 const DELETED_MAX: usize = 10_000;
 
-/// How far a reader of changes has come. One of another epoch has seen nothing.
+/// A reader's position in the stream of changes. A cursor of another epoch counts as having seen nothing.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Cursor {
     pub(crate) epoch: u64,
@@ -28,18 +28,17 @@ struct Report {
     serial: u64,
     info: api::NodeInfo,
     has_stalled: bool,
-    /// Since this serial of the cursor its reports are continuous.
+    /// The cursor's serial since which the node's reports have had no gap.
     steady_since: u64,
 }
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct Reports {
     nodes: BTreeMap<NodeId, Report>,
     cursor: Cursor,
     /// The serial at which each volume last changed.
     changed: BTreeMap<GroupId, u64>,
-    /// The catalogue whose changes are included.
+    /// The catalogue up to which changes are recorded in `changed`.
     catalogue: Arc<Catalogue>,
 }
 
@@ -50,12 +49,12 @@ impl Reports {
             .filter(|report| now.saturating_sub(report.at) <= AGE_MAX)
     }
 
-    /// What a node has said of itself, if that was just now.
+    /// The status in a node's last report, if that is recent.
     pub(crate) fn info(&self, node: NodeId, now: Duration) -> Option<&api::NodeInfo> {
         self.fresh(node, now).map(|report| &report.info)
     }
 
-    /// The nodes with clients that get no answers.
+    /// The nodes whose clients have stalled requests.
     pub(crate) fn stalled_nodes(&self, now: Duration) -> BTreeSet<NodeId> {
         self.nodes
             .keys()
@@ -99,7 +98,7 @@ impl Reports {
         );
     }
 
-    /// These volumes have to be surveyed again.
+    /// Marks volumes as changed, so that they are surveyed again.
     pub(crate) fn mark(&mut self, groups: impl IntoIterator<Item = GroupId>) {
         self.cursor.serial += 1;
         self.changed.extend(

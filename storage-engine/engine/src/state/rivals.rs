@@ -8,14 +8,15 @@ use cairn_api::ids::NodeId;
 
 use crate::mutex::locked;
 
-/// How long an engine from another salvage is told of. One that still runs is met every second.
+/// How long an engine from another salvage is reported after the last contact. One that still runs is contacted every
+/// second.
 const RIVAL_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct Rivals {
-    /// The control address of the last one, and when it was met.
+    /// The control address of the last such engine, and the time of the contact.
     latest: Mutex<Option<(String, Instant)>>,
-    /// All that were met. One that is wiped comes back with another id.
+    /// All nodes found to be from another salvage. None is forgotten, since a wiped node returns with another id.
     nodes: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -29,7 +30,7 @@ impl Rivals {
         locked(&self.nodes).contains(&node)
     }
 
-    /// The address of one that was met lately.
+    /// The address of an engine from another salvage, if there was recent contact with one.
     pub(crate) fn recent(&self) -> Option<String> {
         let (address, met): (String, Instant) = locked(&self.latest).clone()?;
         (met.elapsed() < RIVAL_AGE_MAX).then_some(address)

@@ -23,7 +23,7 @@ impl Signals {
         self.reconcile.notified()
     }
 
-    /// A disk has begun to serve, and needs its peers' addresses.
+    /// Signals that a disk has come online, and needs its peers' addresses.
     pub(crate) fn announce_disk(&self) {
         self.disk_serves.notify_one();
     }
@@ -36,12 +36,12 @@ impl Signals {
         self.told_revision.store(revision, Ordering::Relaxed);
     }
 
-    /// The catalogue's revision that the gateways here were told of.
+    /// The catalogue revision up to which this engine's gateways have been updated.
     pub(crate) fn told_revision(&self) -> u64 {
         self.told_revision.load(Ordering::Relaxed)
     }
 
-    /// The engine takes on nothing new, because it is about to stop.
+    /// Signals that the engine is about to stop, and must accept no new work.
     pub(crate) fn begin_draining(&self) {
         self.is_draining.store(true, Ordering::Release);
     }

@@ -10,15 +10,16 @@ use tokio::sync::OnceCell;
 use crate::disks::DiskThread;
 use crate::mutex::locked;
 
-/// One period of serving a volume. It ends with its last session, or when another engine takes over, and never begins again.
+/// One period in which this engine serves a volume over iSCSI. It ends with its last session, or when another engine
+/// takes over, and is never resumed.
 #[derive(Clone)]
 pub(crate) struct Service {
     pub(crate) unit: Weak<Unit>,
-    /// Distinguishes it from all other periods of this engine.
+    /// A random number that distinguishes this period from the engine's others.
     pub(crate) generation: u64,
-    /// All its sessions run here.
+    /// The disk's thread on which all sessions of the period run.
     pub(crate) thread: Arc<dyn DiskThread>,
-    /// The term that the catalogue has granted it.
+    /// The term that the catalogue has granted for this period.
     pub(crate) term: Arc<OnceCell<u64>>,
 }
 
@@ -28,7 +29,6 @@ impl Service {
     }
 }
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct Targets(Mutex<BTreeMap<GroupId, Service>>);
 

@@ -50,7 +50,7 @@ async fn a_replica_is_where_it_has_to_be_and_others_come_and_go() {
 
     let begun = bench.set_replicas(0, "v", 3).await.unwrap();
     assert_eq!((begun.replicas.len(), begun.joining.len()), (1, 2), "{begun:?}");
-    // The same again is no other wish.
+    // Repeating the request changes nothing.
     bench.set_replicas(1, "v", 3).await.unwrap();
     let whole = bench.await_replicas("v", 3).await;
     let mut nodes: Vec<&str> = whole.replicas.iter().map(|replica| replica.node.as_str()).collect();

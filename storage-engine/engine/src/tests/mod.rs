@@ -569,7 +569,7 @@ async fn an_engine_outside_the_meta_group_makes_replicas_and_recovers_from_the_l
     bench.founded().await;
     assert_eq!(bench.world.groups(&bench.disk(3)), []);
     assert!(!bench.node(3).await.meta_member);
-    // Two volumes on three of four equal disks: the second goes where the first has left most room.
+    // Two volumes on three of four equal disks: the second goes where the first has left the most free space.
     for name in ["one", "two"] {
         let volume = bench.create(3, name, 4096).await.unwrap();
         assert_eq!(volume.health, "healthy", "{volume:?}");

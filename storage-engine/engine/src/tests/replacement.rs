@@ -219,7 +219,7 @@ async fn an_engine_joins_once_and_under_a_name_of_its_own() {
     let new_replica = bench.add(2).await;
     bench.join(new_replica, 0).await.unwrap();
     assert!(!bench.node(new_replica).await.meta_member);
-    // It finds the cluster again by itself.
+    // It finds the cluster again automatically.
     bench.stop(new_replica).await;
     bench.start(new_replica).await;
     until("it knows the cluster", async || {
@@ -303,7 +303,7 @@ async fn a_node_comes_back_with_an_empty_disk_in_place_of_the_one_it_lost() {
     .await;
 }
 
-/// A machine that was set up anew: neither its disks nor its data directory say who it was.
+/// A reinstalled machine: neither its disks nor its data directory have its identity.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lost_everything_is_added_under_its_own_name_and_id() {
     let mut bench = Bench::three().await;

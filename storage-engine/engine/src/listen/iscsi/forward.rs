@@ -74,7 +74,7 @@ impl Tunnel {
             {
                 tokio::time::sleep(2 * TICK).await;
             }
-            // The answer to the last session's logout may still be on its way.
+            // The reply to the last session's logout may still be in flight.
             tokio::time::sleep(TICK).await;
         };
         tokio::select! {

@@ -27,7 +27,7 @@ use crate::tasks::spawn_boxed;
 
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(4);
 
-/// What becomes of a connection after its login.
+/// How a connection is served after its login.
 enum Admission {
     Discovery(Vec<ListedTarget>),
     Local(Box<Local>),
@@ -112,7 +112,7 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
             Tunnel::open(engine, serving.control_address, group, login).await?,
         )),
     };
-    // A new secret ends only the sessions that exist by then.
+    // Changing the CHAP secret ends only existing sessions, so a change during this login must be caught here.
     let current: Vec<Export> = permitted(engine, login, is_trusted).await?;
     if current.first().map(|export| &export.chap) != exports.first().map(|export| &export.chap) {
         return Err(Failure::unavailable("the export's secret has changed during the login"));
@@ -120,7 +120,8 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
     Ok(admission)
 }
 
-/// Returns when this engine has been unable to claim a volume for longer than an election takes. The initiator then tries another portal.
+/// Returns once no meta leader has been known for longer than an election takes. No volume can be claimed then, so the
+/// initiator should try another portal.
 async fn without_quorum(engine: &Engine) {
     let mut waited: Duration = Duration::ZERO;
     while waited < ELECTION_TIME_MAX {
@@ -178,7 +179,8 @@ fn access(config: &Config, login: &Established, exports: &[Export]) -> Result<Ac
     })
 }
 
-/// With the addresses that the portals' engines have now, and without dead portals. One that does not answer has its stored address.
+/// The targets for a discovery session, with their portals' current addresses. An unreachable portal keeps its stored
+/// address, and one that is gone is left out.
 async fn listed(engine: &Engine, exports: Vec<Export>) -> Vec<ListedTarget> {
     let portals = exports.iter().flat_map(|export| &export.portals);
     let nodes: BTreeSet<&str> = portals.map(|portal| portal.node.as_str()).collect();

@@ -23,14 +23,14 @@ use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// Logins and discovery sessions at a time. Further connections wait in the listener's backlog.
 const LOGINS_MAX: usize = 512;
-/// One address cannot take them all. Its further connections are closed, and initiators retry.
+/// The share of logins for one address. Its further connections are closed, and initiators retry.
 const LOGINS_PER_ADDRESS_MAX: usize = 64;
 
-/// Why a login fails: for the initiator, and for the log.
+/// A failed login: the status for the initiator, and the reason for the log.
 struct Failure(Refusal, String);
 
 impl Failure {
-    /// Initiators retry after this one, and give up for good after most others.
+    /// The status after which initiators retry. Most others are final for them.
     fn unavailable(reason: impl std::fmt::Display) -> Self {
         Self(Refusal::ServiceUnavailable, reason.to_string())
     }

@@ -25,14 +25,14 @@ use crate::peers::route;
 use crate::state::Engine;
 use crate::state::targets::Service;
 
-/// An engine that is cut off or blocked closes its sessions after so long, and their initiators try another one.
+/// A partitioned or blocked engine closes its sessions after this long, so that initiators fail over.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// The same while it hears the meta group, or a QoS limit may be the cause. Initiators time out after 30 s.
+/// The longer limit while a meta leader is known, or a QoS limit may cause the stall. Initiators time out after 30 s.
 const LONG_STALL_MAX: Duration = Duration::from_secs(25);
 /// The pause before asking again, when several engines claim a volume at once or the meta group has an election.
 const CLAIM_PAUSE: Duration = Duration::from_millis(50);
 
-/// A session that only lacks its socket.
+/// A session that is ready to be served here, once it gets its socket.
 pub(super) struct Local {
     session: Session,
     opening: Opening,
@@ -125,7 +125,8 @@ pub(super) async fn place(engine: &Arc<Engine>, login: &Established) -> Result<P
     })))
 }
 
-/// The term in which this engine serves the volume; or the engine that does, or why nobody can tell.
+/// Claims the volume, and returns the term in which this engine serves it. The error names the engine that serves it
+/// instead, or is the call's failure.
 async fn claim(engine: &Arc<Engine>, group: GroupId, own: &Sharer) -> Result<u64, Result<api::TakeOverReply, Status>> {
     loop {
         let request: api::TakeOverRequest = api::TakeOverRequest {
@@ -145,7 +146,8 @@ async fn claim(engine: &Arc<Engine>, group: GroupId, own: &Sharer) -> Result<u64
     }
 }
 
-/// Gives all units their ticks and their exports' settings, and retires those that cannot go on.
+/// Periodically ticks all logical units and updates their export settings, and retires those that are stalled or
+/// superseded.
 pub(super) async fn supervise(engine: Arc<Engine>) {
     loop {
         tokio::time::sleep(TICK).await;

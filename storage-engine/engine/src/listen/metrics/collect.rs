@@ -18,7 +18,7 @@ use crate::metrics::{Metrics, VolumeSpace};
 use crate::state::Engine;
 use crate::state::nbd_tls::NbdTls;
 
-/// Gathers from the engine while it lives.
+/// Collects the engine's metrics at each scrape, or nothing once the engine is gone.
 #[derive(Debug)]
 pub(super) struct EngineCollector(pub(super) Weak<Engine>);
 
@@ -53,7 +53,7 @@ fn stages(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     Ok(())
 }
 
-/// When the engine's certificate ends, so that somebody is woken before it does.
+/// Encodes the expiry of the engine's certificates, for an alert before they expire.
 fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let own: Option<i64> = engine.credentials.as_ref().map(|own| own.current().ends_unix_s);
     let for_nbd: Option<i64> = engine.nbd_tls.get().and_then(NbdTls::ends_unix_s);
@@ -71,7 +71,7 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
 
 type ReadVolume = fn(&VolumeSpace) -> u64;
 
-/// Gauges of each volume: name, help, how to read it.
+/// Gauges of each volume: name, help text, and accessor.
 const VOLUME_GAUGES: [(&str, &str, ReadVolume); 12] = [
     (
         "cairn_volume_replicas_set_aside",
@@ -135,7 +135,7 @@ const VOLUME_GAUGES: [(&str, &str, ReadVolume); 12] = [
     ),
 ];
 
-/// What is known of each volume that is led here. One that is gone is left out.
+/// Encodes the gauges of each volume whose leader is on this engine, except deleted ones.
 fn volumes(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let view = engine.meta.view();
     let told = engine.metrics.volumes();
@@ -153,7 +153,7 @@ fn volumes(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 
 type Read = fn(&DiskStats) -> u64;
 
-/// Counters of each disk: name, help, how to read it.
+/// Counters of each disk: name, help text, and accessor.
 const DISK_COUNTERS: [(&str, &str, Read); 9] = [
     (
         "cairn_disk_written_bytes",
@@ -423,7 +423,7 @@ fn keys(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     Ok(())
 }
 
-/// What the catalogue holds.
+/// Gauges derived from the catalogue: name, help text, and value.
 fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 5] {
     [
         (
@@ -460,7 +460,7 @@ fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 5] {
     ]
 }
 
-/// Clones that are not whole yet.
+/// The number of clones that are not flattened yet.
 fn flattening(view: &Catalogue) -> u64 {
     let origins = view.volumes.values().filter_map(|volume| volume.origin.as_ref());
     origins
@@ -468,7 +468,7 @@ fn flattening(view: &Catalogue) -> u64 {
         .count() as u64
 }
 
-/// The meta group as it is seen from here.
+/// Gauges of this engine's view of the meta group: name, help text, and value.
 fn meta(engine: &Engine, view: &Catalogue) -> [(&'static str, &'static str, u64); 5] {
     [
         (

@@ -30,7 +30,7 @@ pub(super) fn has_series(view: &Catalogue, volume: &VolumeRecord) -> bool {
     !volume.hidden || view.has_visible_snapshots(volume.group)
 }
 
-/// What has not been answered, and so is in no histogram yet.
+/// Encodes the ages of outstanding requests, which no latency histogram shows yet.
 fn waits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let view = engine.meta.view();
     let help: &str = "Age of a volume's oldest unanswered request through this engine; absent below ten seconds, and once another node has taken the volume over";
@@ -61,7 +61,8 @@ fn waits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     Ok(())
 }
 
-/// Several engines tell of each volume, so that somebody still does when it has stopped.
+/// Encodes `cairn_volume_info`. Several engines report each volume, so that the series survives an outage of the
+/// volume.
 fn owners(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let (view, leads) = (engine.meta.view(), engine.meta.is_leader());
     let is_told = |volume: &&VolumeRecord| {
@@ -94,7 +95,7 @@ fn owners(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 
 type Read = fn(Tally) -> u64;
 
-/// Counters of reads and of writes: name, help, how to read it.
+/// Counters of reads and of writes: name, help text, and accessor.
 const SERVED: [(&str, &str, Read); 3] = [
     (
         "cairn_volume_requests",
@@ -125,7 +126,7 @@ const THROTTLED: [(&str, &str, Read); 2] = [
     ),
 ];
 
-/// Of the volumes that were used through this engine. Those that are gone are left out.
+/// Encodes the I/O counters of the volumes that were used through this engine, except deleted ones.
 fn traffic(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let view = engine.meta.view();
     let all = engine.metrics.traffic().into_iter();

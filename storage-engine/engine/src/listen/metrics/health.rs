@@ -10,7 +10,7 @@ use crate::state::Engine;
 
 type Read = fn(&DiskHealth) -> Option<u64>;
 
-/// Name, help, how to read it.
+/// Gauges of each disk's health: name, help text, and accessor.
 const GAUGES: [(&str, &str, Read); 6] = [
     (
         "cairn_disk_failing",

@@ -1,7 +1,7 @@
 //! `/metrics`, `/healthz` and `/readyz` over HTTP, with or without TLS.
 //!
-//! Everybody gets an answer, but only a scraper with authority gets the names of volumes, tenants and PVCs: one that has the token of
-//! `metrics.token_file`, or that would be admitted without a certificate.
+//! Every scraper gets a response, but only an authorised one gets the names of volumes, tenants and PVCs: one that has
+//! the token of `metrics.token_file`, or that would be admitted without a certificate.
 
 mod collect;
 mod each;
@@ -39,7 +39,7 @@ struct Shared {
     registry: Arc<Registry>,
 }
 
-/// Answers until the listener fails.
+/// Serves HTTP until the listener fails.
 pub(crate) async fn serve(engine: &Arc<Engine>, listener: tokio::net::TcpListener) -> std::io::Result<()> {
     let scrapers: Scrapers = Scrapers::new(listener, &engine.config, engine.credentials.clone());
     axum::serve(
@@ -84,7 +84,8 @@ async fn metrics(
     }
 }
 
-/// Has the disks say what the volumes take that are led here: so each volume is told by one engine only.
+/// Refreshes the space metrics of the volumes whose leader is on this engine, so that only one engine reports each
+/// volume.
 async fn ask_volumes(engine: &Engine) {
     type Groups = Vec<(DiskId, GroupStatus)>;
     let (witnesses, groups): (Groups, Groups) =

@@ -1,4 +1,4 @@
-//! Whether a scraper has the authority to see names.
+//! Decides whether a scraper is authorised to see names.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use crate::access::plain_from;
 use crate::config::{Config, Listener};
 
-/// What a connection says about its client.
+/// Whether a scraper's connection needs the bearer token to see names.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scraper {
     needs_token: bool,
@@ -39,7 +39,7 @@ pub(super) struct Scrapers {
 impl Scrapers {
     pub(super) fn new(listener: TcpListener, config: &Config, credentials: Option<Arc<Credentials>>) -> Self {
         let without_token: PlainFrom = match config.plain(Listener::Metrics) {
-            // A token that nobody needed would protect nothing.
+            // If a token is configured, remote scrapers need it even on a trusted network, or it would protect nothing.
             PlainFrom::Everybody if config.metrics_token_file.is_some() => PlainFrom::ThisMachine,
             configured => configured,
         };
