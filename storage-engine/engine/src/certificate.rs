@@ -13,7 +13,7 @@ use crate::state::Engine;
 
 /// How often the engine checks whether its certificate is due for renewal, which it is with a third of its lifetime
 /// left. The interval is short so that a corrected clock takes effect soon.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// The timeout for redeeming a join token at the engine that issued it.
 const ENROL_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -82,7 +82,7 @@ fn renew(tls: &ClusterTls) -> Result<bool> {
 }
 
 /// Renews the certificate if that is due, and logs a failure.
-pub(crate) fn look(config: &Config) {
+pub(crate) fn renew_if_due(config: &Config) {
     if let Some(Err(error)) = config.tls.as_ref().map(renew) {
         tracing::error!(
             error = format!("{error:#}"),
@@ -92,10 +92,10 @@ pub(crate) fn look(config: &Config) {
 }
 
 /// Checks the certificate periodically, for as long as the engine runs.
-pub(crate) async fn keep(engine: Arc<Engine>) {
+pub(crate) async fn keep_renewing(engine: Arc<Engine>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        look(&engine.config);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        renew_if_due(&engine.config);
     }
 }
 

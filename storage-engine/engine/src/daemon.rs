@@ -21,7 +21,7 @@ use crate::access::Gate;
 use crate::config::Config;
 use crate::control::takeover;
 use crate::control::{ControlService, differences, scrub, verify};
-use crate::disks::{DiskBackend, DiskSet, DiskState, DiskView, ask, gateway, memory};
+use crate::disks::{DiskBackend, DiskSet, DiskState, DiskView, added, ask, gateway};
 use crate::identity::{self, IdentityError};
 use crate::listen::metrics;
 use crate::listen::{control, data, iscsi, nbd};
@@ -143,7 +143,7 @@ impl Listeners {
             match (bound, own) {
                 (Some(bound), Some(own)) => SocketAddr::new(own, bound.port()).to_string(),
                 (Some(bound), None) if advertise.is_none() && config.host.is_none() => bound.to_string(),
-                (Some(bound), None) => config.told(bound.port(), advertise.as_deref()),
+                (Some(bound), None) => config.advertised(bound.port(), advertise.as_deref()),
                 (None, _) => String::new(),
             }
         };
@@ -270,7 +270,7 @@ fn assemble(
     fatal: mpsc::Sender<String>,
 ) -> Result<(Arc<Engine>, Events), DaemonError> {
     let disks = DiskSet::inspect(backend, &config.disks);
-    memory::open(&config.data_dir, config.disk_defaults, &disks).map_err(|source| IdentityError::File {
+    added::open(&config.data_dir, config.disk_defaults, &disks).map_err(|source| IdentityError::File {
         path: config.data_dir.join("disks.toml"),
         source,
     })?;
@@ -303,7 +303,7 @@ fn assemble(
     if let Err(error) = config.store_name() {
         tracing::warn!(%error, "cannot store the node's name");
     }
-    certificate::look(&config);
+    certificate::renew_if_due(&config);
     let credentials = match &config.tls {
         Some(tls) => Some(Arc::new(Credentials::load(tls.paths.clone())?)),
         None => None,
@@ -392,7 +392,7 @@ fn spawn(
     let (close, closed) = oneshot::channel::<()>();
     tasks.spawn_boxed(follow_disks(Arc::clone(engine), events, fatal.clone()));
     tasks.spawn_boxed(data::serve(Arc::clone(engine), listeners.data));
-    tasks.spawn_boxed(certificate::keep(Arc::clone(engine)));
+    tasks.spawn_boxed(certificate::keep_renewing(Arc::clone(engine)));
     let keeping = Arc::clone(engine);
     tasks.spawn_boxed(async move {
         tokio::join!(
@@ -460,13 +460,13 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
     while let Some(event) = events.recv().await {
         match event {
             DiskEvent::WantsTakeover(disk, group, client) => {
-                let engine: Arc<Engine> = Arc::clone(&engine);
+                let engine = Arc::clone(&engine);
                 let answer = async move { takeover::answer_gateway(&engine, disk, group, client).await };
                 takeovers.retain(|_, task| !task.is_finished());
                 takeovers.entry((group, client)).or_insert_with(|| spawn_boxed(answer));
             }
             DiskEvent::ReplicasDiffer(group, by, difference) => {
-                let engine: Arc<Engine> = Arc::clone(&engine);
+                let engine = Arc::clone(&engine);
                 let report = async move { differences::report(&engine, group, by, &difference).await };
                 reports.retain(|_, task| !task.is_finished());
                 reports.entry(group).or_insert_with(|| spawn_boxed(report));
@@ -506,7 +506,7 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
                 );
                 engine.meta.note_leader(disk, leader, is_local);
             }
-            DiskEvent::Failed(disk, reason) => give_up(&engine, disk, &reason, &fatal).await,
+            DiskEvent::Failed(disk, reason) => fail_disk(&engine, disk, &reason, &fatal).await,
         }
     }
 }
@@ -514,7 +514,7 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
 /// Marks a disk as failed. An engine without usable disks exits, since a restart may reopen them. That is useless if
 /// the disk failed while it was being opened, so an engine without configured disks then continues on its gateway file,
 /// and a disk can be added.
-async fn give_up(engine: &Arc<Engine>, disk: DiskId, reason: &str, fatal: &mpsc::Sender<String>) {
+async fn fail_disk(engine: &Arc<Engine>, disk: DiskId, reason: &str, fatal: &mpsc::Sender<String>) {
     tracing::error!(%disk, reason, "the disk failed");
     let was_opening = |region: &DiskView| !region.is_gateway() && region.state == DiskState::Recovering;
     let needs_gateway: bool = engine.config.disks.is_empty() && engine.disks.regions_of(disk).iter().any(was_opening);

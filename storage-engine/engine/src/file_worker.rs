@@ -59,7 +59,7 @@ impl FileWorker {
     /// Runs a job after all earlier ones. Waits for its result, unless the thread is stuck.
     pub(crate) fn run<T: Send + 'static>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Unanswered> {
         let (done, result) = sync_channel(1);
@@ -70,9 +70,9 @@ impl FileWorker {
         if was_stuck {
             return Err(Unanswered::Queued);
         }
-        result.recv_timeout(patience).map_err(|_| {
+        result.recv_timeout(timeout).map_err(|_| {
             self.overdue.fetch_add(1, Ordering::Relaxed);
-            let overdue: Overdue = Overdue(Arc::clone(&self.overdue));
+            let overdue = Overdue(Arc::clone(&self.overdue));
             drop(self.jobs.try_send(Box::new(move || drop(overdue))));
             Unanswered::Queued
         })

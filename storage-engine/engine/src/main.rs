@@ -25,8 +25,7 @@ fn main() -> ExitCode {
     // Files that the engine creates are private, unless it sets their mode explicitly.
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
     let args = Args::parse();
-    // mimalloc has disabled transparent huge pages for the whole process. The disks' buffers benefit from them, but
-    // work without.
+    // mimalloc has disabled transparent huge pages for the process. The disks' buffers can use them, but need not.
     let _ = nix::sys::prctl::set_thp_disable(false);
     if args.print_config || args.print_manual {
         let mut out = std::io::stdout();

@@ -66,7 +66,7 @@ where
         let call = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
         let caller = Caller::of(request.extensions());
         if !caller.may_be_engine() {
-            route::forget_engines_words(request.headers_mut());
+            route::strip_engine_headers(request.headers_mut());
         }
         let is_of_engine = request.headers().contains_key(hops::HOPS);
         let is_written = matches!(nature(&call), Nature::Changes(_)) && !is_of_engine;
@@ -74,7 +74,7 @@ where
             .log
             .clone()
             .filter(|_| is_written)
-            .map(|log| Entry::new(log, call.clone(), caller.told(request.headers())));
+            .map(|log| Entry::new(log, call.clone(), caller.describe(request.headers())));
         if let Err(refusal) = caller.check(&call) {
             if let Some(mut entry) = entry {
                 entry.end(Some(&refusal));

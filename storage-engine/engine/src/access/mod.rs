@@ -47,7 +47,7 @@ impl Caller {
     }
 
     /// Describes the caller for the audit log.
-    pub(crate) fn told(&self, headers: &HeaderMap) -> Value {
+    pub(crate) fn describe(&self, headers: &HeaderMap) -> Value {
         let mut told = self.from.clone();
         let agent: Option<&str> = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
         if let (Value::Object(fields), Some(user)) = (&mut told, agent.and_then(agent::user)) {

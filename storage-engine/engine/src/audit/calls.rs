@@ -8,19 +8,19 @@ use serde_json::Value;
 /// The request as JSON, without fields that have their default. `None` if the call is unknown or does not decode.
 pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
     match call {
-        "AddDisk" => told::<api::AddDiskRequest>(message),
-        "AttachReader" | "AttachVolume" | "ShareVolume" => told::<api::AttachVolumeRequest>(message),
-        "CancelRevert" => told::<api::CancelRevertRequest>(message),
-        "CreateJoinToken" => told::<api::CreateJoinTokenRequest>(message),
-        "CreatePoint" => told::<api::CreatePointRequest>(message),
-        "CreateSnapshot" | "KeepPoint" => told::<api::CreateSnapshotRequest>(message),
-        "CreateSnapshotsTogether" => told::<api::CreateSnapshotsTogetherRequest>(message),
-        "CreateVolume" => told::<api::CreateVolumeRequest>(message),
-        "DeleteSnapshot" => told::<api::DeleteSnapshotRequest>(message),
-        "DeleteVolume" | "BinVolume" => told::<api::DeleteVolumeRequest>(message),
-        "DetachVolume" => told::<api::DetachVolumeRequest>(message),
-        "DrainNode" => told::<api::DrainNodeRequest>(message),
-        "EmptyBin" => told::<api::BinEntries>(message),
+        "AddDisk" => to_json::<api::AddDiskRequest>(message),
+        "AttachReader" | "AttachVolume" | "ShareVolume" => to_json::<api::AttachVolumeRequest>(message),
+        "CancelRevert" => to_json::<api::CancelRevertRequest>(message),
+        "CreateJoinToken" => to_json::<api::CreateJoinTokenRequest>(message),
+        "CreatePoint" => to_json::<api::CreatePointRequest>(message),
+        "CreateSnapshot" | "KeepPoint" => to_json::<api::CreateSnapshotRequest>(message),
+        "CreateSnapshotsTogether" => to_json::<api::CreateSnapshotsTogetherRequest>(message),
+        "CreateVolume" => to_json::<api::CreateVolumeRequest>(message),
+        "DeleteSnapshot" => to_json::<api::DeleteSnapshotRequest>(message),
+        "DeleteVolume" | "BinVolume" => to_json::<api::DeleteVolumeRequest>(message),
+        "DetachVolume" => to_json::<api::DetachVolumeRequest>(message),
+        "DrainNode" => to_json::<api::DrainNodeRequest>(message),
+        "EmptyBin" => to_json::<api::BinEntries>(message),
         "ExportVolume" => {
             let mut request: api::ExportVolumeRequest = Message::decode(message).ok()?;
             request
@@ -28,49 +28,49 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
                 .iter_mut()
                 .chain(&mut request.mutual_chap)
                 .for_each(|chap| chap.secret.clear());
-            told::<api::ExportVolumeRequest>(&request.encode_to_vec())
+            to_json::<api::ExportVolumeRequest>(&request.encode_to_vec())
         }
-        "FenceMount" => told::<api::FenceMountRequest>(message),
-        "InitCluster" => told::<api::InitClusterRequest>(message),
-        "JoinCluster" => told::<api::JoinClusterRequest>(message),
-        "LimitVolume" => told::<api::LimitVolumeRequest>(message),
-        "LocateNode" => told::<api::LocateNodeRequest>(message),
-        "MarkLost" => told::<api::MarkLostRequest>(message),
-        "MoveVolume" => told::<api::MoveVolumeRequest>(message),
-        "ProtectVolume" => told::<api::ProtectVolumeRequest>(message),
-        "ReportBackups" => told::<api::ReportBackupsRequest>(message),
-        "LeaveCopy" => told::<api::LeaveCopyRequest>(message),
-        "ReportProblems" => told::<api::ReportProblemsRequest>(message),
-        "SetQuota" => told::<api::SetQuotaRequest>(message),
-        "SetRebuilds" => told::<api::SetRebuildsRequest>(message),
-        "SetTerms" => told::<api::SetTermsRequest>(message),
-        "SleepVolume" => told::<api::SleepVolumeRequest>(message),
-        "WakeVolume" => told::<api::GetVolumeRequest>(message),
-        "RemoveDisk" => told::<api::RemoveDiskRequest>(message),
-        "RemoveNode" => told::<api::RemoveNodeRequest>(message),
+        "FenceMount" => to_json::<api::FenceMountRequest>(message),
+        "InitCluster" => to_json::<api::InitClusterRequest>(message),
+        "JoinCluster" => to_json::<api::JoinClusterRequest>(message),
+        "LimitVolume" => to_json::<api::LimitVolumeRequest>(message),
+        "LocateNode" => to_json::<api::LocateNodeRequest>(message),
+        "MarkLost" => to_json::<api::MarkLostRequest>(message),
+        "MoveVolume" => to_json::<api::MoveVolumeRequest>(message),
+        "ProtectVolume" => to_json::<api::ProtectVolumeRequest>(message),
+        "ReportBackups" => to_json::<api::ReportBackupsRequest>(message),
+        "LeaveCopy" => to_json::<api::LeaveCopyRequest>(message),
+        "ReportProblems" => to_json::<api::ReportProblemsRequest>(message),
+        "SetQuota" => to_json::<api::SetQuotaRequest>(message),
+        "SetRebuilds" => to_json::<api::SetRebuildsRequest>(message),
+        "SetTerms" => to_json::<api::SetTermsRequest>(message),
+        "SleepVolume" => to_json::<api::SleepVolumeRequest>(message),
+        "WakeVolume" => to_json::<api::GetVolumeRequest>(message),
+        "RemoveDisk" => to_json::<api::RemoveDiskRequest>(message),
+        "RemoveNode" => to_json::<api::RemoveNodeRequest>(message),
         "RepairVolume" => {
             let mut request: api::RepairVolumeRequest = Message::decode(message).ok()?;
             request.pieces.iter_mut().for_each(|piece| piece.data.clear());
-            told::<api::RepairVolumeRequest>(&request.encode_to_vec())
+            to_json::<api::RepairVolumeRequest>(&request.encode_to_vec())
         }
-        "ReplaceDisk" => told::<api::ReplaceDiskRequest>(message),
-        "ResizeVolume" => told::<api::ResizeVolumeRequest>(message),
-        "ReturnNode" => told::<api::ReturnNodeRequest>(message),
-        "RevertVolume" => told::<api::RevertVolumeRequest>(message),
-        "RewrapVolume" => told::<api::RewrapVolumeRequest>(message),
-        "SalvageCluster" => told::<api::SalvageClusterRequest>(message),
-        "SalvageVolume" => told::<api::SalvageVolumeRequest>(message),
-        "ScrubDisk" => told::<api::ScrubDiskRequest>(message),
-        "SetReplicas" => told::<api::SetReplicasRequest>(message),
-        "Undelete" => told::<api::UndeleteRequest>(message),
-        "UndeleteVolumes" => told::<api::UndeleteVolumesRequest>(message),
-        "UpdateVolume" => told::<api::UpdateVolumeRequest>(message),
-        "VerifyVolume" => told::<api::VerifyVolumeRequest>(message),
+        "ReplaceDisk" => to_json::<api::ReplaceDiskRequest>(message),
+        "ResizeVolume" => to_json::<api::ResizeVolumeRequest>(message),
+        "ReturnNode" => to_json::<api::ReturnNodeRequest>(message),
+        "RevertVolume" => to_json::<api::RevertVolumeRequest>(message),
+        "RewrapVolume" => to_json::<api::RewrapVolumeRequest>(message),
+        "SalvageCluster" => to_json::<api::SalvageClusterRequest>(message),
+        "SalvageVolume" => to_json::<api::SalvageVolumeRequest>(message),
+        "ScrubDisk" => to_json::<api::ScrubDiskRequest>(message),
+        "SetReplicas" => to_json::<api::SetReplicasRequest>(message),
+        "Undelete" => to_json::<api::UndeleteRequest>(message),
+        "UndeleteVolumes" => to_json::<api::UndeleteVolumesRequest>(message),
+        "UpdateVolume" => to_json::<api::UpdateVolumeRequest>(message),
+        "VerifyVolume" => to_json::<api::VerifyVolumeRequest>(message),
         _ => None,
     }
 }
 
-fn told<M: Message + Default + Serialize>(message: &[u8]) -> Option<Value> {
+fn to_json<M: Message + Default + Serialize>(message: &[u8]) -> Option<Value> {
     let mut value = serde_json::to_value(M::decode(message).ok()?).ok()?;
     if let Value::Object(fields) = &mut value {
         fields.retain(|_, field| !is_default(field));
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_data_of_a_repair_stays_out_of_the_log() {
-        let request: api::RepairVolumeRequest = api::RepairVolumeRequest {
+        let request = api::RepairVolumeRequest {
             pieces: vec![api::RestoredPiece {
                 block: 9,
                 blocks: 1,

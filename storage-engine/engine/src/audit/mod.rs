@@ -56,7 +56,7 @@ impl AuditLog {
 
     /// Logs an action that the engine has taken automatically, without a caller.
     pub(crate) fn record(self: &Arc<Self>, call: &str, what: Value) {
-        let mut entry: Entry = Entry::new(Arc::clone(self), call.to_owned(), json!({"identity": "cairn"}));
+        let mut entry = Entry::new(Arc::clone(self), call.to_owned(), json!({"identity": "cairn"}));
         entry.asked = Some(what);
         entry.end(None);
     }

@@ -42,7 +42,7 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
     let level = file.log.level.unwrap_or_else(|| LEVEL.to_owned());
     check_level(&level)?;
     if let Some(host) = file.host.as_deref().filter(|host| !is_host(host)) {
-        let rule: &str = "write an IP address or a host's name, without a port";
+        let rule = "write an IP address or a host's name, without a port";
         return Err(invalid("host", host, rule));
     }
     let disk_defaults: DiskDefaults = DiskDefaults::default().with("disk_defaults", &file.disk_defaults)?;
@@ -58,12 +58,12 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
                 "control.listen",
                 file.control.listen.as_deref().unwrap_or(CONTROL_LISTEN),
             )?,
-            advertise: optional_told("control.advertise", file.control.advertise)?,
+            advertise: optional_advertised("control.advertise", file.control.advertise)?,
             seeds: file
                 .control
                 .seeds
                 .into_iter()
-                .map(|seed| told("control.seeds", seed))
+                .map(|seed| advertised("control.seeds", seed))
                 .collect::<Result<_, _>>()?,
             socket: socket("control.socket", file.control.socket)?,
         },
@@ -158,7 +158,7 @@ fn optional_address(key: &'static str, text: Option<&str>) -> Result<Option<Sock
 }
 
 /// Validates an advertised address or a seed, whose host may be a DNS name.
-fn told(key: &'static str, text: String) -> Result<String, ConfigError> {
+fn advertised(key: &'static str, text: String) -> Result<String, ConfigError> {
     if split(&text).is_some() {
         return Ok(text);
     }
@@ -166,8 +166,8 @@ fn told(key: &'static str, text: String) -> Result<String, ConfigError> {
     Err(invalid(key, text, rule))
 }
 
-fn optional_told(key: &'static str, text: Option<String>) -> Result<Option<String>, ConfigError> {
-    text.map(|text| told(key, text)).transpose()
+fn optional_advertised(key: &'static str, text: Option<String>) -> Result<Option<String>, ConfigError> {
+    text.map(|text| advertised(key, text)).transpose()
 }
 
 fn socket(key: &'static str, path: Option<PathBuf>) -> Result<Option<PathBuf>, ConfigError> {
@@ -183,7 +183,7 @@ fn socket(key: &'static str, path: Option<PathBuf>) -> Result<Option<PathBuf>, C
 fn data(file: super::file::FileData) -> Result<DataConfig, ConfigError> {
     Ok(DataConfig {
         listen: address("data.listen", file.listen.as_deref().unwrap_or(DATA_LISTEN))?,
-        advertise: optional_told("data.advertise", file.advertise)?,
+        advertise: optional_advertised("data.advertise", file.advertise)?,
         network: super::network::prefixes("data.network", file.network)?,
     })
 }
@@ -191,7 +191,7 @@ fn data(file: super::file::FileData) -> Result<DataConfig, ConfigError> {
 fn iscsi(file: FileIscsi) -> Result<IscsiConfig, ConfigError> {
     Ok(IscsiConfig {
         listen: optional_address("iscsi.listen", file.listen.as_deref())?,
-        advertise: optional_told("iscsi.advertise", file.advertise)?,
+        advertise: optional_advertised("iscsi.advertise", file.advertise)?,
         network: super::network::prefixes("iscsi.network", file.network)?,
     })
 }
@@ -207,7 +207,7 @@ fn nbd(file: FileNbd) -> Result<NbdConfig, ConfigError> {
     }
     Ok(NbdConfig {
         listen: optional_address("nbd.listen", file.listen.as_deref())?,
-        advertise: optional_told("nbd.advertise", file.advertise)?,
+        advertise: optional_advertised("nbd.advertise", file.advertise)?,
         socket: socket("nbd.socket", file.socket)?,
         connections_max,
         move_leadership: file.move_leadership.unwrap_or(true),
@@ -400,8 +400,8 @@ mod tests {
             ..Overrides::default()
         };
         let config = Config::parse(Path::new("x"), text, &overrides).unwrap();
-        assert_eq!(config.told(7400, None), "10.0.1.7:7400");
-        assert_eq!(config.told(7400, Some("node:7500")), "10.0.1.7:7500");
+        assert_eq!(config.advertised(7400, None), "10.0.1.7:7400");
+        assert_eq!(config.advertised(7400, Some("node:7500")), "10.0.1.7:7500");
         assert!(config.disks.is_empty());
     }
 

@@ -54,8 +54,8 @@ impl DiskDefaults {
         let warning: u8 = file.warning_percent.unwrap_or(self.thresholds.warning);
         let alarm: u8 = file.alarm_percent.unwrap_or(self.thresholds.alarm);
         if warning == 0 || warning >= alarm || alarm > 99 {
-            let keys: String = format!("{section}.warning_percent and {section}.alarm_percent");
-            let rule: &str = "they must be from 1 to 99, the first below the second";
+            let keys = format!("{section}.warning_percent and {section}.alarm_percent");
+            let rule = "they must be from 1 to 99, the first below the second";
             return Err(invalid(&keys, format!("{warning} and {alarm}"), rule));
         }
         let buffers = |text: &str| memory(&format!("{section}.memory"), text);
@@ -129,7 +129,7 @@ fn rate(key: &str, text: &str, zero: &str) -> Result<ByteSize, ConfigError> {
 }
 
 fn disk(file: FileDisk, defaults: DiskDefaults) -> Result<DiskConfig, ConfigError> {
-    let own: FileDiskDefaults = FileDiskDefaults {
+    let own = FileDiskDefaults {
         memory: file.memory,
         scrub_rate: file.scrub_rate,
         flatten_rate: file.flatten_rate,
@@ -160,7 +160,7 @@ fn map_memory(text: &str) -> Result<ByteSize, ConfigError> {
     let memory: ByteSize = size("disk.map_memory", text)?;
     if memory.0 != 0 && !(MAP_MEMORY_MIN..=MAP_MEMORY_MAX).contains(&memory.0) {
         let (min, max): (ByteSize, ByteSize) = (ByteSize(MAP_MEMORY_MIN), ByteSize(MAP_MEMORY_MAX));
-        let rule: String = format!("it must be {min} to {max}, or 0 for as much as the maps need");
+        let rule = format!("it must be {min} to {max}, or 0 for as much as the maps need");
         return Err(invalid("disk.map_memory", text, rule));
     }
     Ok(memory)
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     fn parse(sections: &str) -> Result<Config, ConfigError> {
-        let text: String = format!("name = 'a'\ndata_dir = '/a'\n{sections}");
+        let text = format!("name = 'a'\ndata_dir = '/a'\n{sections}");
         Config::parse(Path::new("engine.toml"), &text, &Overrides::default())
     }
 

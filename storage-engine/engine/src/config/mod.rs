@@ -305,7 +305,7 @@ impl Config {
     }
 
     /// The advertised address of a listener on `port`. `advertise` overrides the port, and `host` overrides its host.
-    pub(crate) fn told(&self, port: u16, advertise: Option<&str>) -> String {
+    pub(crate) fn advertised(&self, port: u16, advertise: Option<&str>) -> String {
         let advertised = advertise.and_then(address::split);
         let port = advertised.map_or(port, |(_, port)| port);
         let host = self.host.as_deref().or(advertised.map(|(host, _)| host));

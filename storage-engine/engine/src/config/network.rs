@@ -55,7 +55,7 @@ impl Listener {
     }
 
     /// Whether the listener authenticates all remote clients.
-    fn asks(self, config: &Config) -> bool {
+    fn authenticates(self, config: &Config) -> bool {
         let asks_clients = |tls: &TlsConfig| tls.required && tls.client_ca.is_some();
         match self {
             Self::Control | Self::Data => config.tls.is_some(),
@@ -67,7 +67,7 @@ impl Listener {
     }
 
     /// Whether the listener has an address to advertise, or needs none.
-    const fn is_told(self, config: &Config) -> bool {
+    const fn is_advertised(self, config: &Config) -> bool {
         config.host.is_some()
             || match self {
                 Self::Control => config.control.advertise.is_some(),
@@ -114,11 +114,11 @@ pub(super) fn check_ports(config: &Config) -> Result<(), ConfigError> {
 /// Refuses a remotely reachable listener without authentication, unless `allow_insecure_network` exempts it.
 pub(super) fn check_network(config: &Config) -> Result<(), ConfigError> {
     for (listener, address) in config.listeners() {
-        let may_be_reached = listener.asks(config) || config.unprotected.contains(&listener);
+        let may_be_reached = listener.authenticates(config) || config.unprotected.contains(&listener);
         if !address.ip().is_loopback() && !may_be_reached {
             return Err(ConfigError::InsecureNetwork { listener, address });
         }
-        if address.ip().is_unspecified() && !listener.is_told(config) {
+        if address.ip().is_unspecified() && !listener.is_advertised(config) {
             let rule = format!(
                 "others cannot dial it: write `{}.advertise` with the address that they can, or `host` for all listeners",
                 listener.name()

@@ -19,7 +19,7 @@ const USAGE_INTERVAL_S_MAX: u64 = 3600;
 const OVERCOMMIT_PERCENT_MAX: u32 = 10_000;
 /// The upper bound of the planner's delays. For more than a week, 0 (never) is the setting to use.
 const WAIT_S_MAX: u64 = 7 * 24 * 3600;
-/// The planner's pause between moves for balance. Usage rises and falls over a day, which should move nothing.
+/// How long rebalancing leaves a volume alone after it has moved: a day, since usage rises and falls over that time.
 const MOVE_PAUSE: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn settings(

@@ -24,7 +24,7 @@ const START: Duration = Duration::from_secs(15);
 
 /// The history of the device with one kernel name.
 #[derive(Clone, Debug)]
-struct Sight {
+struct History {
     /// The device's `diskseq` and its major and minor number. They change if another device gets the name.
     device: (String, String),
     /// Since when the device has been blank; `None` while it is not.
@@ -35,9 +35,9 @@ struct Sight {
 
 /// The history of each device, by kernel name.
 #[derive(Default, Debug)]
-pub(super) struct Sights(BTreeMap<String, Sight>);
+pub(super) struct Histories(BTreeMap<String, History>);
 
-impl Sights {
+impl Histories {
     /// Forgets devices that are not there any more.
     pub(super) fn retain(&mut self, there: &[String]) {
         self.0.retain(|name, _| there.contains(name));
@@ -46,25 +46,25 @@ impl Sights {
     /// Records whether a device is blank. Returns for how long it has been, and whether ever since it was first seen.
     fn note(&mut self, known: &KernelDevice, is_blank: bool, now: Instant) -> (Duration, bool) {
         let device = (known.sequence.clone(), known.number.clone());
-        let fresh = || Sight {
+        let fresh = || History {
             device: device.clone(),
             blank_since: is_blank.then_some(now),
             always: is_blank,
         };
-        let sight = self.0.entry(known.name.clone()).or_insert_with(fresh);
-        if sight.device != device {
-            *sight = fresh();
+        let history = self.0.entry(known.name.clone()).or_insert_with(fresh);
+        if history.device != device {
+            *history = fresh();
         }
         if !is_blank {
-            (sight.blank_since, sight.always) = (None, false);
+            (history.blank_since, history.always) = (None, false);
         }
-        let since = sight.blank_since;
+        let since = history.blank_since;
         if is_blank && since.is_none() {
-            sight.blank_since = Some(now);
+            history.blank_since = Some(now);
         }
         (
             since.map_or(Duration::ZERO, |since| now.duration_since(since)),
-            sight.always,
+            history.always,
         )
     }
 
@@ -187,21 +187,21 @@ mod tests {
 
     #[test]
     fn a_device_counts_from_when_it_was_last_seen_with_something_on_it() {
-        let mut sights = Sights::default();
+        let mut histories = Histories::default();
         let mut known = KernelDevice {
             name: "sdb".to_owned(),
             sequence: "7".to_owned(),
             ..KernelDevice::default()
         };
         let start = Instant::now();
-        assert_eq!(sights.note(&known, true, start), (s(0), true));
-        assert_eq!(sights.note(&known, true, start + s(400)), (s(400), true));
-        assert_eq!(sights.note(&known, false, start + s(500)), (s(0), false));
-        assert_eq!(sights.note(&known, true, start + s(600)), (s(0), false));
-        assert_eq!(sights.note(&known, true, start + s(700)), (s(100), false));
+        assert_eq!(histories.note(&known, true, start), (s(0), true));
+        assert_eq!(histories.note(&known, true, start + s(400)), (s(400), true));
+        assert_eq!(histories.note(&known, false, start + s(500)), (s(0), false));
+        assert_eq!(histories.note(&known, true, start + s(600)), (s(0), false));
+        assert_eq!(histories.note(&known, true, start + s(700)), (s(100), false));
         known.sequence = "8".to_owned();
         assert_eq!(
-            sights.note(&known, true, start + s(800)),
+            histories.note(&known, true, start + s(800)),
             (s(0), true),
             "another one of this name"
         );

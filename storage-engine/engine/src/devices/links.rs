@@ -20,7 +20,7 @@ const SKIPPED: [&str; 7] = [
 /// How deep links are searched for below `/dev`: enough for ZFS volumes in nested datasets.
 const DEPTH_MAX: usize = 8;
 /// Prefixes of `by-id` names that are not human-readable. Other names are preferred.
-const DULL: [&str; 6] = ["wwn-", "nvme-eui.", "nvme-nvme.", "scsi-3", "dm-uuid-", "lvm-pv-uuid-"];
+const OPAQUE: [&str; 6] = ["wwn-", "nvme-eui.", "nvme-nvme.", "scsi-3", "dm-uuid-", "lvm-pv-uuid-"];
 
 /// The symlinks of each device, by the path of its node.
 pub(super) struct Links(BTreeMap<PathBuf, Vec<PathBuf>>);
@@ -28,7 +28,7 @@ pub(super) struct Links(BTreeMap<PathBuf, Vec<PathBuf>>);
 impl Links {
     /// Follows all links below `dev`, whatever has made them: udev, LVM, mdadm or a cloud's rules.
     pub(super) fn read(dev: &Path) -> Self {
-        let mut links: Self = Self(BTreeMap::new());
+        let mut links = Self(BTreeMap::new());
         links.add(dev, Path::new(""));
         links.0.values_mut().for_each(|names| names.sort());
         links
@@ -65,7 +65,7 @@ pub(super) fn lasting(links: &[PathBuf]) -> Option<&PathBuf> {
     by_id.min_by_key(|link| {
         let name = link.file_name().unwrap_or_default().to_string_lossy();
         (
-            DULL.iter().any(|dull| name.starts_with(dull)),
+            OPAQUE.iter().any(|prefix| name.starts_with(prefix)),
             name.len(),
             name.into_owned(),
         )

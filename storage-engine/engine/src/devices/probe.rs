@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::Device;
-use super::claim_guard::Sights;
+use super::claim_guard::Histories;
 use super::eligibility::{DeviceCheck, Own, judge, system_partition};
 use super::links::{Links, lasting};
 use crate::disks::DiskBackend;
@@ -26,9 +26,9 @@ const LOOPS: &str = "all loops";
 pub struct Prober {
     places: Places,
     /// Devices whose probe has not returned. Each blocks a thread, so none is probed again meanwhile.
-    silent: Arc<Mutex<BTreeSet<String>>>,
+    pending: Arc<Mutex<BTreeSet<String>>>,
     /// The devices' history. The lock serialises scans, so that one does not take the other's running probes for hung.
-    sights: tokio::sync::Mutex<Sights>,
+    histories: tokio::sync::Mutex<Histories>,
 }
 
 impl Prober {
@@ -42,10 +42,10 @@ impl Prober {
 
     /// Lists and checks all devices of this machine. `own` identifies this engine's disks.
     pub(crate) async fn look(&self, backend: Arc<dyn DiskBackend>, own: &Own) -> std::io::Result<Vec<Device>> {
-        let mut sights = self.sights.lock().await;
+        let mut histories = self.histories.lock().await;
         let deadline = Instant::now() + TIMEOUT;
         let mut known = sysfs::list(&self.places)?;
-        sights.retain(&known.iter().map(|known| known.name.clone()).collect::<Vec<_>>());
+        histories.retain(&known.iter().map(|known| known.name.clone()).collect::<Vec<_>>());
         let loops = {
             let (places, backend) = (self.places.clone(), Arc::clone(&backend));
             let look = move || sysfs::below_loops(&places, |node| backend.below_loop(node));
@@ -82,7 +82,7 @@ impl Prober {
                 .await
                 .unwrap_or_else(|| DeviceCheck::refuse(format!("does not answer within {} s", TIMEOUT.as_secs())));
             let is_blank = check.problem.is_none() && check.label.is_none();
-            let doubt = sights.doubt(&self.places, &known, &node, is_blank, Instant::now());
+            let doubt = histories.doubt(&self.places, &known, &node, is_blank, Instant::now());
             let links = links.of(&node);
             devices.push(Device {
                 system_partition: system_partition(&self.places, &known),
@@ -103,13 +103,13 @@ impl Prober {
 
     /// Runs a probe on a thread of its own, unless the previous probe of that name is still running.
     fn start<T: Send + 'static>(&self, name: &str, look: impl FnOnce() -> T + Send + 'static) -> Option<JoinHandle<T>> {
-        if !locked(&self.silent).insert(name.to_owned()) {
+        if !locked(&self.pending).insert(name.to_owned()) {
             return None;
         }
-        let (name, silent) = (name.to_owned(), Arc::clone(&self.silent));
+        let (name, pending) = (name.to_owned(), Arc::clone(&self.pending));
         Some(tokio::task::spawn_blocking(move || {
             let found = look();
-            locked(&silent).remove(&name);
+            locked(&pending).remove(&name);
             found
         }))
     }

@@ -113,7 +113,7 @@ async fn an_empty_device_is_usable_and_keeps_its_lasting_name() {
 
 #[tokio::test]
 async fn a_device_has_the_names_that_lvm_mdadm_and_udev_rules_give_it_but_no_label() {
-    let machine: Machine = Machine::new();
+    let machine = Machine::new();
     machine.device("sda", "8:0", SIZE_BYTES);
     let names: [&str; 5] = [
         "data",
@@ -136,10 +136,10 @@ async fn a_device_has_the_names_that_lvm_mdadm_and_udev_rules_give_it_but_no_lab
 
 #[tokio::test]
 async fn the_place_of_a_container_s_directory_is_not_taken_for_the_device_s() {
-    let machine: Machine = Machine::new();
+    let machine = Machine::new();
     machine.device("sda", "8:0", SIZE_BYTES);
-    let directory: &str = "30 1 8:0 /var/lib/cairn/certificates /etc/cairn-tls rw - ext4 /dev/sda rw\n";
-    let whole: String = format!("{directory}31 1 8:0 / /data rw - ext4 /dev/sda rw\n");
+    let directory = "30 1 8:0 /var/lib/cairn/certificates /etc/cairn-tls rw - ext4 /dev/sda rw\n";
+    let whole = format!("{directory}31 1 8:0 / /data rw - ext4 /dev/sda rw\n");
     for (table, expected) in [(directory, "is mounted"), (&whole, "is mounted at /data")] {
         machine.write("proc/self/mountinfo", table);
         assert_eq!(machine.look(&nobody()).await[0].problem.as_deref(), Some(expected));
@@ -271,7 +271,7 @@ async fn whose_a_cairn_disk_is_decides() {
 
 #[tokio::test]
 async fn blank_partitions_arrays_and_small_devices_are_claimed_only_by_name() {
-    let machine: Machine = Machine::new();
+    let machine = Machine::new();
     for name in ["bcache0", "loop0", "md0", "sda", "sda/sda1"] {
         machine.device(name, "8:0", LARGE_BYTES);
     }
@@ -400,7 +400,7 @@ async fn what_a_loop_device_stands_on_is_in_use() {
 
 #[tokio::test]
 async fn a_partition_knows_whether_the_machine_uses_another_of_its_disk() {
-    let machine: Machine = Machine::new();
+    let machine = Machine::new();
     for (disk, major) in [("sda", 8), ("sdb", 9)] {
         machine.device(disk, &format!("{major}:0"), LARGE_BYTES);
         for number in [1, 2] {

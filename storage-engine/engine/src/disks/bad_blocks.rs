@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     fn after(findings: &[(u64, u64)]) -> BadBlocks {
-        let mut bad: BadBlocks = BadBlocks::default();
+        let mut bad = BadBlocks::default();
         for (minute, blocks) in findings {
             bad.advance(1_800_000_000 + minute * 60, *blocks);
         }

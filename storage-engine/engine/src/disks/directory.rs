@@ -151,7 +151,7 @@ pub(crate) fn remove_unfinished(file: &Path) -> io::Result<()> {
 
 /// Makes an unclaimed disk. The file must be absent or empty.
 pub(crate) fn create(file: &Path, size_bytes: u64) -> io::Result<()> {
-    let options: FormatOptions = FormatOptions {
+    let options = FormatOptions {
         size: Some(ByteSize(size_bytes)),
         no_zero: true,
         ..FormatOptions::default()

@@ -4,11 +4,11 @@
 //! tests with fakes.
 //! [`DiskSet`] knows the state of each configured disk.
 
+pub mod added;
 pub(crate) mod bad_blocks;
 pub(crate) mod directory;
 pub mod gateway;
 pub(crate) mod growth;
-pub mod memory;
 pub(crate) mod mount_table;
 pub mod real;
 mod set;
@@ -244,12 +244,12 @@ pub enum AskError {
 }
 
 /// Sends a command to a disk's thread, and waits for the result.
-pub async fn ask(thread: &Arc<dyn DiskThread>, command: Command, patience: Duration) -> Result<CommandReply, AskError> {
+pub async fn ask(thread: &Arc<dyn DiskThread>, command: Command, timeout: Duration) -> Result<CommandReply, AskError> {
     // A thread that has already been blocked for longer than the timeout gets only a short grace period.
-    let patience: Duration = if thread.blocked_for() > patience {
+    let timeout: Duration = if thread.blocked_for() > timeout {
         BLOCKED_GRACE
     } else {
-        patience
+        timeout
     };
     let (sender, receiver) = tokio::sync::oneshot::channel();
     thread.command(
@@ -259,7 +259,7 @@ pub async fn ask(thread: &Arc<dyn DiskThread>, command: Command, patience: Durat
             let _ = sender.send(result);
         }),
     );
-    match tokio::time::timeout(patience, receiver).await {
+    match tokio::time::timeout(timeout, receiver).await {
         Ok(Ok(result)) => Ok(result?),
         Ok(Err(_)) => Err(AskError::Gone),
         Err(_) => Err(AskError::TimedOut),

@@ -201,7 +201,7 @@ impl DiskBackend for Reactors {
             node: label.node,
             memory: config.memory,
             observer: Box::new(move |report| match report {
-                Report::Space(status) => watch.told(status),
+                Report::Space(status) => watch.update(status),
                 report => observer(report),
             }),
         };
@@ -291,7 +291,7 @@ impl DiskThread for ReactorThread {
 
     fn set_bin_bytes(&self, bytes: u64, space: SpaceStatus) {
         self.space.bin_bytes.store(bytes, Ordering::Relaxed);
-        self.space.told(space);
+        self.space.update(space);
     }
 
     fn stats(&self) -> DiskStats {

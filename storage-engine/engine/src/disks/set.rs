@@ -64,7 +64,7 @@ pub struct DiskView {
     /// For a missing disk: the mount on which its file was last seen to be absent.
     pub(crate) absent_on: Option<Mount>,
     /// For a missing disk: the devices that existed at the last search for it.
-    pub(crate) searched: Vec<super::memory::Sighting>,
+    pub(crate) searched: Vec<super::added::SeenDevice>,
     /// The size of the device, if it is larger than the formatted disk.
     pub grown_to_bytes: Option<u64>,
     /// For a disk in a file: the last measured size of its filesystem.
@@ -374,7 +374,7 @@ impl DiskSet {
             .filter(|slot| !slot.is_gateway() && !matches!(slot.state, DiskState::Failed(_)))
             .filter_map(|slot| {
                 let label: &DiskLabel = slot.label.as_ref()?;
-                let region: Region = Region {
+                let region = Region {
                     size_bytes: label.size_bytes,
                     buffer_bytes: slot.config.memory.0,
                     fixed_bytes: slot.config.map_memory.map(|size| size.0),

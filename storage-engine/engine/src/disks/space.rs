@@ -19,7 +19,7 @@ const BACK_PERMILLE: u16 = 10;
 pub enum Fullness {
     /// Below the warning threshold.
     #[default]
-    Roomy,
+    Normal,
     /// Above the warning threshold.
     Filling,
     /// Above the alarm threshold.
@@ -39,7 +39,7 @@ impl Fullness {
             1000.. => Self::Full,
             some if some >= u16::from(thresholds.alarm) * 10 => Self::NearlyFull,
             some if some >= u16::from(thresholds.warning) * 10 => Self::Filling,
-            _ => Self::Roomy,
+            _ => Self::Normal,
         }
     }
 
@@ -53,7 +53,7 @@ impl Fullness {
 impl fmt::Display for Fullness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Roomy => "roomy",
+            Self::Normal => "roomy",
             Self::Filling => "filling up",
             Self::NearlyFull => "nearly full",
             Self::Full => "full",
@@ -85,7 +85,7 @@ impl SpaceWatch {
     }
 
     /// Takes the core's report of its usage, and logs a change of the fill level.
-    pub(super) fn told(&self, mut status: SpaceStatus) {
+    pub(super) fn update(&self, mut status: SpaceStatus) {
         status.live_blocks = status
             .live_blocks
             .saturating_sub(self.bin_bytes.load(Ordering::Relaxed) / BLOCK_BYTES);
@@ -101,7 +101,7 @@ impl SpaceWatch {
         );
         match now {
             _ if now == before => {}
-            Fullness::Roomy => tracing::info!(%disk, %used, %capacity, "the disk has free space again"),
+            Fullness::Normal => tracing::info!(%disk, %used, %capacity, "the disk has free space again"),
             Fullness::Filling => tracing::warn!(
                 %disk, %used, %capacity,
                 "the disk is filling up: delete snapshots or volumes, trim, or add disks"
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn each_threshold_is_passed_once_on_the_way_up_and_once_on_the_way_down() {
         let path = [0, 799, 800, 795, 791, 790, 789, 899, 900, 895, 999, 1000, 999, 889, 0];
-        let mut now = Fullness::Roomy;
+        let mut now = Fullness::Normal;
         let found: Vec<u64> = path
             .iter()
             .map(|permille| {
@@ -142,13 +142,13 @@ mod tests {
     #[test]
     fn what_the_core_tells_is_what_is_answered() {
         let watch = SpaceWatch::new(DiskId::from_bytes([3; 16]), THRESHOLDS);
-        assert_eq!(watch.last().1, Fullness::Roomy);
+        assert_eq!(watch.last().1, Fullness::Normal);
         let status = SpaceStatus {
             live_blocks: 95,
             capacity_blocks: 100,
             ..SpaceStatus::default()
         };
-        watch.told(status);
+        watch.update(status);
         assert_eq!(watch.last(), (status, Fullness::NearlyFull));
     }
 }

@@ -39,7 +39,7 @@ impl Catalogues {
         regions: &[Region<'_>],
         surroundings: &Surroundings,
     ) -> Result<Self, Failure> {
-        let mut found: Self = Self {
+        let mut found = Self {
             cluster: disk.superblock().cluster,
             unplaced: disk.is_derived.then_some(disk.superblock().disk),
             all: Vec::new(),
@@ -164,7 +164,7 @@ fn of_data_dir(data_dir: &Path) -> Result<Vec<Catalogue>, Failure> {
         return Ok(Vec::new());
     }
     let cannot = |error: &dyn std::fmt::Display| {
-        let what: String = format!("the catalogue in {} cannot be read: {error}", data_dir.display());
+        let what = format!("the catalogue in {} cannot be read: {error}", data_dir.display());
         Failure::failed(
             what,
             "it is copied to a temporary directory first: set TMPDIR to one with space",

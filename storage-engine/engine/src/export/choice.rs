@@ -143,7 +143,7 @@ impl<'a> Contents<'a> {
 
     /// The listing as human-readable text.
     pub(super) fn text(&self) -> String {
-        let mut text: String = format!(
+        let mut text = format!(
             "{} has{}",
             self.path.display(),
             if self.volumes.is_empty() { " no volume" } else { ":" }
@@ -307,7 +307,7 @@ impl<'a> Contents<'a> {
                     true => "only its witness, without its data,",
                     false => "no replica",
                 };
-                let what: String = format!("{} has {has} {place}", title("volume", group.get(), name));
+                let what = format!("{} has {has} {place}", title("volume", group.get(), name));
                 Err(self.refuse(Kind::NotFound, &what, &self.places_of(group)))
             }
             [first, ..] => Err(self.refuse(

@@ -30,7 +30,7 @@ impl Device for Blocks {
 
 impl OpenDisk {
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
-        let device: Blocks = Blocks(ReadOnlyDisk::open(path).map_err(|error| refusal(&error))?);
+        let device = Blocks(ReadOnlyDisk::open(path).map_err(|error| refusal(&error))?);
         let (superblock, is_derived): (Superblock, bool) = match device.0.superblock(path) {
             Ok(superblock) => (superblock, false),
             Err(error) => {
@@ -50,7 +50,7 @@ impl OpenDisk {
 
     /// Opens a disk as soon as its engine has closed it.
     pub(super) fn await_release(path: &Path) -> Result<Self, Failure> {
-        let begun: Instant = Instant::now();
+        let begun = Instant::now();
         loop {
             match Self::open(path) {
                 Err(failure) if failure.kind == Kind::Conflict && begun.elapsed() < RELEASE_TIMEOUT => {}
@@ -74,7 +74,7 @@ impl OpenDisk {
             )
         };
         (0..own.regions).map(read).collect::<Result<_, _>>().map_err(|newer| {
-            let what: String = format!("a newer release has written disk {}: {newer}", self.path.display());
+            let what = format!("a newer release has written disk {}: {newer}", self.path.display());
             Failure::failed(what, "export it with that release")
         })
     }
@@ -95,7 +95,7 @@ fn refusal(error: &DiskError) -> Failure {
     let (kind, remedy): (Kind, &str) = match error {
         DiskError::InUse { path, holder } => {
             let pid: String = holder.map(|pid| format!(" (pid {pid})")).unwrap_or_default();
-            let what: String = format!("disk {} is in use by an engine or another process{pid}", path.display());
+            let what = format!("disk {} is in use by an engine or another process{pid}", path.display());
             return Failure::new(
                 Kind::Conflict,
                 what,
@@ -104,7 +104,7 @@ fn refusal(error: &DiskError) -> Failure {
         }
         // The error's own message would suggest formatting the disk.
         DiskError::NotFormatted { path, found } => {
-            let what: String = format!("{} is not a Cairn disk: it holds {found}", path.display());
+            let what = format!("{} is not a Cairn disk: it holds {found}", path.display());
             return Failure::failed(what, "`cairn disk list PATH...` shows which devices are Cairn disks");
         }
         DiskError::Open { source, .. } if source.kind() == ErrorKind::NotFound => {

@@ -60,7 +60,7 @@ struct Request {
 /// Carries out a request, which is JSON; the exit codes are those of `cairn`.
 pub fn run(request: &str) -> ExitCode {
     let request: Result<Request, Failure> = serde_json::from_str(request).map_err(|error| {
-        let what: String = format!("cairn-engine does not understand the request: {error}");
+        let what = format!("cairn-engine does not understand the request: {error}");
         Failure::new(Kind::Usage, what, "use cairn and cairn-engine of the same release")
     });
     match request.and_then(|request| export(&request)) {
@@ -80,7 +80,7 @@ fn export(request: &Request) -> Result<(), Failure> {
     if let Some(file) = &request.file {
         target::check(file, &request.path, request.force)?;
     }
-    let mut report: Report = Report::new(request.is_json, request.file.as_deref().is_some_and(target::is_stdout));
+    let mut report = Report::new(request.is_json, request.file.as_deref().is_some_and(target::is_stdout));
     let regions: Vec<Region<'_>> = disk.regions()?;
     let surroundings: Surroundings = Surroundings::find(request, &disk)?;
     let catalogues: Catalogues = Catalogues::gather(request, &disk, &regions, &surroundings)?;
@@ -91,7 +91,7 @@ fn export(request: &Request) -> Result<(), Failure> {
     if regions.iter().any(|region| region.is_checkpoint_damaged) {
         report.warn("an anchor or the last checkpoint of the disk is corrupt: what is left of them and the log are read instead");
     }
-    let contents: Contents<'_> = Contents::new(&request.path, &regions, &catalogues);
+    let contents = Contents::new(&request.path, &regions, &catalogues);
     let (Some(name), Some(file)) = (&request.volume, &request.file) else {
         report.list(&contents);
         return Ok(());

@@ -38,7 +38,7 @@ impl Surroundings {
             let own: Option<ClusterId> = identity::load(data_dir).ok().flatten().and_then(|own| own.cluster);
             own.is_some_and(|own| opened.is_derived || own == opened.superblock().cluster)
         };
-        let mut found: Self = Self::default();
+        let mut found = Self::default();
         if let Some(path) = &request.config {
             found.add(&read(path)?, path)?;
         } else {
@@ -62,7 +62,7 @@ impl Surroundings {
         let added = found
             .data_dirs
             .iter()
-            .flat_map(|data_dir| disks::memory::load(data_dir).unwrap_or_default());
+            .flat_map(|data_dir| disks::added::load(data_dir).unwrap_or_default());
         found.disks.extend(added.map(|added| added.path));
         Ok(found)
     }
@@ -101,7 +101,7 @@ fn read(path: &Path) -> Result<FileConfig, Failure> {
 }
 
 fn refusal(path: &Path, error: &dyn std::fmt::Display) -> Failure {
-    let what: String = format!("the configuration {} cannot be used: {error}", path.display());
+    let what = format!("the configuration {} cannot be used: {error}", path.display());
     Failure::new(
         Kind::Usage,
         what,

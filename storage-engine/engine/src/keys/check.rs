@@ -25,7 +25,7 @@ fn samples(catalogue: &Catalogue, is_meant: impl Fn(&VolumeRecord) -> bool) -> V
             && !key.is_lost()
             && is_meant(volume)
         {
-            let owner: Owner = Owner {
+            let owner = Owner {
                 cluster: cluster.id,
                 volume: volume.group,
             };

@@ -50,7 +50,7 @@ pub(super) async fn serve() -> (SocketAddr, Shared) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let router = Router::new()
-        .route("/v1/auth/token/lookup-self", get(look_at_token))
+        .route("/v1/auth/token/lookup-self", get(lookup_token))
         .route("/v1/auth/token/renew-self", post(renew_token))
         .route("/v1/transit/keys/{name}", get(read_key))
         .route("/v1/transit/{operation}/{name}", post(operate))
@@ -122,7 +122,7 @@ async fn enter(shared: &Shared, headers: &HeaderMap, what: String) -> Result<(),
     Ok(())
 }
 
-async fn look_at_token(State(shared): State<Shared>, headers: HeaderMap) -> Response {
+async fn lookup_token(State(shared): State<Shared>, headers: HeaderMap) -> Response {
     if let Err(refusal) = enter(&shared, &headers, "lookup-self".to_owned()).await {
         return refusal;
     }

@@ -91,13 +91,13 @@ impl Kms {
             "\"}",
         ];
         let body: Bytes = Bytes::from_owner(Zeroizing::new(parts.concat().into_bytes()));
-        let call: AwsCall<'_> = AwsCall {
+        let call = AwsCall {
             service: "kms",
             region: &self.region,
             endpoint: &self.endpoint,
             target: &format!("TrentService.{action}"),
         };
-        let mut reason: String = String::new();
+        let mut reason = String::new();
         for pause_ms in PAUSES_MS {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             reason = match tokio::time::timeout(TIMEOUT, call.send(self.credentials().await?, body.clone())).await {
@@ -105,7 +105,7 @@ impl Kms {
                 Ok(Err(problem)) => problem,
                 Ok(Ok((status, body))) => {
                     let answer: Answer = serde_json::from_slice(&Zeroizing::new(Vec::from(body))).unwrap_or_default();
-                    let words: String = format!("{action}: status {status}, {} {}", answer.error, answer.message);
+                    let words = format!("{action}: status {status}, {} {}", answer.error, answer.message);
                     match status {
                         200 if !answer.key_id.is_empty() => return Ok(answer),
                         _ if status >= 500 || answer.error.contains("Throttling") => words,
@@ -165,7 +165,7 @@ impl KeyService for Kms {
             .trim_start_matches("mrk-");
         let version: u32 = u32::from_str_radix(&format!("{id:.8}"), 16)
             .map_err(|_| self.refused(format!("'{id}' is not a key's id")))?;
-        let wrapped: WrappedKey = WrappedKey {
+        let wrapped = WrappedKey {
             service: ServiceKind::Kms,
             key_name: key_name.to_owned(),
             version: version.max(1),
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn credentials_are_read_as_the_aws_cli_and_shells_save_them() {
-        let plain: &str = "aws_access_key_id = A\naws_secret_access_key = b=\n";
+        let plain = "aws_access_key_id = A\naws_secret_access_key = b=\n";
         let expected: Option<Credentials> = parse_credentials(plain.as_bytes());
         assert!(expected.is_some());
         let utf16: Vec<u8> = format!("\u{feff}{plain}")

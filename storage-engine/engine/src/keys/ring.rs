@@ -36,9 +36,9 @@ fn refuse_erased(wrapped: &WrappedKey) -> Result<(), KeyError> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rewrapped {
     /// The key is already wrapped under the requested master key and version.
-    AsItIs,
+    Unchanged,
     /// The new wrapped key, which is to replace the old one.
-    Anew(WrappedKey),
+    Changed(WrappedKey),
 }
 
 /// The key services of an engine, and the master key of volumes that name none.
@@ -208,22 +208,22 @@ impl Keyring {
         let key_name = asked.unwrap_or(&wrapped.key_name);
         let is_same_master = (wrapped.service, wrapped.key_name.as_str()) == (service.kind(), key_name);
         if is_same_master && self.counted(service.current_version(key_name).await)? == wrapped.version {
-            return Ok(Rewrapped::AsItIs);
+            return Ok(Rewrapped::Unchanged);
         }
         let key = self.data_key(owner, wrapped).await?;
-        let anew = if is_same_master {
+        let rewrapped = if is_same_master {
             service.rewrap(wrapped).await
         } else {
             service.wrap(key_name, Envelope::new(owner, &key).expose()).await
         };
-        let anew = self.counted_for(asked, anew)?;
-        if !self.data_key(owner, &anew).await?.is_same(&key) {
+        let rewrapped = self.counted_for(asked, rewrapped)?;
+        if !self.data_key(owner, &rewrapped).await?.is_same(&key) {
             let text = format!(
                 "what {} rewrapped is another key: nothing was changed",
                 service.describe()
             );
             return Err(KeyError::Invalid(text));
         }
-        Ok(Rewrapped::Anew(anew))
+        Ok(Rewrapped::Changed(rewrapped))
     }
 }

@@ -89,11 +89,11 @@ async fn check_service(ring: &Keyring, rotate: impl FnOnce()) {
 
     assert_eq!(
         ring.rewrap(owner(2), &one, None).await,
-        Ok(Rewrapped::AsItIs),
+        Ok(Rewrapped::Unchanged),
         "nothing to do"
     );
     rotate();
-    let Ok(Rewrapped::Anew(rewrapped)) = ring.rewrap(owner(2), &one, None).await else {
+    let Ok(Rewrapped::Changed(rewrapped)) = ring.rewrap(owner(2), &one, None).await else {
         panic!("there is a new version");
     };
     assert_eq!((one.version, rewrapped.version), (1, 2));
@@ -104,7 +104,7 @@ async fn check_service(ring: &Keyring, rotate: impl FnOnce()) {
         key,
         "the old wrapping opens, too, while its version is there"
     );
-    assert_eq!(ring.rewrap(owner(2), &rewrapped, None).await, Ok(Rewrapped::AsItIs));
+    assert_eq!(ring.rewrap(owner(2), &rewrapped, None).await, Ok(Rewrapped::Unchanged));
     let unknown = ring.create(owner(4), Some("unknown")).await.unwrap_err();
     assert!(matches!(unknown, KeyError::Refused { .. }), "{unknown}");
 }
@@ -158,7 +158,7 @@ async fn keys_move_from_one_service_to_another() {
     let (vault, _shared) = vault(directory.path()).await;
     let services: Vec<Arc<dyn KeyService>> = vec![Arc::new(file), Arc::new(vault)];
     let both = Keyring::with(services, ServiceKind::Vault, "main".to_owned());
-    let Ok(Rewrapped::Anew(moved)) = both.rewrap(owner(2), &wrapped, None).await else {
+    let Ok(Rewrapped::Changed(moved)) = both.rewrap(owner(2), &wrapped, None).await else {
         panic!("another service wraps now");
     };
     assert_eq!(moved.service, ServiceKind::Vault);
@@ -231,7 +231,7 @@ async fn a_vault_that_does_not_answer_costs_a_bounded_time() {
     // A busy machine delays a call now and then; a time-out that is too long delays every one.
     let mut fastest: Duration = Duration::MAX;
     for _ in 0..3 {
-        let began: Instant = Instant::now();
+        let began = Instant::now();
         let late = vault.current_version("main").await.unwrap_err();
         assert!(late.to_string().contains("no answer within 300 ms"), "{late}");
         fastest = fastest.min(began.elapsed());
@@ -290,7 +290,7 @@ async fn vault_s_token_is_renewed_and_its_end_is_known() {
     };
     let renewals = |shared: &Shared| lock(shared).requests.iter().filter(|one| *one == "renew-self").count();
     assert_eq!(vault.keep_token().await, Ok(None), "a root token does not end");
-    keys.look_at_tokens().await;
+    keys.renew_tokens().await;
     assert_eq!(keys.token_end(), None);
 
     lock(&shared).token_left = TOKEN_FULL - 10;
@@ -306,7 +306,7 @@ async fn vault_s_token_is_renewed_and_its_end_is_known() {
     lock(&shared).token_renewed = 600;
     let ending = vault.keep_token().await.unwrap().unwrap();
     assert!(ending.is_ending() && !life(TOKEN_FULL).unwrap().is_ending());
-    let pause = keys.look_at_tokens().await;
+    let pause = keys.renew_tokens().await;
     assert!(
         pause < Duration::from_secs(600),
         "it is looked at again before it ends: {pause:?}"
@@ -318,7 +318,7 @@ async fn vault_s_token_is_renewed_and_its_end_is_known() {
     // A look that fails forgets no end, and the next one comes while a token of an hour can still be renewed.
     lock(&shared).failures = vec![403; 2];
     let (fresh, minute): (Keyring, Duration) = (ring(vault), Duration::from_secs(60));
-    assert!(keys.look_at_tokens().await <= minute && fresh.look_at_tokens().await <= minute);
+    assert!(keys.renew_tokens().await <= minute && fresh.renew_tokens().await <= minute);
     assert_eq!(keys.token_end().map(|end| end.unix_s), Some(ends));
 }
 

@@ -20,7 +20,7 @@ mod tests {
 
     #[test]
     fn the_whole_file_is_decoded_without_its_mark() {
-        let marked: &str = "\u{feff}€ 1";
+        let marked = "\u{feff}€ 1";
         for bytes in [
             "€ 1".as_bytes().to_vec(),
             marked.as_bytes().to_vec(),

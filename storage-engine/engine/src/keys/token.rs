@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 const PAUSE_FAILED: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// How many checks are spread over a token's remaining lifetime.
-const LOOKS: u32 = 8;
+const CHECKS: u32 = 8;
 
 /// The lifetime of a key service's access token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,13 +63,13 @@ impl Keyring {
     /// Keeps the services' tokens renewed, until the future is dropped.
     pub async fn keep_tokens(&self) {
         loop {
-            let pause = self.look_at_tokens().await;
+            let pause = self.renew_tokens().await;
             tokio::time::sleep(pause).await;
         }
     }
 
     /// Renews the tokens that are due, and warns of those that will expire. Returns the pause until the next check.
-    pub(super) async fn look_at_tokens(&self) -> Duration {
+    pub(super) async fn renew_tokens(&self) -> Duration {
         let mut pause = PAUSE_MAX;
         let mut ends: Vec<TokenEnd> = Vec::new();
         for service in self.services() {
@@ -103,7 +103,7 @@ impl Keyring {
         let left: Option<Duration> = first.map(|end| end.life(now_unix_s()).left);
         match left {
             Some(Duration::ZERO) => PAUSE_FAILED,
-            Some(left) => pause.min(left / LOOKS).max(PAUSE_MIN),
+            Some(left) => pause.min(left / CHECKS).max(PAUSE_MIN),
             None => pause,
         }
     }

@@ -181,7 +181,7 @@ impl Vault {
 
     /// Sends one request. An error is permanent.
     async fn ask_once(&self, method: Method, path: &str, body: Zeroizing<Vec<u8>>) -> Result<Attempt, KeyError> {
-        let call: DirectCall<'_> = DirectCall {
+        let call = DirectCall {
             ca: self.config.ca.as_deref().filter(|_| self.config.endpoint.is_tls),
             timeout: self.config.timeout,
             answer_bytes_max: ANSWER_BYTES_MAX,
@@ -213,7 +213,7 @@ impl Vault {
         Ok(answer.data)
     }
 
-    async fn look_at_token(&self) -> Result<(Option<TokenLife>, bool), KeyError> {
+    async fn lookup_token(&self) -> Result<(Option<TokenLife>, bool), KeyError> {
         let answer = self
             .ask_at(Method::GET, "/v1/auth/token/lookup-self", Zeroizing::default())
             .await?;
@@ -305,13 +305,13 @@ impl KeyService for Vault {
     }
 
     async fn keep_token(&self) -> Result<Option<TokenLife>, KeyError> {
-        let (life, is_renewable) = self.look_at_token().await?;
+        let (life, is_renewable) = self.lookup_token().await?;
         let Some(due) = life.filter(|life| is_renewable && life.is_due()) else {
             return Ok(life);
         };
-        let wish = serde_json::json!({ "increment": format!("{}s", due.full.as_secs()) });
-        let body = Zeroizing::new(wish.to_string().into_bytes());
+        let request = serde_json::json!({ "increment": format!("{}s", due.full.as_secs()) });
+        let body = Zeroizing::new(request.to_string().into_bytes());
         self.ask_at(Method::POST, "/v1/auth/token/renew-self", body).await?;
-        Ok(self.look_at_token().await?.0)
+        Ok(self.lookup_token().await?.0)
     }
 }

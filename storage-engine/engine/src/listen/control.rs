@@ -11,16 +11,16 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::RateLimit;
-use super::greetings::Greetings;
+use super::handshakes::Handshakes;
 use crate::access::plain_from;
 use crate::config::Listener;
 use crate::state::Engine;
 use crate::tasks::SpawnBoxed as _;
 
 /// How long a client may take for its handshake.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit of concurrent handshakes.
-const GREETING_MAX: usize = 256;
+const HANDSHAKES_MAX: usize = 256;
 /// The limit of open connections: enough for all engines of a large cluster, and as many other clients.
 const CONNECTIONS_MAX: usize = 4096;
 /// Authenticated connections that may wait for the gRPC server to take them.
@@ -47,15 +47,15 @@ async fn serve(
 ) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let limit = Arc::new(RateLimit::new());
-    let mut greetings = Greetings::new(GREETING_MAX);
+    let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
     loop {
         let (stream, remote) = super::next_connection(&listener, "control").await;
         let (credentials, issuer, sender) = (credentials.clone(), issuer.clone(), sender.clone());
         let (connections, limit) = (Arc::clone(&connections), Arc::clone(&limit));
-        greetings.begin(async move {
+        handshakes.begin(async move {
             let plain: PlainFrom = plain_from(plain, &stream);
             let greeting = accept(stream, credentials.as_deref(), plain, issuer.as_deref());
-            let greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting);
+            let greeting = tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting);
             let accepted = greeting.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             let problem = match (accepted, connections.try_acquire_owned()) {
                 (Ok(None), _) => return,

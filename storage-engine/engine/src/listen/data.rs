@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::RateLimit;
-use super::greetings::Greetings;
+use super::handshakes::Handshakes;
 use crate::access::plain_from;
 use crate::config::Listener;
 use crate::disks::DiskThread;
@@ -24,7 +24,7 @@ use crate::state::Engine;
 /// How long a peer may take for each step of its handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit of concurrent handshakes: enough for all peers of a large cluster after a restart.
-const GREETING_MAX: usize = 1024;
+const HANDSHAKES_MAX: usize = 1024;
 
 /// What was wrong with a connection.
 #[derive(Debug, thiserror::Error)]
@@ -49,12 +49,12 @@ enum Refused {
 
 /// Accepts until it is dropped. While the engine drains, replies to its clients may still need a new link.
 pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
-    let mut greetings = Greetings::new(GREETING_MAX);
+    let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
     let limit = Arc::new(RateLimit::new());
     loop {
         let (stream, remote) = super::next_connection(&listener, "data").await;
         let (greeted, reported) = (Arc::clone(&engine), Arc::clone(&limit));
-        let is_crowded = greetings.begin(async move {
+        let is_crowded = handshakes.begin(async move {
             if let Err(refused) = greet(&greeted, stream).await {
                 report(&greeted, &reported, remote, &refused);
             }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::export_name::{Opener, parse_export};
-use super::since::{self, Entrant};
+use super::history::{self, Entrant};
 use super::successor;
 use crate::access::calls;
 use crate::control::encryption;
@@ -224,14 +224,14 @@ impl<'a> Lookups<'a> {
     pub(super) async fn lookup(&mut self, export: &str) -> Result<DeviceInfo, Refusal> {
         let begun = Instant::now();
         loop {
-            let (patience, reason) = match self.look(export).await {
+            let (time_limit, reason) = match self.try_lookup(export).await {
                 Ok(info) => return Ok(info),
                 Err(Miss::Final(refusal)) => return Err(refusal),
                 Err(Miss::NoLeader(reason)) => (LEADER_TIMEOUT, reason),
                 Err(Miss::Unconfirmed(reason)) => (START_TIMEOUT, reason),
                 Err(Miss::Starting) => (START_TIMEOUT, "this engine still reads its disks".to_owned()),
             };
-            if begun.elapsed() >= patience {
+            if begun.elapsed() >= time_limit {
                 return Err(Refusal::Refused(reason));
             }
             tokio::time::sleep(PAUSE).await;
@@ -269,7 +269,7 @@ impl<'a> Lookups<'a> {
         }
     }
 
-    async fn look(&mut self, export: &str) -> Result<DeviceInfo, Miss> {
+    async fn try_lookup(&mut self, export: &str) -> Result<DeviceInfo, Miss> {
         self.last = None;
         let (name, opener) = parse_export(export).map_err(|error| Refusal::Refused(error.to_string()))?;
         let catalogue: Arc<Catalogue> = self.catalogue_for(name, opener).await?;
@@ -280,7 +280,7 @@ impl<'a> Lookups<'a> {
         }
         check_opener(name, opener, snapshot_id)?;
         if let Opener::Returning(pin) = opener
-            && since::is_outdated(self.engine, &catalogue, pin, volume, snapshot_id).await
+            && history::is_outdated(self.engine, &catalogue, pin, volume, snapshot_id).await
         {
             return Err(Refusal::Unknown.into());
         }
@@ -303,14 +303,14 @@ impl<'a> Lookups<'a> {
         {
             return Err(Miss::NoLeader("the volume is waking up".to_owned()));
         }
-        let entrant: Entrant<'_> = Entrant {
+        let entrant = Entrant {
             export,
             opener,
             volume,
             snapshot: snapshot_id,
             may_be_relayed: self.is_entering && self.source == Source::Socket,
         };
-        let (since, portable) = since::bind(self.engine, &catalogue, entrant).await?;
+        let (since, portable) = history::bind(self.engine, &catalogue, entrant).await?;
         let is_reader: bool = matches!(opener, Opener::Reader | Opener::Returning(_));
         let canonical: String = portable
             .clone()
@@ -483,7 +483,7 @@ mod tests {
             (Role::CsiNode, false, false),
             (Role::Viewer, false, false),
         ] {
-            let identity: Identity = Identity {
+            let identity = Identity {
                 cluster: "prod".to_owned(),
                 role,
                 name: "own".to_owned(),

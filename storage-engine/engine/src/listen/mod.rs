@@ -5,19 +5,19 @@ pub mod control;
 pub mod data;
 mod export_name;
 mod exports;
-mod greetings;
+mod handshakes;
+mod history;
 pub mod iscsi;
+mod log_limit;
 pub mod metrics;
 pub mod nbd;
-mod rate;
 mod resume;
-mod since;
 mod successor;
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
-use rate::RateLimit;
+use log_limit::RateLimit;
 
 /// Takes a TCP connection out of tokio, for a disk's thread.
 fn hand_over_tcp(stream: tokio::net::TcpStream) -> std::io::Result<OwnedFd> {

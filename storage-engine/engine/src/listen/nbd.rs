@@ -122,7 +122,7 @@ async fn serve_tcp(engine: Arc<Engine>, listener: TcpListener, tls: NbdTls) {
             Ok((stream, remote)) => {
                 // Disables Nagle's algorithm for small requests. The connection works even if that fails.
                 let _ = stream.set_nodelay(true);
-                let entry: Entry = Entry {
+                let entry = Entry {
                     tls: tls.policy(),
                     needs_certificate: !is_trusted && !is_own_user(&stream),
                     names: tls.client_names(engine.credentials.as_deref()),
@@ -268,7 +268,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
         }
         match session.question().cloned() {
             Some(Question::List) => {
-                let exports = while_there(stream, &mut ahead, lookups.list()).await?;
+                let exports = while_connected(stream, &mut ahead, lookups.list()).await?;
                 let listed = exports
                     .into_iter()
                     .map(|(name, description)| ListedExport { name, description });
@@ -276,7 +276,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
             }
             Some(Question::Lookup(name)) => {
                 lookups.is_entering = session.is_entering();
-                let found = while_there(stream, &mut ahead, lookups.lookup(&name)).await?;
+                let found = while_connected(stream, &mut ahead, lookups.lookup(&name)).await?;
                 session.answer_lookup(found.map_err(in_nbd_terms));
             }
             None => {}
@@ -347,15 +347,15 @@ fn in_nbd_terms(refusal: Refusal) -> LookupRefusal {
 /// Runs a read or write of the negotiation, and fails at the negotiation's deadline.
 async fn in_time<T>(deadline: Instant, step: impl Future<Output = std::io::Result<T>>) -> std::io::Result<T> {
     tokio::time::timeout_at(deadline, step).await.unwrap_or_else(|_| {
-        let patience = NEGOTIATION_TIMEOUT.as_secs();
+        let seconds = NEGOTIATION_TIMEOUT.as_secs();
         Err(std::io::Error::other(format!(
-            "the client took more than {patience} s to negotiate"
+            "the client took more than {seconds} s to negotiate"
         )))
     })
 }
 
 /// Waits for `answer`, and fails if the client disconnects first. What the client sends meanwhile is kept in `ahead`.
-async fn while_there<S: AsyncRead + Unpin, T>(
+async fn while_connected<S: AsyncRead + Unpin, T>(
     stream: &mut S,
     ahead: &mut Vec<u8>,
     answer: impl Future<Output = T>,

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use cairn_catalogue::{Catalogue, codec};
 
 use super::copy::CopyWriter;
-use super::media::Media;
+use super::fsync::Media;
 use super::store::{KEY_APPLIED, KEY_FORMER, StoreError, write};
 use crate::mutex::locked;
 
@@ -187,19 +187,19 @@ impl Database {
         let (jobs, receiver) = sync_channel(JOBS_MAX);
         let has_failed = Arc::new(AtomicBool::new(false));
         let is_behind = Arc::new(AtomicBool::new(false));
-        let busy_since: BusySince = BusySince::default();
+        let busy_since = BusySince::default();
         let mut writer = Writer {
             busy_since: Arc::clone(&busy_since),
             path: path.to_owned(),
             files: None,
             has_failed: Arc::clone(&has_failed),
             is_behind: Arc::clone(&is_behind),
-            is_told: false,
+            is_logged: false,
             flush_at: None,
         };
         match files {
             Ok(files) => writer.files = Some(files),
-            Err(error) => writer.give_up(&error.to_string()),
+            Err(error) => writer.fail(&error.to_string()),
         }
         let thread = std::thread::Builder::new()
             .name("cairn-catalogue".to_owned())
@@ -295,7 +295,7 @@ struct Writer {
     has_failed: Arc<AtomicBool>,
     is_behind: Arc<AtomicBool>,
     /// Whether the current failure has been logged.
-    is_told: bool,
+    is_logged: bool,
     /// When the batches written since the last flush are due to be flushed.
     flush_at: Option<Instant>,
 }
@@ -325,8 +325,8 @@ impl Writer {
             *locked(&self.busy_since) = None;
             match result {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => self.give_up(&error.to_string()),
-                Err(_) => self.give_up(&format!("the catalogue's database {} has failed", self.path.display())),
+                Ok(Err(error)) => self.fail(&error.to_string()),
+                Err(_) => self.fail(&format!("the catalogue's database {} has failed", self.path.display())),
             }
             if let Some(done) = done {
                 // The caller may have stopped waiting.
@@ -344,7 +344,7 @@ impl Writer {
             };
             self.files.insert(files).put_whole(whole).map_err(fail)?;
             self.is_behind.store(false, Ordering::Relaxed);
-            if std::mem::take(&mut self.is_told) {
+            if std::mem::take(&mut self.is_logged) {
                 tracing::info!(path = %self.path.display(), "the catalogue is written to its database again");
             }
             return Ok(());
@@ -360,14 +360,14 @@ impl Writer {
         written.map_err(fail)
     }
 
-    fn give_up(&mut self, problem: &str) {
+    fn fail(&mut self, problem: &str) {
         self.has_failed.store(true, Ordering::Release);
         self.is_behind.store(true, Ordering::Relaxed);
         if let Some(files) = self.files.take() {
             // Closing a failed database may block forever, so another thread does it.
             std::thread::spawn(move || drop(files));
         }
-        if !std::mem::replace(&mut self.is_told, true) {
+        if !std::mem::replace(&mut self.is_logged, true) {
             tracing::warn!(
                 problem,
                 "the catalogue cannot be written to data_dir: the engine continues with what it has in memory, and tries again. Free up space there"

@@ -5,9 +5,9 @@
 
 mod copy;
 mod database;
+mod fsync;
 pub mod group;
 pub mod log;
-mod media;
 pub mod store;
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ impl StoreError {
     }
 
     /// Whether the filesystem is full, or its quota is exceeded.
-    fn is_lack_of_room(&self) -> bool {
+    fn is_out_of_space(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         let Self::Database { source, .. } = self else {
             return false;
@@ -122,7 +122,7 @@ impl Store {
     pub fn open_or_renew(path: &Path) -> Result<Self, StoreError> {
         match Files::open_or_renew(path, |files| read(path, files)) {
             Ok((files, found)) => Self::start(path, Ok(files), found),
-            Err(error) if error.is_lack_of_room() => Self::start(path, Err(error), Found::default()),
+            Err(error) if error.is_out_of_space() => Self::start(path, Err(error), Found::default()),
             Err(error) => Err(error),
         }
     }
@@ -166,7 +166,7 @@ impl Store {
                 self.catalogue =
                     codec::decode_catalogue(&state).map_err(|source| StoreError::Command { index, source })?;
                 tracing::info!(as_of = %self.catalogue.applied, "the catalogue is restored from the state in its log");
-                self.write_anew();
+                self.rewrite_database();
                 for (at, command) in commands {
                     self.apply_command(at, &command)?;
                 }
@@ -244,11 +244,11 @@ impl Store {
         let is_due = self.renewed.is_none_or(|renewed| renewed.elapsed() >= RETRY_PAUSE);
         if !self.is_written() && is_due && !self.database.is_hung() {
             self.renewed = Some(Instant::now());
-            self.write_anew();
+            self.rewrite_database();
         }
     }
 
-    fn write_anew(&mut self) {
+    fn rewrite_database(&mut self) {
         self.database.put_whole(Whole {
             state: self.catalogue.clone(),
             copy: self.copy.clone(),
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_filesystem_keeps_nobody_from_going_on_and_is_made_up_for_when_there_is_room() {
+    fn a_full_filesystem_blocks_nothing_and_is_caught_up_once_it_has_space() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("catalogue");
         std::fs::create_dir(&path).unwrap();
@@ -408,11 +408,11 @@ mod tests {
         store.keep_copy(Arc::new(sample(2)));
         assert!(!store.is_written());
         apply(&mut store, 2, &Command::RegisterNode(record(4)));
-        store.write_anew();
+        store.rewrite_database();
         store.flush();
         assert!(!store.is_written(), "there is no room yet");
         std::fs::remove_file(&file).unwrap();
-        store.write_anew();
+        store.rewrite_database();
         apply(&mut store, 3, &Command::RegisterNode(record(5)));
         store.flush();
         assert!(store.is_written());

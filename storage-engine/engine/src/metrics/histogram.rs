@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn the_percentile_ignores_the_slowest_hundredth_and_no_more() {
         let p99_ms = |groups: &[(usize, u64)]| -> Option<f64> {
-            let mut latencies: Latencies = Latencies::default();
+            let mut latencies = Latencies::default();
             for (count, ms) in groups {
                 (0..*count).for_each(|_| latencies.observe(ms * 1_000_000));
             }

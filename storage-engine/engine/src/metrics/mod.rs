@@ -102,12 +102,12 @@ pub struct VolumeSpace {
 
 impl Metrics {
     /// Stores the gauges of the volumes whose leader is on this engine.
-    pub fn volumes_told(&self, volumes: BTreeMap<GroupId, VolumeSpace>) {
+    pub fn set_volumes(&self, volumes: BTreeMap<GroupId, VolumeSpace>) {
         *locked(&self.volumes) = volumes;
     }
 
     /// Stores the number of blocks that the witnesses on each disk use.
-    pub fn witnesses_told(&self, blocks: BTreeMap<DiskId, u64>) {
+    pub fn set_witness_blocks(&self, blocks: BTreeMap<DiskId, u64>) {
         *locked(&self.witness_blocks) = blocks;
     }
 

@@ -44,7 +44,7 @@ impl SpaceHistory {
     pub(crate) fn note(&mut self, now_s: u64, used: &BTreeMap<DiskId, u64>) -> bool {
         let is_within =
             |samples: &[(u64, u64)], span_s: u64| samples.last().is_some_and(|(at, _)| at.abs_diff(now_s) < span_s);
-        let mut is_changed: bool = false;
+        let mut is_changed = false;
         for (disk, bytes) in used {
             let samples: &mut Vec<(u64, u64)> = self.0.entry(*disk).or_default();
             if !is_within(samples, HOUR_S) {

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::quorum;
 use super::survey::{self, Survey};
-use super::{convert, observe};
+use super::{convert, observe, volume_status};
 use crate::state::Engine;
 use crate::state::reports::Cursor;
 
@@ -66,7 +66,7 @@ pub(crate) async fn watch(
     .await;
     reply.volumes = page
         .iter()
-        .map(|volume| survey::describe(&catalogue, volume, &seen))
+        .map(|volume| volume_status::describe(&catalogue, volume, &seen))
         .collect();
     // Unhealthy volumes are surveyed again, since the cause may be a late answer, whose end no engine would report.
     engine.planning.reports().mark(

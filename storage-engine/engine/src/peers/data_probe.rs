@@ -69,7 +69,7 @@ mod tests {
     async fn a_refused_connection_is_a_failed_probe() {
         let socket: TcpSocket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let node: NodeRecord = NodeRecord {
+        let node = NodeRecord {
             control_address: "control.invalid:1".to_owned(),
             data_address: socket.local_addr().unwrap().to_string(),
             ..record(1)

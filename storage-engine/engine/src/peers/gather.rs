@@ -16,10 +16,10 @@ use crate::tasks::spawn_boxed;
 pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
     engine: &Arc<Engine>,
     request: &Request<Q>,
-    patience: Duration,
+    timeout: Duration,
     call: fn(Client, Request<Q>) -> Call<'static, Response<A>>,
 ) -> Vec<(String, Option<A>)> {
-    others_among(engine, |_| true, request, patience, call).await
+    others_among(engine, |_| true, request, timeout, call).await
 }
 
 /// Like [`others`], for the chosen nodes only.
@@ -27,7 +27,7 @@ pub(crate) async fn others_among<Q: Clone + Send + 'static, A: Send + 'static>(
     engine: &Arc<Engine>,
     is_chosen: impl Fn(NodeId) -> bool,
     request: &Request<Q>,
-    patience: Duration,
+    timeout: Duration,
     call: fn(Client, Request<Q>) -> Call<'static, Response<A>>,
 ) -> Vec<(String, Option<A>)> {
     if route::was_forwarded(request) {
@@ -46,7 +46,7 @@ pub(crate) async fn others_among<Q: Clone + Send + 'static, A: Send + 'static>(
         );
         let answer = async move {
             Some(
-                tokio::time::timeout(patience, call(client.ok()?, request))
+                tokio::time::timeout(timeout, call(client.ok()?, request))
                     .await
                     .ok()?
                     .ok()?

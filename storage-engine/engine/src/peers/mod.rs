@@ -1,5 +1,5 @@
 //! Calls between engines: routing to the meta leader ([`route`]), reports to it ([`report`]), and the status of engines ([`node`]), their
-//! disks ([`pools`]) and their replicas ([`survey`]).
+//! disks ([`pools`]) and their replicas ([`survey`]), from which that of volumes follows ([`volume_status`]).
 
 /// Serves a call on the meta leader: runs the closure if this engine leads, and else forwards the gRPC method `$call`.
 macro_rules! on_leader {
@@ -46,3 +46,4 @@ pub(crate) mod standing;
 pub mod survey;
 pub(crate) mod traffic;
 pub(crate) mod volume_state;
+pub(crate) mod volume_status;

@@ -100,7 +100,7 @@ fn describe(view: &DiskView) -> (api::DiskCondition, String) {
         } else {
             ""
         };
-        let state: String = format!(
+        let state = format!(
             "unresponsive: an operation has been waiting for {} s{cause}",
             wait.as_secs()
         );
@@ -110,12 +110,12 @@ fn describe(view: &DiskView) -> (api::DiskCondition, String) {
     let fullness: Fullness = view
         .thread
         .as_ref()
-        .map_or(Fullness::Roomy, |thread| thread.stats().fullness);
+        .map_or(Fullness::Normal, |thread| thread.stats().fullness);
     match (&view.state, fullness) {
         (DiskState::Unclaimed, _) => (api::DiskCondition::Unclaimed, state),
         (DiskState::Claimed | DiskState::Recovering, _) => (api::DiskCondition::Recovering, state),
         (DiskState::Failed(_), _) => (api::DiskCondition::Failed, state),
-        (DiskState::Ok, Fullness::Roomy) => (api::DiskCondition::Ok, state),
+        (DiskState::Ok, Fullness::Normal) => (api::DiskCondition::Ok, state),
         (DiskState::Ok, Fullness::Filling) => (api::DiskCondition::FillingUp, format!("{state}, {fullness}")),
         (DiskState::Ok, Fullness::NearlyFull) => (api::DiskCondition::NearlyFull, format!("{state}, {fullness}")),
         (DiskState::Ok, Fullness::Full) => (api::DiskCondition::Full, format!("{state}, {fullness}")),
@@ -149,7 +149,7 @@ pub(crate) fn disk(engine: &Engine, view: &DiskView, replicas: u32) -> api::Disk
         regions: 0,
         regions_in_state: 0,
         crowded_volumes: match (view.id(), &stats) {
-            (Some(disk), Some(stats)) if stats.fullness > Fullness::Roomy => {
+            (Some(disk), Some(stats)) if stats.fullness > Fullness::Normal => {
                 let catalogue = engine.meta.view();
                 catalogue
                     .replicas_on(disk)

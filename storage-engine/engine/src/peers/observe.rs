@@ -218,11 +218,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_does_not_stand_in_after_its_node_was_removed_or_registered_anew() {
+    fn a_report_does_not_stand_in_after_its_node_was_removed_or_registered_again() {
         let mut catalogue: Catalogue = sample(4);
         add_volume(&mut catalogue, "v", 4096, &[2, 3, 4]);
         let record: NodeRecord = catalogue.nodes.get(&node(4)).unwrap().clone();
-        let report: api::NodeInfo = api::NodeInfo {
+        let report = api::NodeInfo {
             rules: record.rules,
             zone: record.configured.zone.clone(),
             rack: record.configured.rack.clone(),

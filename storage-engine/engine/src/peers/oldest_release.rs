@@ -68,7 +68,7 @@ async fn ask(engine: &Arc<Engine>, nodes: Vec<&NodeRecord>) -> Result<(), MetaEr
 }
 
 async fn probe(engine: &Arc<Engine>, node: &NodeRecord) -> Option<api::NodeInfo> {
-    let began: Instant = Instant::now();
+    let began = Instant::now();
     let answer: Option<api::NodeInfo> = route::probe(Arc::clone(engine), node.control_address.clone())
         .await
         .ok();
@@ -129,7 +129,7 @@ mod tests {
     fn a_commit_skips_an_engine_that_has_just_timed_out_until_it_answers() {
         let (catalogue, known): (Catalogue, KnownRules) = (sample(2), KnownRules::default());
         let [own, old]: [NodeRecord; 2] = [1, 2].map(record);
-        let now: Instant = Instant::now();
+        let now = Instant::now();
         let asked = |at: Instant| due_at_commit(&known, &catalogue, own.id, at).len();
         assert_eq!(asked(now), 1);
         known.note_timeout(&old, now);

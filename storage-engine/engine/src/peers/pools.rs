@@ -52,10 +52,10 @@ pub(crate) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &str) -> 
 pub(crate) fn check_nodes(
     catalogue: &Catalogue,
     seen: &Observation,
-    wish: &PlacementRequest<'_>,
+    request: &PlacementRequest<'_>,
 ) -> Result<(), Status> {
-    check(catalogue, wish.pool)?;
-    placement::place(catalogue, seen, wish)
+    check(catalogue, request.pool)?;
+    placement::place(catalogue, seen, request)
         .map(drop)
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }
@@ -65,20 +65,24 @@ pub(crate) fn check_nodes(
 pub(crate) fn place_new(
     catalogue: &Catalogue,
     seen: Observation,
-    wish: PlacementRequest<'_>,
+    request: PlacementRequest<'_>,
     must_be_near: bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Status> {
-    let pool = if wish.pool.is_empty() { DEFAULT_POOL } else { wish.pool };
+    let pool = if request.pool.is_empty() {
+        DEFAULT_POOL
+    } else {
+        request.pool
+    };
     check(catalogue, pool)?;
-    let places = place_with_silent(catalogue, seen, &PlacementRequest { pool, ..wish })
+    let places = place_with_unreachable(catalogue, seen, &PlacementRequest { pool, ..request })
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     if must_be_near
         && !places
             .iter()
-            .take(wish.data_replicas())
-            .any(|(node, _)| wish.near.contains(node))
+            .take(request.data_replicas())
+            .any(|(node, _)| request.near.contains(node))
     {
-        let names: Vec<String> = wish.near.iter().map(|node| catalogue.node_name(*node)).collect();
+        let names: Vec<String> = request.near.iter().map(|node| catalogue.node_name(*node)).collect();
         return Err(Status::failed_precondition(format!(
             "no replica can be on {}: it needs a healthy disk with free space in pool '{pool}' (`cairn disk list`)",
             names.join(" or ")
@@ -89,20 +93,20 @@ pub(crate) fn place_new(
 
 /// Like [`placement::place`], but fills up with unreachable nodes as long as they are a minority. A refusal describes
 /// only the reachable nodes.
-fn place_with_silent(
+fn place_with_unreachable(
     catalogue: &Catalogue,
     mut seen: Observation,
-    wish: &PlacementRequest<'_>,
+    request: &PlacementRequest<'_>,
 ) -> Result<Vec<(NodeId, DiskId)>, NoPlace> {
-    let refusal = match placement::place(catalogue, &seen, wish) {
-        Err(refusal) if refusal.found * 2 > wish.replicas => refusal,
+    let refusal = match placement::place(catalogue, &seen, request) {
+        Err(refusal) if refusal.found * 2 > request.replicas => refusal,
         result => return result,
     };
     let mut silent: BTreeSet<NodeId> = BTreeSet::new();
     for place in 0..seen.nodes.len() {
         let report = &mut seen.nodes[place];
         let is_silent = report.disks.as_ref().is_err_and(|problem| problem == SILENT);
-        if wish.near.contains(&report.node) || !(seen.isolated.remove(&report.node) || is_silent) {
+        if request.near.contains(&report.node) || !(seen.isolated.remove(&report.node) || is_silent) {
             continue;
         }
         let node = catalogue.nodes.get(&report.node);
@@ -111,7 +115,7 @@ fn place_with_silent(
         report.disks = Ok(disks.map(|disk| (disk.id, 1)).collect());
         silent.insert(report.node);
         // A strict spread may skip any number of reachable nodes, so the minority is checked on the result.
-        if let Ok(places) = placement::place(catalogue, &seen, wish)
+        if let Ok(places) = placement::place(catalogue, &seen, request)
             && places.iter().filter(|(node, _)| silent.contains(node)).count() * 2 < places.len()
         {
             return Ok(places);
@@ -178,10 +182,10 @@ async fn list(
             .iter()
             .filter_map(|(node, disk)| Some((*node, *live.get(&disk.id)?)));
         let nodes: BTreeSet<NodeId> = healthy.clone().map(|(node, _)| node).collect();
-        let with_room = healthy.clone().filter(|(_, disk)| {
+        let with_space = healthy.clone().filter(|(_, disk)| {
             disk.free_bytes > 0 && disk.health.as_ref().is_none_or(|health| health.symptoms.is_empty())
         });
-        let with_room: BTreeSet<NodeId> = with_room.map(|(node, _)| node).collect();
+        let with_space: BTreeSet<NodeId> = with_space.map(|(node, _)| node).collect();
         let promised = disks
             .iter()
             .filter_map(|(_, disk)| catalogue.volumes.totals().get(&disk.id));
@@ -194,7 +198,7 @@ async fn list(
             capacity_bytes: sum(|disk| disk.capacity_bytes),
             used_bytes: sum(|disk| disk.used_bytes),
             promised_bytes: u64::try_from(promised.map(|load| load.promised_bytes).sum::<i128>()).unwrap_or(u64::MAX),
-            nodes_with_room: u32::try_from(with_room.len()).unwrap_or(u32::MAX),
+            nodes_with_room: u32::try_from(with_space.len()).unwrap_or(u32::MAX),
             largest_volume_bytes: placement::largest(
                 &catalogue,
                 &seen,
@@ -237,7 +241,7 @@ mod tests {
             let count: u8 = u8::try_from(zones.len()).unwrap();
             let mut catalogue: Catalogue = sample(count);
             for (number, zone) in (1..).zip(zones.chars()) {
-                let domain: Domain = Domain {
+                let domain = Domain {
                     zone: zone.to_string(),
                     rack: number.to_string(),
                 };
@@ -246,11 +250,11 @@ mod tests {
             }
             for (mask, volume) in (0..1_u32 << count).flat_map(|mask| (1..=5).map(move |volume| (mask, volume))) {
                 let silent: Vec<u8> = (1..=count).filter(|number| mask >> (number - 1) & 1 == 1).collect();
-                let wish: PlacementRequest<'_> = PlacementRequest {
+                let request = PlacementRequest {
                     is_strict: true,
                     ..PlacementRequest::of_volume(volume, DEFAULT_POOL)
                 };
-                let Ok(places) = place_with_silent(&catalogue, reports(count, &silent), &wish) else {
+                let Ok(places) = place_with_unreachable(&catalogue, reports(count, &silent), &request) else {
                     continue;
                 };
                 let is_placed = |number: &&u8| places.iter().any(|(own, _)| *own == node(**number));
@@ -266,7 +270,7 @@ mod tests {
     fn a_minority_of_a_new_volume_s_replicas_may_wait_for_nodes_that_do_not_answer() {
         let catalogue = sample(5);
         let place = |replicas: usize, silent: &[u8]| {
-            let placed = place_with_silent(
+            let placed = place_with_unreachable(
                 &catalogue,
                 reports(5, silent),
                 &PlacementRequest::new(replicas, DEFAULT_POOL),

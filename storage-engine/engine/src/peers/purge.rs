@@ -23,9 +23,9 @@ use crate::meta::group::MetaError;
 use crate::state::Engine;
 
 /// How long a new snapshot waits for the place of one that is being deleted, which takes two commits.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
+const SLOT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two checks whether a snapshot slot is free.
-const ROOM_PAUSE: Duration = Duration::from_millis(20);
+const SLOT_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) fn item(volume_id: u64, snapshot_id: u64) -> Item {
     Item {
@@ -88,8 +88,8 @@ async fn purge(engine: &Engine, request: api::BinEntries) -> Result<api::BinEntr
 
 /// On the meta leader: purges snapshots from the bin to free the slots that a command needs. If that fails, the command
 /// is refused as usual.
-pub(crate) async fn make_room(engine: &Engine, command: &Command) {
-    let deadline: Instant = Instant::now() + ROOM_TIMEOUT;
+pub(crate) async fn free_snapshot_slots(engine: &Engine, command: &Command) {
+    let deadline: Instant = Instant::now() + SLOT_TIMEOUT;
     while Instant::now() < deadline {
         let view: Arc<Catalogue> = engine.meta.view();
         let leaving: Vec<&SnapshotRecord> = displaced(&view, command);
@@ -107,7 +107,7 @@ pub(crate) async fn make_room(engine: &Engine, command: &Command) {
                 .for_each(|own| report(engine, own, "a new snapshot needs its place")),
             Err(status) => return tracing::warn!(%status, "cannot purge the bin for a new snapshot"),
         }
-        sleep(ROOM_PAUSE).await;
+        sleep(SLOT_PAUSE).await;
     }
 }
 
@@ -158,7 +158,7 @@ async fn shed_for_space(
     engine: &Arc<Engine>,
     request: api::ShedReplicaRequest,
 ) -> Result<api::ShedReplicaReply, Status> {
-    let group: GroupId = GroupId(request.volume_id);
+    let group = GroupId(request.volume_id);
     shed(engine, group, ReplicaId(request.replica_id), NEEDED).await?;
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     if let Some(volume) = catalogue.volumes.get(&group) {

@@ -122,7 +122,7 @@ pub(crate) async fn gather(
 ) -> Result<Left, Status> {
     let mut asked: JoinSet<(NodeRecord, Result<api::GetRemainsReply, Status>)> = JoinSet::new();
     for node in nodes {
-        let engine: Arc<Engine> = Arc::clone(engine);
+        let engine = Arc::clone(engine);
         asked.spawn_boxed(async move {
             let address: &str = if node.id == engine.node() {
                 &engine.addresses.control
@@ -133,7 +133,7 @@ pub(crate) async fn gather(
             (node, reply)
         });
     }
-    let mut left: Left = Left::default();
+    let mut left = Left::default();
     for (node, reply) in asked.join_all().await {
         let reply: api::GetRemainsReply = match reply {
             Ok(reply) if reply.node_id != node.id.to_string() => continue,
@@ -165,7 +165,7 @@ pub(crate) async fn gather(
 pub(crate) async fn best_catalogue(engine: &Arc<Engine>, addresses: BTreeSet<String>) -> Option<Catalogue> {
     let mut asked: JoinSet<Option<Catalogue>> = JoinSet::new();
     for address in addresses {
-        let engine: Arc<Engine> = Arc::clone(engine);
+        let engine = Arc::clone(engine);
         asked.spawn_boxed(async move { catalogue_at(&engine, &address).await });
     }
     asked

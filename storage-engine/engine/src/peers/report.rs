@@ -235,7 +235,7 @@ mod tests {
         let salvage = |volume: &mut VolumeRecord| volume.member_changes.revision = first_revision(1);
         catalogue.volumes.update(group, salvage).unwrap();
         let is_taken = |generation: Option<u32>| {
-            let report: api::ReportSnapshotRequest = api::ReportSnapshotRequest {
+            let report = api::ReportSnapshotRequest {
                 volume_id: group.get(),
                 generation,
                 ..Default::default()

@@ -30,7 +30,7 @@ const NO_LEADER: &str = "cairn-no-leader";
 /// How long to look for a leader: an election takes 1 to 3 s.
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a read-only request waits for the leader: enough for an election, and for its calls to unreachable engines.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two attempts to reach the leader.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a read of the catalogue waits for the leader before the local copy answers.
@@ -169,7 +169,7 @@ pub(crate) async fn or_here<A, F: Future<Output = Result<A, Status>>>(
     leaders: impl Future<Output = Result<Response<A>, Status>>,
     here: impl FnOnce(Arc<Catalogue>, String) -> F,
 ) -> Result<Response<A>, Status> {
-    or_here_after(engine, is_allowed.then_some(LOOK_TIMEOUT), leaders, here).await
+    or_here_after(engine, is_allowed.then_some(READ_TIMEOUT), leaders, here).await
 }
 
 /// Like [`or_here`], with an explicit timeout. Without one, only the leader answers.
@@ -305,7 +305,7 @@ pub async fn probe(engine: Arc<Engine>, address: String) -> Result<api::NodeInfo
 }
 
 /// Removes the headers that only engines may set: the hop count, and the sender's address.
-pub(crate) fn forget_engines_words(headers: &mut HeaderMap) {
+pub(crate) fn strip_engine_headers(headers: &mut HeaderMap) {
     for word in [HOPS, ASKER] {
         headers.remove(word);
     }

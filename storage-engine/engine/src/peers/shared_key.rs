@@ -63,7 +63,7 @@ mod tests {
             create_encrypted(&mut before, number, name, None);
         }
         let plain: GroupId = add_volume(&mut before, "plain", 1 << 20, &[1]);
-        let origin: CloneOrigin = CloneOrigin {
+        let origin = CloneOrigin {
             group: GroupId(2),
             snapshot: cairn_api::ids::SnapshotId(1),
             size_bytes: 1 << 20,

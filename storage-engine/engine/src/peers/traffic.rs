@@ -108,7 +108,7 @@ impl ClusterTraffic {
         )
         .await;
         told.push((engine.config.name.clone(), Some(own(engine))));
-        let mut all: Self = Self {
+        let mut all = Self {
             volumes: BTreeMap::new(),
             has_all_engines: told.iter().all(|(_, traffic)| traffic.is_some()),
         };

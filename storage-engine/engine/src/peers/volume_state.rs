@@ -13,8 +13,8 @@ use cairn_client::copies;
 use tokio::sync::MutexGuard;
 use tonic::Status;
 
-use super::lookup;
 use super::survey::{self, Survey};
+use super::{lookup, volume_status};
 use crate::state::Engine;
 
 /// Whether a volume is replicated to another cluster, or is being released from such a copy.
@@ -52,7 +52,7 @@ pub(crate) async fn current(
 
 /// The volume's state, from the catalogue and from its leader if the survey has found one.
 pub(crate) fn of(catalogue: &Catalogue, volume: &VolumeRecord, seen: &Survey) -> State {
-    let mut state: State = State::from(&survey::describe(catalogue, volume, seen));
+    let mut state: State = State::from(&volume_status::describe(catalogue, volume, seen));
     if volume.hidden && !volume.deleting {
         state.life = Life::Retained;
     }

@@ -102,8 +102,8 @@ mod tests {
 
     #[test]
     fn version_1_is_found_beside_version_2_with_the_limits_of_hidden_ancestors() {
-        let groups: &str = "5:cpu,cpuacct:/\n4:memory:/a\\x2db/engine\n0::/";
-        let mounts: String = format!("{V2}\n40 36 0:36 /a\\134x2db /v\\0401 rw - cgroup cgroup rw,memory");
+        let groups = "5:cpu,cpuacct:/\n4:memory:/a\\x2db/engine\n0::/";
+        let mounts = format!("{V2}\n40 36 0:36 /a\\134x2db /v\\0401 rw - cgroup cgroup rw,memory");
         let files: [(&str, &str); 2] = [
             ("/v 1/engine/memory.limit_in_bytes", "800"),
             (

@@ -71,7 +71,7 @@ mod tests {
 
     /// Memory is in MiB, and sizes are in TiB.
     fn shares(limit: u64, budget: u64, regions: &[(u64, Option<u64>)]) -> Vec<u64> {
-        let allowance: Allowance = Allowance {
+        let allowance = Allowance {
             limit_bytes: limit * MIB,
             budget_bytes: budget * MIB,
         };

@@ -164,7 +164,7 @@ impl PeerBook {
     /// Sends the changed peer addresses to each online disk's thread.
     async fn publish(&mut self, engine: &Engine) {
         let (catalogue, serving) = (engine.meta.view(), engine.disks.serving());
-        let now: Inputs = Inputs {
+        let now = Inputs {
             partners: serving
                 .iter()
                 .map(|(disk, _)| (*disk, partners(&catalogue, *disk)))
@@ -199,7 +199,7 @@ impl PeerBook {
 
     /// Sends the changes to the threads, and returns whether they accepted all of them.
     fn tell(&mut self, engine: &Engine, now: &Inputs, peers: &BTreeMap<DiskId, Peer>) -> bool {
-        let mut is_complete: bool = true;
+        let mut is_complete = true;
         self.told.retain(|local, _| now.partners.contains_key(local));
         for (&local, partners) in &now.partners {
             let Some(thread) = engine.disks.thread_of(local) else {
@@ -308,7 +308,7 @@ impl PeerBook {
 /// Runs until the engine drains.
 pub(super) async fn run(engine: &Arc<Engine>) {
     let mut view: watch::Receiver<Arc<Catalogue>> = engine.meta.watch_view();
-    let mut book: PeerBook = PeerBook::default();
+    let mut book = PeerBook::default();
     let mut search: Option<JoinHandle<Vec<NodeInfo>>> = None;
     while !engine.signals.is_draining() {
         if engine.cluster().is_some() {

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Request;
 
 use super::bin_holdings::{Holdings, measure};
-use super::watch::Task;
+use super::task::Task;
 use crate::clock::now_unix_s;
 use crate::disks::{DiskThread, ask};
 use crate::peers::{feature_gates, purge, route};
@@ -87,10 +87,12 @@ impl Task for BinDriver {
         }
         let (is_empty, is_idle): (bool, bool) = (self.known.1.is_empty(), self.is_idle());
         let requests: BTreeMap<DiskId, u64> = std::mem::take(&mut *engine.bin_requests.lock().await);
-        let mut is_counted: bool = false;
+        let mut is_counted = false;
         for (disk, thread) in engine.disks.serving() {
             if !thread.is_unresponsive() && !(is_idle && was_idle && thread.stats().bin_bytes == 0) {
-                let evictions = self.look_at(engine, disk, &thread, requests.get(&disk).copied()).await;
+                let evictions = self
+                    .evictions_for(engine, disk, &thread, requests.get(&disk).copied())
+                    .await;
                 evict(engine, evictions.unwrap_or_default(), purge::NEEDED).await;
                 is_counted |= thread.stats().bin_bytes > 0;
             }
@@ -114,7 +116,7 @@ impl BinDriver {
 
     /// Decides what to evict from this disk. `requested` is the largest write that leaders on other disks have
     /// reported.
-    async fn look_at(
+    async fn evictions_for(
         &mut self,
         engine: &Arc<Engine>,
         disk: DiskId,
@@ -126,7 +128,7 @@ impl BinDriver {
             return None;
         };
         let view: Arc<Catalogue> = engine.meta.view();
-        let mut demand: Demand = share_out(engine, &view, disk, &shortages, requested);
+        let mut demand: Demand = distribute_demand(engine, &view, disk, &shortages, requested);
         let Ok(CommandReply::Space(space)) = ask(thread, Command::Space, TIMEOUT).await else {
             return None;
         };
@@ -183,8 +185,8 @@ impl BinDriver {
 
     /// Notes that something waits for a disk. Returns whether that has lasted for `limit` without any space being freed.
     fn is_overdue(&mut self, disk: DiskId, space: &SpaceStatus, limit: Duration) -> bool {
-        let now: Instant = Instant::now();
-        let fresh: Wait = Wait {
+        let now = Instant::now();
+        let fresh = Wait {
             since: now,
             latest: now,
             live_blocks: space.live_blocks,
@@ -227,7 +229,7 @@ fn unfreed_blocks(space: &SpaceStatus, all: &Holdings) -> u64 {
 
 /// Notifies other disks' engines of the writes that wait for them, and returns the demand on this disk. Nothing is
 /// evicted for an optional move, or to flatten or rebuild a volume that is in the bin itself.
-fn share_out(
+fn distribute_demand(
     engine: &Arc<Engine>,
     view: &Catalogue,
     disk: DiskId,
@@ -248,7 +250,7 @@ fn share_out(
     }
     let own: Option<u64> = writes.remove(&disk).max(requested);
     for (full, blocks) in writes {
-        let request: api::RequestBinSpaceRequest = api::RequestBinSpaceRequest {
+        let request = api::RequestBinSpaceRequest {
             disk_id: full.to_string(),
             blocks,
         };
@@ -314,7 +316,7 @@ async fn evict(engine: &Arc<Engine>, evictions: Vec<Eviction>, reason: &str) {
     for eviction in evictions {
         match eviction {
             Eviction::Shed(group, replica) => {
-                let request: api::ShedReplicaRequest = api::ShedReplicaRequest {
+                let request = api::ShedReplicaRequest {
                     volume_id: group.get(),
                     replica_id: replica.get(),
                 };
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_replica_gives_way_only_to_what_waits_and_after_the_bin() {
+    fn a_fenced_replica_yields_only_to_what_waits_and_after_the_bin() {
         let space = SpaceStatus {
             capacity_blocks: 1000,
             ..SpaceStatus::default()

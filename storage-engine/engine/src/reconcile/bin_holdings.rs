@@ -34,7 +34,7 @@ pub(super) async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, insp
     let Ok(CommandReply::Groups(groups)) = ask(thread, inspection, TIMEOUT).await else {
         return None;
     };
-    let mut held: Holdings = Holdings::default();
+    let mut held = Holdings::default();
     for status in groups {
         let group: GroupId = status.spec.group;
         if view.is_forgotten(group) || view.volumes.get(&group).is_some_and(|volume| volume.deleting) {
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_is_deleted_during_a_measurement_pushes_nothing_else_out() {
-        let left: SnapshotSpace = SnapshotSpace {
+        let left = SnapshotSpace {
             id: SnapshotId(1),
             at: LogIndex(5),
             size_blocks: 100,
@@ -132,7 +132,7 @@ mod tests {
             is_outdated: true,
         };
         for (counted, needed) in [(80, 30), (10, 100), (4, 100)] {
-            let mut held: Holdings = Holdings {
+            let mut held = Holdings {
                 needed: 100,
                 ..Holdings::default()
             };

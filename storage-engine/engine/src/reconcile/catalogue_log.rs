@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use cairn_api::ids::LogIndex;
 use cairn_catalogue::{Catalogue, codec, compaction};
 
-use super::watch::Task;
+use super::task::Task;
 use crate::meta::group::MetaError;
 use crate::peers::oldest_release;
 use crate::state::Engine;
@@ -18,7 +18,7 @@ use crate::state::Engine;
 const RULES_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct LogCutter {
+pub(super) struct LogCompactor {
     /// The revision at which nothing was left to compact, and whether this engine was the leader then.
     settled: Option<(LogIndex, bool)>,
     /// Rate-limits the passes, since each takes time in proportion to the number of a disk's replicas.
@@ -27,7 +27,7 @@ pub(super) struct LogCutter {
     entries_max: u64,
 }
 
-impl Task for LogCutter {
+impl Task for LogCompactor {
     const BUSY_PAUSE: Duration = Duration::from_secs(1);
     const IDLE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -48,7 +48,7 @@ impl Task for LogCutter {
     }
 }
 
-impl LogCutter {
+impl LogCompactor {
     /// Compacts the log, and on the leader writes a snapshot if one is due. Returns `false` if an old engine prevents
     /// that.
     async fn shorten(&mut self, engine: &Arc<Engine>) -> Result<bool, MetaError> {

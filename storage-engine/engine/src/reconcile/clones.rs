@@ -14,7 +14,7 @@ use cairn_catalogue::VolumeKey;
 use cairn_core::event::GroupStatus;
 use tonic::Request;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::peers::{report, survey};
 use crate::state::Engine;
 

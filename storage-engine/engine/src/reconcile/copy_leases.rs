@@ -15,7 +15,7 @@ use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{AttachmentChange, Command, GroupStatus, Role};
 
-use super::watch::Task;
+use super::task::Task;
 use crate::clock::now_unix_s;
 use crate::peers::route;
 use crate::peers::survey::{self, Survey};

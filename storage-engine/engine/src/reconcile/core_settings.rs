@@ -13,7 +13,7 @@ use cairn_catalogue::{Catalogue, NodeRecord, RebuildSettings, VolumeKey, VolumeR
 use cairn_core::config::ComparisonMode;
 use cairn_core::event::{Command, RebuildLimit};
 
-use super::watch::Task;
+use super::task::Task;
 use crate::disks::{DiskThread, ask};
 use crate::peers::feature_gates;
 use crate::state::Engine;
@@ -70,7 +70,7 @@ impl Task for CoreSettings {
             if self.told.get(&disk).is_some_and(|told| told.ptr_eq(&own)) || thread.is_unresponsive() {
                 continue;
             }
-            let mut is_told: bool = true;
+            let mut is_told = true;
             for command in &self.commands {
                 is_told &= ask(&thread, command.clone(), TIMEOUT).await.is_ok();
             }

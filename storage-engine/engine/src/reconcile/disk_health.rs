@@ -10,7 +10,7 @@ use cairn_api::ids::DiskId;
 use cairn_reactor::nvme::HealthLog;
 use tokio::task::JoinHandle;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::clock::now_unix_s;
 use crate::disks::DiskView;
 use crate::disks::bad_blocks::BadBlocks;
@@ -49,21 +49,21 @@ impl Task for DiskHealthWatch {
     const IDLE_PAUSE: Duration = Duration::from_secs(2);
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
-        let mut histories: Histories = match self.0.take_if(|look| look.is_finished()) {
-            Some(look) => look.await.unwrap_or_default(),
+        let mut histories: Histories = match self.0.take_if(|poll| poll.is_finished()) {
+            Some(poll) => poll.await.unwrap_or_default(),
             None if self.0.is_some() => return false,
             None => Histories::new(),
         };
-        let engine: Arc<Engine> = Arc::clone(engine);
+        let engine = Arc::clone(engine);
         self.0 = Some(tokio::task::spawn_blocking(move || {
-            look(&engine, &mut histories);
+            poll(&engine, &mut histories);
             histories
         }));
         false
     }
 }
 
-fn look(engine: &Engine, histories: &mut Histories) {
+fn poll(engine: &Engine, histories: &mut Histories) {
     let is_sound = |slot: &DiskView| slot.is_first() && !slot.is_gateway() && slot.unresponsive_for().is_none();
     for slot in engine.disks.views().into_iter().filter(is_sound) {
         let Some((disk, _)) = slot.serving() else { continue };

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Status};
 
-use super::watch::Task;
+use super::task::Task;
 use super::{repairs, replicas};
 use crate::disks::DiskSet;
 use crate::peers::survey::{self, Survey};
@@ -59,7 +59,7 @@ impl Task for DonorDriver {
             let found: Instant = *self.found.entry(status.replica).or_insert_with(Instant::now);
             let retention_s: u64 = volume.policy.protection.bin_s.unwrap_or(engine.config.bin_retention_s);
             let is_early: bool = found.elapsed().as_secs() < retention_s;
-            let donor: Donor = Donor {
+            let donor = Donor {
                 disk,
                 is_fenced: donors::is_fenced(volume, &status),
                 is_recent: is_early && !is_space_wanted(engine, disk).await,
@@ -72,7 +72,7 @@ impl Task for DonorDriver {
                 (Verdict::Drop, _) => true,
                 (_, None) => false,
                 (verdict, Some((leader, _))) => {
-                    let request: api::OfferDonorRequest = api::OfferDonorRequest {
+                    let request = api::OfferDonorRequest {
                         volume_id: volume.group.get(),
                         disk_id: disk.to_string(),
                         verify: verdict == Verdict::Verify,

@@ -18,7 +18,7 @@ use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, GroupStatus, Role};
 
-use super::watch::Task;
+use super::task::Task;
 use crate::disks::ask;
 use crate::peers::survey;
 use crate::state::Engine;
@@ -50,7 +50,7 @@ impl Task for ExpansionDriver {
         let groups: BTreeSet<GroupId> = pending.iter().map(|volume| volume.group).collect();
         for (disk, status) in survey::local_groups(engine, Some(&groups)).await {
             if let Some(volume) = view.volumes.get(&status.spec.group) {
-                self.look(engine, disk, volume, &status).await;
+                self.reconcile(engine, disk, volume, &status).await;
             }
         }
         !self.pending(&view, &disks).is_empty()
@@ -72,7 +72,7 @@ impl ExpansionDriver {
             .collect()
     }
 
-    async fn look(&mut self, engine: &Arc<Engine>, disk: DiskId, volume: &VolumeRecord, status: &GroupStatus) {
+    async fn reconcile(&mut self, engine: &Arc<Engine>, disk: DiskId, volume: &VolumeRecord, status: &GroupStatus) {
         let group = volume.group;
         let wanted = volume.size_bytes / BLOCK_BYTES;
         if status.size_blocks >= wanted {

@@ -19,7 +19,7 @@ use crate::tasks::SpawnBoxed as _;
 /// Runs until the engine drains.
 pub(super) async fn run(engine: &Arc<Engine>) {
     let (mut watcher, mut isolation): (Watcher, Watcher) = Default::default();
-    let mut own: OwnReport = OwnReport::default();
+    let mut own = OwnReport::default();
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !engine.signals.is_draining() {

@@ -307,7 +307,7 @@ fn earlier(view: &Catalogue, records: &[SnapshotRecord]) -> Option<(String, Stri
 }
 
 /// On the meta leader: aborts every incomplete attempt that this process is not running.
-pub(crate) async fn give_up_strangers(engine: &Arc<Engine>) {
+pub(crate) async fn abort_orphaned(engine: &Arc<Engine>) {
     let view = engine.meta.view();
     let mut strangers: BTreeMap<u64, Vec<GroupId>> = BTreeMap::new();
     for snapshot in view.snapshots.with(cairn_catalogue::SnapshotKey::Pending) {
@@ -315,7 +315,7 @@ pub(crate) async fn give_up_strangers(engine: &Arc<Engine>) {
             strangers.entry(together.token).or_default().push(snapshot.group);
         }
     }
-    strangers.retain(|token, _| !engine.snapshot_attempts.is_of_here(*token));
+    strangers.retain(|token, _| !engine.snapshot_attempts.is_running(*token));
     for (token, groups) in strangers {
         let command = SnapshotCommand::AbortTogether { token, groups };
         match engine.meta.execute(&Command::Snapshot(command)).await {

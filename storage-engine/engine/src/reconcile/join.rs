@@ -59,7 +59,7 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
         None => {
             let catalogue = first_answer(engine, request, id).await?;
             oldest_release::check(engine, &catalogue).await?;
-            come_back(engine, &catalogue, id, &request.directories).await?;
+            restore_identity(engine, &catalogue, id, &request.directories).await?;
             check_newcomer(engine, &catalogue)?;
             engine.meta.keep_copy(catalogue);
             engine.meta.fence().await;
@@ -122,7 +122,7 @@ async fn first_answer(
 
 /// Restores the identity of an engine that has lost its data directory, if it has the address or the disks of the node
 /// with its name. Otherwise its former self would block that name.
-async fn come_back(
+async fn restore_identity(
     engine: &Engine,
     catalogue: &Catalogue,
     cluster: ClusterId,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_api::ids::DiskId;
 use cairn_core::event::Command as CoreCommand;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::disks::ask;
 use crate::state::Engine;
 

@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// Runs until the engine drains.
 pub(super) async fn run(engine: &Engine) {
     let mut logged: Option<Allowance> = None;
-    let mut warnings: Warnings = Warnings::default();
+    let mut warnings = Warnings::default();
     while !engine.signals.is_draining() {
         if let Some(allowance) = engine.allowance() {
             if logged.replace(allowance) != Some(allowance) {

@@ -10,7 +10,7 @@ use cairn_catalogue::{Catalogue, Group, MemberChanges, MoveStep};
 use cairn_core::event::{GroupStatus, Member, Role};
 
 use super::error::StepError;
-use super::watch::Task;
+use super::task::Task;
 use crate::disks::ask;
 use crate::peers::{report, survey};
 use crate::state::Engine;

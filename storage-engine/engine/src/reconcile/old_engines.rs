@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::peers::oldest_release;
 use crate::state::Engine;
 

@@ -12,7 +12,7 @@ use cairn_catalogue::planner::{Findings, Planner, Proposal};
 use cairn_catalogue::{Catalogue, Command, Domain, Fate, NodeRecord, UndoCommand};
 use tonic::Status;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::peers::changed::KnownReplicas;
 use crate::peers::observe::{self, Answer};
 use crate::peers::{fates, feature_gates, purge};
@@ -32,7 +32,7 @@ fn follower_gets_reports(engine: &Engine) -> bool {
 #[derive(Default)]
 pub(super) struct PlanDriver {
     /// The time and the catalogue revision of the last poll.
-    looked: Option<(Instant, LogIndex)>,
+    polled: Option<(Instant, LogIndex)>,
     /// The groups whose wait for a destination was already logged.
     waiting: BTreeSet<GroupId>,
     outage: Option<String>,
@@ -53,19 +53,19 @@ impl Task for PlanDriver {
             *planning.lock_planner().await = Planner::new(engine.config.planner);
             return false;
         }
-        if self.looked.is_some_and(|(at, _)| at.elapsed() < Self::BUSY_PAUSE) {
+        if self.polled.is_some_and(|(at, _)| at.elapsed() < Self::BUSY_PAUSE) {
             return true;
         }
         let view = engine.meta.view();
         let is_due = planning.lock_planner().await.is_plan_due(&view, planning.now());
         if self
-            .looked
+            .polled
             .is_none_or(|(at, revision)| at.elapsed() >= QUIET_PAUSE || is_due && revision != view.applied)
         {
-            if let Err(status) = look(engine, &mut self.replicas).await {
+            if let Err(status) = reconcile(engine, &mut self.replicas).await {
                 tracing::debug!(%status, "the planner's reconciliation failed");
             }
-            self.looked = Some((Instant::now(), view.applied));
+            self.polled = Some((Instant::now(), view.applied));
             self.log(planning.lock_planner().await.findings());
         }
         is_due
@@ -88,7 +88,7 @@ impl PlanDriver {
     }
 }
 
-async fn look(engine: &Arc<Engine>, replicas: &mut KnownReplicas) -> Result<(), Status> {
+async fn reconcile(engine: &Arc<Engine>, replicas: &mut KnownReplicas) -> Result<(), Status> {
     let planning = &engine.planning;
     let view: Arc<Catalogue> = engine.meta.barrier().await?;
     let told: Vec<Answer> = observe::reported(engine, &view).await;

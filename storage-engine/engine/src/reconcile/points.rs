@@ -11,7 +11,7 @@ use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Command, HistoryStep};
 
-use super::watch::Task;
+use super::task::Task;
 use crate::clock::now_unix_s;
 use crate::state::Engine;
 

@@ -13,7 +13,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::disks::DiskSet;
 use crate::disks::ask;
 use crate::peers::convert;

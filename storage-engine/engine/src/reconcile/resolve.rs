@@ -72,7 +72,7 @@ impl Resolver {
 
     /// Resolves the names that are due, in parallel. Returns whether any chosen address has changed.
     pub(super) async fn refresh(&mut self) -> bool {
-        let mut has_changed: bool = false;
+        let mut has_changed = false;
         let asked: Vec<_> = self
             .due(Instant::now())
             .into_iter()

@@ -16,7 +16,7 @@ use cairn_core::event::{Command, CommandReply, HistoryStep, Role};
 use tonic::Request;
 
 use super::error::StepError;
-use super::watch::Task;
+use super::task::Task;
 use crate::disks::DiskSet;
 use crate::disks::ask;
 use crate::peers::report::report_snapshot;
@@ -60,14 +60,14 @@ impl Task for SnapshotDriver {
             return false;
         }
         if engine.meta.is_leader() {
-            group_snapshots::give_up_strangers(engine).await;
+            group_snapshots::abort_orphaned(engine).await;
         }
         for (disk, status) in survey::local_groups(engine, Some(&wanted)).await {
             let group = status.spec.group;
             if status.role != Role::Leader {
                 continue;
             }
-            let leader: Leader = Leader {
+            let leader = Leader {
                 disk,
                 generation: status.membership.generation(),
             };

@@ -13,7 +13,7 @@ use cairn_catalogue::{Catalogue, SnapshotKey, VolumeKey, VolumeRecord, withdrawa
 use cairn_core::event::Standing;
 use tonic::Status;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::peers::{standing, survey};
 use crate::state::Engine;
 

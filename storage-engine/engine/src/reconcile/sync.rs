@@ -17,7 +17,9 @@ use tonic::{Request, Status};
 
 use super::registration::is_registered;
 use super::replicas::LocalReplicas;
-use super::{clones, expand, failure_detector, init, leaderships, members, planner, sampling, snapshots, tell, watch};
+use super::{
+    clones, expand, failure_detector, gateway_updates, init, leaderships, members, planner, sampling, snapshots, task,
+};
 use crate::meta::group::Meta;
 use crate::meta::group::MetaLeader;
 use crate::peers::{convert, report, route, survey};
@@ -62,40 +64,40 @@ struct Task {
 /// Runs until the engine drains.
 pub async fn run(engine: Arc<Engine>) {
     let loops: Vec<BoxFuture<'_, ()>> = vec![
-        Box::pin(bring_in_line(&engine)),
+        Box::pin(follow_catalogue(&engine)),
         Box::pin(super::addresses::run(&engine)),
-        Box::pin(watch::run::<members::MoveDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<members::MoveDriver>(Arc::clone(&engine))),
         Box::pin(sampling::run(&engine)),
         Box::pin(super::map_caches::run(&engine)),
         Box::pin(failure_detector::run(&engine)),
-        Box::pin(watch::run::<planner::PlanDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<leaderships::Leaderships>(Arc::clone(&engine))),
-        Box::pin(watch::run::<expand::ExpansionDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<snapshots::SnapshotDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<clones::CloneDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::catalogue_log::LogCutter>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::backings::BackingWatch>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::donors::DonorDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::repairs::RepairDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::disk_health::DiskHealthWatch>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::bin::BinDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::points::PointDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::core_settings::CoreSettings>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::standings::StandingDriver>(Arc::clone(&engine))),
-        Box::pin(watch::run::<super::old_engines::OldEngineWatch>(Arc::clone(&engine))),
+        Box::pin(task::run::<planner::PlanDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<leaderships::Leaderships>(Arc::clone(&engine))),
+        Box::pin(task::run::<expand::ExpansionDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<snapshots::SnapshotDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<clones::CloneDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::catalogue_log::LogCompactor>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::disk_release::DiskRelease>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::backing_devices::BackingWatch>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::donors::DonorDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::repairs::RepairDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::disk_health::DiskHealthWatch>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::bin::BinDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::points::PointDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::core_settings::CoreSettings>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::standings::StandingDriver>(Arc::clone(&engine))),
+        Box::pin(task::run::<super::old_engines::OldEngineWatch>(Arc::clone(&engine))),
         Box::pin(super::metering::run(&engine)),
         Box::pin(super::tiers::run(&engine)),
         Box::pin(super::stalls::run(&engine)),
         Box::pin(super::portals::run(&engine)),
-        Box::pin(watch::run::<tell::Teller>(Arc::clone(&engine))),
+        Box::pin(task::run::<gateway_updates::GatewayUpdater>(Arc::clone(&engine))),
     ];
     // Only the loop that was woken is polled. A join would poll all of them each time.
     FuturesUnordered::from_iter(loops).collect::<()>().await;
 }
 
-async fn bring_in_line(engine: &Arc<Engine>) {
+async fn follow_catalogue(engine: &Arc<Engine>) {
     let mut view = engine.meta.watch_view();
     let mut leader = engine.meta.watch_leader();
     let mut task = Task::default();
@@ -180,7 +182,7 @@ impl Task {
         } else {
             self.leaderless += 1;
             if self.leaderless >= LEADERLESS_PASSES || !is_registered(engine) {
-                self.look_outside(engine).await;
+                self.fetch_from_others(engine).await;
             }
         }
         if super::join::confirm(engine).await {
@@ -248,7 +250,7 @@ impl Task {
 
     /// Asks the other engines for the catalogue after some time without a leader. This engine's replica of the meta
     /// group may have been removed while it was offline, and would then never hear from anybody.
-    async fn look_outside(&mut self, engine: &Arc<Engine>) {
+    async fn fetch_from_others(&mut self, engine: &Arc<Engine>) {
         let view = engine.meta.view();
         let may_be_founding: bool = view.applied == LogIndex(0) && self.leaderless < LEADERLESS_PASSES;
         if !engine.meta.is_member() || may_be_founding {

@@ -38,7 +38,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
         .await;
         if engine.meta.is_leader()
             && engine.meta.view().volumes.values().any(is_tiered)
-            && let Err(status) = look(engine).await
+            && let Err(status) = reconcile(engine).await
         {
             tracing::debug!(%status, "cold volumes were not reconciled");
         }
@@ -56,7 +56,7 @@ fn direction(policy: &VolumePolicy, idle_s: u64) -> Option<bool> {
     }
 }
 
-async fn look(engine: &Arc<Engine>) -> Result<(), Status> {
+async fn reconcile(engine: &Arc<Engine>) -> Result<(), Status> {
     let (view, traffic): (Arc<Catalogue>, ClusterTraffic) =
         (engine.meta.barrier().await?, ClusterTraffic::gather(engine).await);
     let mut cooling: Vec<&VolumeRecord> = Vec::new();

@@ -149,7 +149,7 @@ impl Relay {
     /// Waits until this machine's engine can read from the volume, which shows that its links are up and it knows the
     /// leader.
     async fn own_engine_serves(&self, export: &str) {
-        let reader: String = format!("{},access=read", export.split(',').next().unwrap_or(export));
+        let reader = format!("{},access=read", export.split(',').next().unwrap_or(export));
         loop {
             sleep(PAUSE).await;
             if let Ok(mut stream) = self.open(None, &reader, Agreement::default()).await

@@ -34,7 +34,7 @@ impl SnapshotAttempts {
     }
 
     /// Whether this process is running the attempt with this token.
-    pub(crate) fn is_of_here(&self, token: u64) -> bool {
+    pub(crate) fn is_running(&self, token: u64) -> bool {
         locked(&self.tokens).contains(&token)
     }
 }

@@ -50,7 +50,7 @@ impl Freezes {
 }
 
 async fn answer(connection: &mut Connection) -> io::Result<()> {
-    let mut line: String = String::new();
+    let mut line = String::new();
     timeout(ANSWER_TIME_MAX, connection.read_line(&mut line))
         .await
         .map_err(|_| io::Error::other(format!("the filesystem was not flushed within {ANSWER_TIME_MAX:?}")))??;

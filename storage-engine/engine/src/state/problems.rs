@@ -80,7 +80,7 @@ impl ReportedProblems {
 fn in_place_of_operator(silence: Duration) -> ReportProblemsRequest {
     let problem: Option<(String, String)> = (silence >= OPERATOR_SILENCE_MAX).then(|| {
         let minutes: u64 = silence.as_secs() / 60;
-        let sentence: String = format!(
+        let sentence = format!(
             "The operator has not reported for {minutes} minutes, so problems of schedules and pods are not shown"
         );
         ("OperatorDown".to_owned(), sentence)

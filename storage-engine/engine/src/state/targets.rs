@@ -46,7 +46,7 @@ impl Targets {
     ) -> (Arc<Unit>, Service) {
         let mut services = locked(&self.0);
         services.get(&group).and_then(Service::live).unwrap_or_else(|| {
-            let service: Service = Service {
+            let service = Service {
                 unit: Arc::downgrade(&unit),
                 generation: uuid::Uuid::new_v4().as_u64_pair().1 % cairn_api::client::GENERATION_MAX + 1,
                 thread,

@@ -23,19 +23,19 @@ async fn add(bench: &Bench, number: usize, path: &Path, pool: &str) -> Result<ap
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_for_a_node_that_is_down_names_it_and_is_not_repeated() {
     let mut bench: Bench = Bench::three().await;
-    let request: api::AddDiskRequest = api::AddDiskRequest {
+    let request = api::AddDiskRequest {
         node: bench.node(2).await.name,
         ..api::AddDiskRequest::default()
     };
     bench.stop(2).await;
-    let engines: Engines = Engines::new(vec![bench.node(0).await.control_address], Duration::from_secs(120));
-    let attempts: AtomicU32 = AtomicU32::new(0);
+    let engines = Engines::new(vec![bench.node(0).await.control_address], Duration::from_secs(120));
+    let attempts = AtomicU32::new(0);
     let add = async |client: &mut Client| {
         attempts.fetch_add(1, Ordering::Relaxed);
         client.add_disk(request.clone()).await
     };
     let failure: Failure = engines.call("cannot add it", add).await.unwrap_err();
-    let expected: String = format!("cannot add it: node '{}' does not answer", request.node);
+    let expected = format!("cannot add it: node '{}' does not answer", request.node);
     assert!(failure.what.starts_with(&expected), "{failure}");
     assert_eq!((failure.kind, attempts.into_inner()), (Kind::Unavailable, 1));
 }

@@ -317,7 +317,7 @@ impl Bench {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_engine_never_makes_a_cluster_by_itself() {
+async fn an_engine_never_makes_a_cluster_automatically() {
     let bench = Bench::new(1).await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
     assert_eq!(bench.world.groups(&bench.disk(0)), []);

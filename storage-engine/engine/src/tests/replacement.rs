@@ -248,7 +248,7 @@ async fn a_member_that_cannot_ask_the_cluster_does_not_claim_to_have_joined() {
     let absent: api::NodeInfo = bench.node(0).await;
     bench.stop(0).await;
     let join = async |addresses: Vec<String>| {
-        let request: api::JoinClusterRequest = api::JoinClusterRequest {
+        let request = api::JoinClusterRequest {
             directories: Vec::new(),
             cluster_id: absent.cluster_id.clone(),
             addresses,

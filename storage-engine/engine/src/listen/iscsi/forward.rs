@@ -88,7 +88,7 @@ impl Tunnel {
 /// Serves the sessions that other engines forward.
 pub(super) async fn receive(engine: Arc<Engine>, mut sessions: mpsc::Receiver<Forwarded>) {
     while let Some(Forwarded { login, socket, verdict }) = sessions.recv().await {
-        let engine: Arc<Engine> = Arc::clone(&engine);
+        let engine = Arc::clone(&engine);
         spawn_boxed(async move { verdict.send(admit(&engine, &login, socket).await) });
     }
 }

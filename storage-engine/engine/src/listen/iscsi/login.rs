@@ -39,7 +39,7 @@ pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(
     cairn_reactor::notice_the_dead(&stream).map_err(Failure::unavailable)?;
     let mut random: [u8; 17] = [0; 17];
     getrandom::fill(&mut random).map_err(Failure::unavailable)?;
-    let mut login: Login = Login::new(random);
+    let mut login = Login::new(random);
     let late = |_| Failure::unavailable(format!("it took more than {} s", LOGIN_TIME_MAX.as_secs()));
     // A load balancer's health check connects and sends nothing.
     if timeout(LOGIN_TIME_MAX, stream.peek(&mut [0]))
@@ -79,7 +79,7 @@ async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Log
     let is_loopback: bool = stream.peer_addr()?.ip().to_canonical().is_loopback();
     let is_trusted: bool =
         is_loopback && crate::access::is_own_user(stream) || engine.config.unprotected.contains(&Listener::Iscsi);
-    let mut reader: Reader = Reader::new(Digests::default(), SEGMENT_BYTES_MAX);
+    let mut reader = Reader::new(Digests::default(), SEGMENT_BYTES_MAX);
     let (mut next, mut exports): (Next, Vec<Export>) = (Next::Receive, Vec::new());
     loop {
         next = match next {
@@ -138,7 +138,7 @@ async fn permitted(engine: &Arc<Engine>, login: &Established, is_trusted: bool) 
     let Established { initiator, target, .. } = login;
     let catalogue: Arc<Catalogue> =
         route::catalogue_with(engine, |known| exported(known, target).next().is_some()).await?;
-    let mut failure: Failure = Failure(Refusal::NotFound, format!("there is no target {target:?}"));
+    let mut failure = Failure(Refusal::NotFound, format!("there is no target {target:?}"));
     let mut exports: Vec<Export> = Vec::new();
     for (volume, export) in exported(&catalogue, target) {
         let reason: &str = match (export.admits(initiator), export.chap.is_some() || is_trusted) {
@@ -203,8 +203,8 @@ async fn discover(mut stream: TcpStream, login: &Established, mut targets: Vec<L
     for target in targets.iter_mut().filter(|target| target.portals.is_empty()) {
         target.portals.push((dialled.to_string(), 1));
     }
-    let mut reader: Reader = Reader::new(login.digests, SEGMENT_BYTES_MAX);
-    let mut discovery: Discovery = Discovery::new(login, targets);
+    let mut reader = Reader::new(login.digests, SEGMENT_BYTES_MAX);
+    let mut discovery = Discovery::new(login, targets);
     loop {
         let mut output: Vec<Bytes> = Vec::new();
         let goes_on: bool = discovery.receive(&receive(&mut stream, &mut reader).await?, &mut output);

@@ -71,7 +71,7 @@ pub(super) async fn place(engine: &Arc<Engine>, login: &Established) -> Result<P
         Some(name) => name,
         None => name_in(&*route::current_catalogue(engine).await?).ok_or_else(gone)?,
     };
-    let mut lookups: Lookups<'_> = Lookups::new(engine, Source::Iscsi);
+    let mut lookups = Lookups::new(engine, Source::Iscsi);
     let info: DeviceInfo = lookups.lookup(&name).await.map_err(Failure::unavailable)?;
     let (volume, cipher, admission) = lookups.into_volume().ok_or_else(gone)?;
     let is_meant = |export: &&Export| export.target == login.target && export.admits(&login.initiator);
@@ -85,7 +85,7 @@ pub(super) async fn place(engine: &Arc<Engine>, login: &Established) -> Result<P
     let port: u8 = export.port_of(&engine.config.name).ok_or_else(gone)?;
     let fresh: Arc<Unit> = Unit::new(export.clone(), port, move || woken.wake_streams_of(group));
     let (unit, service): (Arc<Unit>, Service) = engine.targets.get_or_begin(group, fresh, thread);
-    let own: Sharer = Sharer {
+    let own = Sharer {
         name: engine.config.name.clone(),
         generation: service.generation,
     };
@@ -129,7 +129,7 @@ pub(super) async fn place(engine: &Arc<Engine>, login: &Established) -> Result<P
 /// instead, or is the call's failure.
 async fn claim(engine: &Arc<Engine>, group: GroupId, own: &Sharer) -> Result<u64, Result<api::TakeOverReply, Status>> {
     loop {
-        let request: api::TakeOverRequest = api::TakeOverRequest {
+        let request = api::TakeOverRequest {
             volume_id: group.get(),
             client: own.name.clone(),
             generation: own.generation,
@@ -158,12 +158,12 @@ pub(super) async fn supervise(engine: Arc<Engine>) {
                 .volumes
                 .get(&group)
                 .is_some_and(|volume| volume.limits != VolumeLimits::default());
-            let patience: Duration = if engine.meta.has_leader() || is_limited {
+            let time_limit: Duration = if engine.meta.has_leader() || is_limited {
                 LONG_STALL_MAX
             } else {
                 STALL_MAX
             };
-            if stalled >= patience || engine.signals.is_draining() || service.thread.blocked_for() >= STALL_MAX {
+            if stalled >= time_limit || engine.signals.is_draining() || service.thread.blocked_for() >= STALL_MAX {
                 unit.retire();
             }
             // This engine's copy of the catalogue may be older than the term.

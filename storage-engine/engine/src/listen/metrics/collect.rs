@@ -10,7 +10,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, NoLabelS
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use super::each::has_series;
+use super::per_volume::has_series;
 use super::values::{Encoded, counter, gauge};
 use crate::disks::{DiskState, DiskStats};
 use crate::keys::TokenEnd;
@@ -31,7 +31,7 @@ impl Collector for EngineCollector {
         disks(&engine, &mut encoder)?;
         witnesses(&engine.metrics, &mut encoder)?;
         damage(&engine, &mut encoder)?;
-        super::each::encode(&engine, &mut encoder)?;
+        super::per_volume::encode(&engine, &mut encoder)?;
         super::health::encode(&engine, &mut encoder)?;
         volumes(&engine, &mut encoder)?;
         keys(&engine, &mut encoder)?;
@@ -317,7 +317,7 @@ fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 }
 
 fn witnesses(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
-    let help: &str = "Bytes that the witnesses on the disk store for replicas that lack them";
+    let help = "Bytes that the witnesses on the disk store for replicas that lack them";
     let mut family = encoder.encode_descriptor("cairn_disk_witness_bytes", help, None, MetricType::Gauge)?;
     for (disk, blocks) in metrics.witness_blocks() {
         gauge(

@@ -4,8 +4,8 @@
 //! the token of `metrics.token_file`, or that would be admitted without a certificate.
 
 mod collect;
-mod each;
 mod health;
+mod per_volume;
 mod scraper;
 mod values;
 
@@ -41,7 +41,7 @@ struct Shared {
 
 /// Serves HTTP until the listener fails.
 pub(crate) async fn serve(engine: &Arc<Engine>, listener: tokio::net::TcpListener) -> std::io::Result<()> {
-    let scrapers: Scrapers = Scrapers::new(listener, &engine.config, engine.credentials.clone());
+    let scrapers = Scrapers::new(listener, &engine.config, engine.credentials.clone());
     axum::serve(
         scrapers,
         router(engine).into_make_service_with_connect_info::<Scraper>(),
@@ -94,7 +94,7 @@ async fn ask_volumes(engine: &Engine) {
     for (disk, status) in witnesses {
         *stored.entry(disk.whole()).or_default() += status.space.stored() + status.witness_index_blocks;
     }
-    engine.metrics.witnesses_told(stored);
+    engine.metrics.set_witness_blocks(stored);
     let led =
         (groups.into_iter()).filter(|(_, status)| status.role == Role::Leader && status.spec.group != GroupId::META);
     let view: Arc<Catalogue> = engine.meta.view();
@@ -122,7 +122,7 @@ async fn ask_volumes(engine: &Engine) {
         };
         (status.spec.group, space)
     };
-    engine.metrics.volumes_told(led.map(space).collect());
+    engine.metrics.set_volumes(led.map(space).collect());
 }
 
 fn has_one_copy(view: &Catalogue, volume: &VolumeRecord, leader: &GroupStatus) -> bool {

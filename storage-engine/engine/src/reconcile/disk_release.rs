@@ -12,16 +12,16 @@ use std::time::Duration;
 use cairn_api::ids::DiskId;
 use cairn_catalogue::Catalogue;
 
-use super::watch::Task;
-use crate::disks::memory::{self, Added};
+use super::task::Task;
+use crate::disks::added::{self, Added};
 use crate::disks::{DiskSet, DiskView};
 use crate::peers::convert;
 use crate::state::Engine;
 
 #[derive(Default)]
-pub(super) struct DiskEnds;
+pub(super) struct DiskRelease;
 
-impl Task for DiskEnds {
+impl Task for DiskRelease {
     const BUSY_PAUSE: Duration = Self::IDLE_PAUSE;
     const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -67,7 +67,7 @@ fn superseded(engine: &Engine, view: &Catalogue, slots: &[DiskView]) -> Vec<Disk
     if view.replacements.values().all(|known| known.old_node != engine.node()) {
         return Vec::new();
     }
-    let added: Vec<Added> = tokio::task::block_in_place(|| memory::load(&engine.config.data_dir)).unwrap_or_default();
+    let added: Vec<Added> = tokio::task::block_in_place(|| added::load(&engine.config.data_dir)).unwrap_or_default();
     let has_successor = |old: &Added| {
         let serving = slots
             .iter()
@@ -91,7 +91,7 @@ fn superseded(engine: &Engine, view: &Catalogue, slots: &[DiskView]) -> Vec<Disk
 async fn release(engine: &Engine, disk: DiskId) -> std::io::Result<()> {
     let _one_at_a_time = engine.locks.adding().await;
     let data_dir: PathBuf = engine.config.data_dir.clone();
-    tokio::task::spawn_blocking(move || memory::forget(&data_dir, disk)).await??;
+    tokio::task::spawn_blocking(move || added::forget(&data_dir, disk)).await??;
     let released: Vec<DiskView> = engine.disks.release(disk);
     released
         .iter()

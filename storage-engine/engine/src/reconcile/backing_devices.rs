@@ -2,7 +2,7 @@
 //! when it is back.
 //!
 //! A disk is expanded only to a size that two consecutive polls have found, so not in steps while a file is being
-//! appended to. A disk that was copied to its path ([`memory::searched_on`]) is left to the administrator: the copy may
+//! appended to. A disk that was copied to its path ([`added::searched_on`]) is left to the administrator: the copy may
 //! be partial, and opening it would make the original count as rolled back. Any other is tried at each poll, since its
 //! filesystem may be read-only at first.
 
@@ -18,9 +18,9 @@ use cairn_api::units::has_grown;
 use cairn_reactor::backing::is_being_written;
 use tokio::task::JoinHandle;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::disks::directory::{Mount, Space};
-use crate::disks::{DiskBackend, DiskError, DiskState, DiskView, growth, memory};
+use crate::disks::{DiskBackend, DiskError, DiskState, DiskView, added, growth};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
 
@@ -38,19 +38,19 @@ impl Task for BackingWatch {
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let known: Problems = match self
             .0
-            .take_if(|(at, look)| look.is_finished() && at.elapsed() >= Self::IDLE_PAUSE)
+            .take_if(|(at, poll)| poll.is_finished() && at.elapsed() >= Self::IDLE_PAUSE)
         {
-            Some((_, look)) => look.await.unwrap_or_default(),
+            Some((_, poll)) => poll.await.unwrap_or_default(),
             None if self.0.is_some() => return false,
             None => Problems::new(),
         };
-        self.0 = Some((Instant::now(), spawn_boxed(look(Arc::clone(engine), known))));
+        self.0 = Some((Instant::now(), spawn_boxed(poll(Arc::clone(engine), known))));
         false
     }
 }
 
-async fn look(engine: Arc<Engine>, known: Problems) -> Problems {
-    let mut problems: Problems = Problems::new();
+async fn poll(engine: Arc<Engine>, known: Problems) -> Problems {
+    let mut problems = Problems::new();
     let is_sound = |slot: &DiskView| slot.is_first() && !slot.is_gateway() && slot.unresponsive_for().is_none();
     for slot in engine.disks.views().into_iter().filter(is_sound) {
         let (disk, result, what) = match (slot.serving(), slot.expected) {
@@ -109,8 +109,8 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
     let (backend, path): (Arc<dyn DiskBackend>, PathBuf) = (engine.disks.backend(), slot.config.path.clone());
     let examine = move || {
         // The mount is read first, so that one that appears during this poll is found by the next.
-        let mount: Option<Mount> = memory::searched_on(backend.as_ref(), &path);
-        let is_covered = || !path.is_file() && memory::is_covered(backend.as_ref(), &path);
+        let mount: Option<Mount> = added::searched_on(backend.as_ref(), &path);
+        let is_covered = || !path.is_file() && added::is_covered(backend.as_ref(), &path);
         if mount.is_none() || !path.exists() || path.is_dir() || is_being_written(&path) || is_covered() {
             return Ok((mount, false));
         }
@@ -125,7 +125,7 @@ async fn reopen(engine: &Arc<Engine>, disk: DiskId, slot: &DiskView) -> Result<(
     }
     if !matches!(examined, Ok((_, true))) {
         let (engine, slot): (Arc<Engine>, DiskView) = (Arc::clone(engine), slot.clone());
-        drop(tokio::task::spawn_blocking(move || memory::follow_device(&engine.disks, disk, &slot)).await);
+        drop(tokio::task::spawn_blocking(move || added::follow_device(&engine.disks, disk, &slot)).await);
     }
     let (mount, is_it): (Option<Mount>, bool) = examined?;
     if !is_it || mount == slot.absent_on {

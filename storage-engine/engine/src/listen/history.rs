@@ -88,7 +88,7 @@ pub(super) async fn is_outdated(
     match pin {
         _ if !pin.is_of(volume.group, snapshot) => true,
         Pin::Volume(_, epoch) if standing::is_kept(engine, catalogue) => {
-            let opened: Opened = Opened {
+            let opened = Opened {
                 revision: catalogue.applied,
                 epoch,
             };

@@ -15,7 +15,7 @@ use cairn_catalogue::Catalogue;
 use cairn_catalogue::VolumeRecord;
 use cairn_core::event::Command as CoreCommand;
 
-use super::watch::Task;
+use super::task::Task;
 use crate::disks::DiskSet;
 use crate::disks::{AskError, ask};
 use crate::state::Engine;
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends volumes' changes to the gateways, and remembers the last update of each volume.
 #[derive(Default)]
-pub(super) struct Teller {
+pub(super) struct GatewayUpdater {
     told: BTreeMap<GroupId, VolumeUpdate>,
     seen: Arc<Catalogue>,
     /// The volumes that have changed up to the catalogue in `seen`, and are not handled yet.
@@ -48,7 +48,7 @@ impl VolumeUpdate {
     }
 }
 
-impl Task for Teller {
+impl Task for GatewayUpdater {
     const BUSY_PAUSE: Duration = Self::IDLE_PAUSE;
     const IDLE_PAUSE: Duration = Duration::from_secs(2);
 
@@ -78,7 +78,7 @@ impl Task for Teller {
     }
 }
 
-impl Teller {
+impl GatewayUpdater {
     /// The update to send for a volume; `None` if the gateways have it, or the volume has never changed.
     fn news(&self, volume: &VolumeRecord) -> Option<VolumeUpdate> {
         let now = VolumeUpdate::of(volume);
@@ -118,13 +118,13 @@ mod tests {
         let mut catalogue = sample(3);
         let group = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
         let mut volume = catalogue.volumes[&group].clone();
-        let mut teller = Teller::default();
-        assert_eq!(teller.news(&volume), None);
+        let mut updater = GatewayUpdater::default();
+        assert_eq!(updater.news(&volume), None);
         volume.size_bytes = 16384;
-        let news = teller.news(&volume).unwrap();
-        teller.told.insert(group, news);
-        assert_eq!(teller.news(&volume), None);
+        let news = updater.news(&volume).unwrap();
+        updater.told.insert(group, news);
+        assert_eq!(updater.news(&volume), None);
         volume.member_changes.revision = LogIndex(7);
-        assert_eq!(teller.news(&volume).unwrap().revision, LogIndex(7));
+        assert_eq!(updater.news(&volume).unwrap().revision, LogIndex(7));
     }
 }

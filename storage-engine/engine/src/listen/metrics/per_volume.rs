@@ -15,7 +15,7 @@ use crate::metrics::{Tally, Traffic};
 use crate::state::Engine;
 
 pub(super) fn encode(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
-    let help: &str = "Always 1; the label has the engine's version";
+    let help = "Always 1; the label has the engine's version";
     let mut family = encoder.encode_descriptor("cairn_build_info", help, None, MetricType::Gauge)?;
     gauge(family.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?, 1)?;
     owners(engine, encoder)?;
@@ -33,7 +33,7 @@ pub(super) fn has_series(view: &Catalogue, volume: &VolumeRecord) -> bool {
 /// Encodes the ages of outstanding requests, which no latency histogram shows yet.
 fn waits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let view = engine.meta.view();
-    let help: &str = "Age of a volume's oldest unanswered request through this engine; absent below ten seconds, and once another node has taken the volume over";
+    let help = "Age of a volume's oldest unanswered request through this engine; absent below ten seconds, and once another node has taken the volume over";
     let mut family = encoder.encode_descriptor("cairn_volume_stalled_seconds", help, None, MetricType::Gauge)?;
     for (group, wait) in engine.metrics.stalled() {
         if let Some(volume) = view.volumes.get(&group).filter(|volume| has_series(&view, volume))
@@ -45,12 +45,12 @@ fn waits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
             )?;
         }
     }
-    let help: &str = "1 for each node that answers, but is cut off from the replication network; on the meta leader";
+    let help = "1 for each node that answers, but is cut off from the replication network; on the meta leader";
     let mut family = encoder.encode_descriptor("cairn_node_isolated", help, None, MetricType::Gauge)?;
     for node in engine.planning.isolated() {
         gauge(family.encode_family(&[("peer", view.node_name(node))])?, 1)?;
     }
-    let help: &str = "Age of the oldest outstanding operation of the disk or region";
+    let help = "Age of the oldest outstanding operation of the disk or region";
     let mut family = encoder.encode_descriptor("cairn_disk_stalled_seconds", help, None, MetricType::Gauge)?;
     for (disk, thread) in engine.disks.threads() {
         gauge(
@@ -69,7 +69,7 @@ fn owners(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         let is_here: bool = volume.members().iter().any(|member| member.node == engine.node());
         volume.phase() != VolumePhase::Deleting && (leads || is_here) && has_series(&view, volume)
     };
-    let help: &str = "1 for each volume with a replica here (all volumes on the meta leader), with NAMESPACE/NAME of its PVC, its class, its tenant and the zones of its replicas";
+    let help = "1 for each volume with a replica here (all volumes on the meta leader), with NAMESPACE/NAME of its PVC, its class, its tenant and the zones of its replicas";
     let mut family = encoder.encode_descriptor("cairn_volume_info", help, None, MetricType::Gauge)?;
     for volume in view.volumes.values().filter(is_told) {
         let zones: BTreeSet<&str> = volume
@@ -164,7 +164,7 @@ fn traffic(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 
 fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let disks = engine.metrics.disks();
-    let help: &str = "Latency of durable writes to the disk";
+    let help = "Latency of durable writes to the disk";
     let mut family = encoder.encode_descriptor("cairn_disk_write_seconds", help, None, MetricType::Histogram)?;
     for (disk, metrics) in &disks {
         let (sum, count, buckets) = metrics.writes.snapshot();
@@ -172,7 +172,7 @@ fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
             .encode_family(&[("disk", disk.to_string())])?
             .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
     }
-    let help: &str = "Blocks of the disk that failed their checksum or could not be read";
+    let help = "Blocks of the disk that failed their checksum or could not be read";
     let mut family = encoder.encode_descriptor("cairn_disk_blocks_damaged", help, None, MetricType::Counter)?;
     for (disk, metrics) in &disks {
         counter(

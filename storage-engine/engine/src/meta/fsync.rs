@@ -35,7 +35,7 @@ fn sync(file: &File) -> io::Result<()> {
 impl Media {
     /// Makes the database that sled has just opened at `path` durable, including its directory entry.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let mut media: Self = Self {
+        let mut media = Self {
             log: File::open(path.join(LOG))?,
             blobs: path.join(BLOBS),
             synced_blobs: BTreeSet::new(),

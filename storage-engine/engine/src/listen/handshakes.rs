@@ -11,12 +11,12 @@ use tokio::task::AbortHandle;
 use crate::tasks::spawn_boxed;
 
 #[derive(Debug)]
-pub(super) struct Greetings {
+pub(super) struct Handshakes {
     under_way: VecDeque<AbortHandle>,
     max: usize,
 }
 
-impl Greetings {
+impl Handshakes {
     pub(super) const fn new(max: usize) -> Self {
         Self {
             under_way: VecDeque::new(),
@@ -44,15 +44,15 @@ mod tests {
 
     #[tokio::test]
     async fn who_is_silent_keeps_nobody_out() {
-        let mut greetings = Greetings::new(3);
+        let mut handshakes = Handshakes::new(3);
         for _ in 0..3 {
-            assert!(!greetings.begin(std::future::pending()));
+            assert!(!handshakes.begin(std::future::pending()));
         }
         let (sender, mut heard) = mpsc::channel(100);
         for number in 0..100 {
             let sender = sender.clone();
             assert_eq!(
-                greetings.begin(async move { sender.send(number).await.unwrap() }),
+                handshakes.begin(async move { sender.send(number).await.unwrap() }),
                 number == 0
             );
             assert_eq!(heard.recv().await, Some(number));

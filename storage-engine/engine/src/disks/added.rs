@@ -119,20 +119,20 @@ pub(crate) fn searched_on(backend: &dyn DiskBackend, path: &Path) -> Option<Moun
 /// Identifies a device that was seen. The kernel reuses names, but never a sequence number (which exists since Linux
 /// 5.15).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Sighting {
+pub(crate) struct SeenDevice {
     path: PathBuf,
     sequence: String,
 }
 
 /// The devices that may be a disk. Those with a holder, such as the paths of a multipath device, only mirror its
 /// content.
-fn devices(backend: &dyn DiskBackend) -> Vec<Sighting> {
+fn devices(backend: &dyn DiskBackend) -> Vec<SeenDevice> {
     let places: Places = backend.places();
     sysfs::list(&places)
         .unwrap_or_default()
         .iter()
         .filter(|device| sysfs::names(&device.folder.join("holders")).is_empty())
-        .map(|device| Sighting {
+        .map(|device| SeenDevice {
             path: places.node(&device.name),
             // A partition has the sequence number of its disk.
             sequence: ["diskseq", "../diskseq"]
@@ -162,13 +162,13 @@ pub(crate) fn follow_device(disks: &DiskSet, id: DiskId, slot: &DiskView) {
     if !slot.config.path.starts_with(backend.places().dev) {
         return;
     }
-    let added: Added = Added {
+    let added = Added {
         id,
         path: slot.config.path.clone(),
         pool: slot.config.pool.clone(),
     };
-    let is_new = |device: &Sighting| device.path != added.path && !slot.searched.contains(device);
-    let (mut present, mut has_appeared): (Vec<Sighting>, bool) = (devices(backend.as_ref()), false);
+    let is_new = |device: &SeenDevice| device.path != added.path && !slot.searched.contains(device);
+    let (mut present, mut has_appeared): (Vec<SeenDevice>, bool) = (devices(backend.as_ref()), false);
     // A device that could not be read is searched again.
     present.retain(|device| {
         !is_new(device)
@@ -283,7 +283,7 @@ mod tests {
     fn a_disk_is_found_on_the_multipath_device_that_has_covered_its_path() {
         let directory: tempfile::TempDir = tempfile::tempdir().unwrap();
         let root: PathBuf = directory.path().canonicalize().unwrap();
-        let backend: World = World::default();
+        let backend = World::default();
         // The fake has its sysfs beside its first disk.
         World::format(&backend, &root.join("a"));
         std::fs::create_dir(root.join("dev")).unwrap();
@@ -296,7 +296,7 @@ mod tests {
             root.join("dev").join(name)
         });
         World::format(&backend, &path);
-        let added: Added = Added {
+        let added = Added {
             id: backend.label(&path).disk,
             path: path.clone(),
             pool: String::new(),
