@@ -8,6 +8,7 @@ use cairn_catalogue::{Catalogue, NodeRecord};
 use cairn_client::regions;
 use tonic::Status;
 
+use crate::peers::volume_status;
 use crate::peers::{convert, node, route, survey};
 use crate::state::Engine;
 use crate::tasks::spawn_boxed;
@@ -30,7 +31,7 @@ pub(super) async fn status(engine: &Arc<Engine>, asked: api::GetClusterRequest) 
     } else {
         let survey = survey::survey(engine, &catalogue, None).await;
         let volumes = catalogue.visible_volumes();
-        let described = volumes.map(|volume| survey::describe(&catalogue, volume, &survey));
+        let described = volumes.map(|volume| volume_status::describe(&catalogue, volume, &survey));
         (
             described.collect(),
             super::lost_blocks::deleted_with_losses(&catalogue, &survey),

@@ -31,6 +31,7 @@ use super::{clones, freeze, hung, overcommit, points, restore, update};
 use crate::meta::group::MetaError;
 use crate::peers::quorum;
 use crate::peers::route::refuse;
+use crate::peers::volume_status;
 use crate::peers::{convert, observe, pools, purge, requests, survey};
 use crate::state::Engine;
 
@@ -296,7 +297,7 @@ pub(super) async fn commit(
 ) -> Result<GroupId, Status> {
     let Some(key) = key else {
         let plain: Command = command(None);
-        purge::make_room(engine, &plain).await;
+        purge::free_snapshot_slots(engine, &plain).await;
         return number_of(&engine.meta.execute(&plain).await?);
     };
     let _turn = engine.locks.encrypting().await;
@@ -304,7 +305,7 @@ pub(super) async fn commit(
         let planned: PlannedEncryption = wrap_for_next(engine, &*engine.meta.barrier().await?, key).await?;
         let number: GroupId = planned.volume;
         let encrypted: Command = command(Some(planned));
-        purge::make_room(engine, &encrypted).await;
+        purge::free_snapshot_slots(engine, &encrypted).await;
         match engine.meta.execute(&encrypted).await {
             // Another volume has taken the id, so the key that was wrapped for it is discarded.
             Err(MetaError::Refused(Refusal::Precondition(_))) if next_number(&engine.meta.view()) != number => {}
@@ -358,7 +359,7 @@ pub(super) async fn until_it_serves(engine: &Arc<Engine>, group: GroupId) -> Res
         // concurrent creations would keep them busy with polls.
         if is_over || is_late || (volume.phase() == VolumePhase::Ready && is_there) {
             let survey = survey::survey(engine, &view, Some(volume)).await;
-            let message = survey::describe(&view, volume, &survey);
+            let message = volume_status::describe(&view, volume, &survey);
             let hung: Vec<DiskId> = if is_late {
                 hung::of_volume(engine, &view, volume).await?
             } else {

@@ -26,7 +26,7 @@ use super::directory::DirectoryDisk;
 use crate::config::DiskConfig;
 use crate::devices::{Device, Own, whose};
 use crate::disks::mount_table::MountTable;
-use crate::disks::{DiskError, DiskLabel, DiskState, DiskView, memory};
+use crate::disks::{DiskError, DiskLabel, DiskState, DiskView, added};
 use crate::peers::{convert, lookup, node, observe, route};
 use crate::state::Engine;
 use crate::state::channels::Client;
@@ -201,14 +201,14 @@ async fn format_and_start(engine: &Arc<Engine>, target: Target, pool: String, co
         }
     };
     let config: DiskConfig = engine.config.disk_defaults.disk(target.path.clone(), pool.clone());
-    let added = memory::Added {
+    let added = added::Added {
         id: label.disk,
         path: target.path.clone(),
         pool,
     };
     // Opening, claiming and starting write to disks and wait for threads: other requests go on meanwhile.
     tokio::task::block_in_place(|| {
-        memory::remember(&engine.config.data_dir, added)
+        added::remember(&engine.config.data_dir, added)
             .map_err(|error| Status::internal(format!("the disk cannot be remembered: {error}")))?;
         engine.disks.add(&config).map_err(refuse)?;
         engine.start_disks().map_err(refuse)
@@ -271,12 +271,12 @@ async fn change_pool(
         let seen: Observation = observe::everything(engine, &catalogue).await;
         admission::pool_change(&catalogue, &seen, disk, &pool).map_err(rejected)?;
     }
-    let added = memory::Added {
+    let added = added::Added {
         id: disk,
         path: view.config.path,
         pool: pool.clone(),
     };
-    tokio::task::block_in_place(|| memory::remember(&engine.config.data_dir, added))
+    tokio::task::block_in_place(|| added::remember(&engine.config.data_dir, added))
         .map_err(|error| Status::internal(format!("the pool cannot be remembered: {error}")))?;
     engine.disks.update(disk, |region| region.config.pool.clone_from(&pool));
     tracing::info!(%disk, pool, "a disk is in another pool");

@@ -54,7 +54,7 @@ async fn record(engine: &Engine, request: api::ReportDifferenceRequest) -> Resul
                 name: format!("trial-{}", uuid::Uuid::new_v4()),
                 created_unix_s: 0,
             });
-            purge::make_room(engine, &Command::Exempt(trial.into())).await;
+            purge::free_snapshot_slots(engine, &Command::Exempt(trial.into())).await;
         }
         let report = DifferenceReport {
             group,

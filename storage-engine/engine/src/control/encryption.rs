@@ -117,7 +117,7 @@ pub(super) async fn rewrap(
         .keys
         .rewrap(owner(&catalogue, volume.group)?, key, key_name)
         .await?;
-    let Rewrapped::Anew(new_key) = rewrapped else {
+    let Rewrapped::Changed(new_key) = rewrapped else {
         return Ok(reply(false, key));
     };
     let command = Command::RewrapVolume {

@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 use super::restore;
 use super::volume_leader::{self, Found};
 use crate::peers::survey::{self, Survey};
+use crate::peers::volume_status;
 use crate::peers::{lookup, route};
 use crate::state::Engine;
 
@@ -52,7 +53,7 @@ async fn listed(
     volume: &VolumeRecord,
 ) -> Result<Option<api::LostBlocks>, Status> {
     let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
-    let described: api::Volume = survey::describe(catalogue, volume, &seen);
+    let described: api::Volume = volume_status::describe(catalogue, volume, &seen);
     if described.leader.is_empty() {
         return Err(Status::unavailable(format!(
             "volume '{}' has no leader now",

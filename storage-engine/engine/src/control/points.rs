@@ -243,7 +243,7 @@ pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotReque
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     let (volume, command): (&VolumeRecord, Command) = keeping(&catalogue, &request)?;
     let gone: Status = gone(&request);
-    purge::make_room(engine, &command).await;
+    purge::free_snapshot_slots(engine, &command).await;
     let outcome: Outcome = engine.meta.execute(&command).await?;
     let kept = api::Snapshot {
         name: request.name,

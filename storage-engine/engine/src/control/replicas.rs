@@ -19,6 +19,7 @@ use super::admission::{Turn, turn};
 use super::{differences, exempt, overcommit, volumes};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
+use crate::peers::volume_status;
 use crate::peers::{lookup, pools, survey, volume_state};
 use crate::state::Engine;
 
@@ -169,7 +170,7 @@ async fn least_useful(
 ) -> Vec<ReplicaId> {
     let survey = survey::survey(engine, catalogue, Some(volume)).await;
     let leader = survey::leader_of(volume, &survey).map(|(member, _)| member.replica);
-    let user = survey::describe(catalogue, volume, &survey).attached_to;
+    let user = volume_status::describe(catalogue, volume, &survey).attached_to;
     let mut replicas: Vec<_> = volume.replicas.iter().collect();
     replicas.sort_by_key(|replica| {
         let is_near = !user.is_empty() && catalogue.node_name(replica.node) == user;

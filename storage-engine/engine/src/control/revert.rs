@@ -29,6 +29,7 @@ use super::volume_leader::{self, Found, Leader};
 use super::{attach, create_snapshot, exempt, points, sharing};
 use crate::clock::now_unix_s;
 use crate::peers::survey::{self, Survey};
+use crate::peers::volume_status;
 use crate::peers::{lookup, observe, on_leader, route, standing, volume_state};
 use crate::state::Engine;
 
@@ -258,8 +259,10 @@ async fn require_detached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &
     match attach::hand(engine, volume, AttachmentChange::detach(false)).await {
         Err(status) if status.code() == Code::FailedPrecondition => {
             let survey: Survey = survey::survey(engine, catalogue, Some(volume)).await;
-            let holder: String =
-                attach::holder_words(catalogue, &survey::describe(catalogue, volume, &survey).attached_to);
+            let holder: String = attach::holder_words(
+                catalogue,
+                &volume_status::describe(catalogue, volume, &survey).attached_to,
+            );
             Err(Status::failed_precondition(format!(
                 "it must be unmounted and disconnected, and is attached to {holder}"
             )))

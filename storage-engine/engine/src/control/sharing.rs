@@ -14,6 +14,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::peers::attachment::{self, hand};
 use crate::peers::survey::{self, Survey};
+use crate::peers::volume_status;
 use crate::peers::{feature_gates, lookup, on_leader, route, standing, volume_state};
 use crate::state::Engine;
 
@@ -130,7 +131,7 @@ pub(super) async fn read(engine: &Arc<Engine>, request: api::AttachVolumeRequest
     if !before.sharing.is_active() {
         require_unshared(engine, before).await?;
         let seen: Survey = survey::survey(engine, &catalogue, Some(before)).await;
-        let writer: String = survey::describe(&catalogue, before, &seen).attached_to;
+        let writer: String = volume_status::describe(&catalogue, before, &seen).attached_to;
         if !writer.is_empty() {
             return Err(Status::failed_precondition(format!(
                 "volume '{}' is attached for writing to {}: it can be mounted read-only once that has detached",

@@ -17,6 +17,7 @@ use tonic::{Request, Status};
 use super::{attach, bin};
 use crate::access;
 use crate::peers::attachment::client_name;
+use crate::peers::volume_status;
 use crate::peers::{lookup, route, shared_key, standing, survey, volume_state};
 use crate::state::Engine;
 
@@ -42,7 +43,7 @@ pub(super) async fn list(
     let survey = survey::survey_volumes(engine, &catalogue, &page, |_, _| true).await;
     let volumes = page
         .into_iter()
-        .map(|volume| survey::describe(&catalogue, volume, &survey));
+        .map(|volume| volume_status::describe(&catalogue, volume, &survey));
     Ok(api::ListVolumesReply {
         volumes: volumes.collect(),
         more,
@@ -82,7 +83,7 @@ pub(super) async fn get(engine: &Arc<Engine>, name: &str) -> Result<api::Volume,
         survey::survey(engine, &catalogue, Some(volume)),
         super::portals::Answers::ask(engine, &catalogue, volume)
     );
-    let mut message: api::Volume = survey::describe(&catalogue, volume, &survey);
+    let mut message: api::Volume = volume_status::describe(&catalogue, volume, &survey);
     portals.add_to(&mut message);
     Ok(message)
 }
@@ -98,7 +99,7 @@ pub(super) async fn after_change(engine: &Arc<Engine>, group: GroupId) -> Result
     let revision = view.applied.get();
     Ok(api::Volume {
         revision,
-        ..survey::describe(&view, volume, &survey)
+        ..volume_status::describe(&view, volume, &survey)
     })
 }
 
@@ -214,7 +215,7 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
         tokio::time::sleep(PAUSE).await;
         survey = survey::survey(engine, catalogue, Some(volume)).await;
     }
-    let message = survey::describe(catalogue, volume, &survey);
+    let message = volume_status::describe(catalogue, volume, &survey);
     if message.leader.is_empty() {
         return Err(Reason::NeedsForce.refusal(format!(
             "volume '{name}' has no leader now, so it is unknown whether it is attached: delete it with --force, or \
