@@ -17,7 +17,7 @@ use crate::config::{Config, Credentials, Tls};
 use crate::engine::Engine;
 use crate::nbd::Client;
 use crate::net::Fabric;
-use crate::{ports, procfs, stalls, wait};
+use crate::{ports, procfs, wait};
 
 /// How long a cluster may take to come up. Generous: a loaded machine in CI formats and recovers slowly.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -341,9 +341,8 @@ impl Cluster {
     /// Creates a volume with three replicas (one if there is but one engine) and waits until it can be used.
     pub fn create_volume(&self, name: &str, bytes: u64) -> Result<()> {
         let replicas = if self.engines.len() >= 3 { "3" } else { "1" };
-        let size: String = bytes.to_string();
-        let words: [&str; 7] = ["volume", "create", name, "--size", &size, "--replicas", replicas];
-        stalls::ok(|| self.cairn().args(words)).with_context(|| format!("creating volume {name}"))?;
+        let create: String = format!("volume create {name} --size {bytes} --replicas {replicas}");
+        self.ok(&create).with_context(|| format!("creating volume {name}"))?;
         wait::until(&format!("volume {name} is healthy"), START_LIMIT, || {
             let volume = self.volume(name)?;
             match volume["health"].as_str() {

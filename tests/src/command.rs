@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 /// A program about to be run.
 #[derive(Debug)]
@@ -115,6 +115,11 @@ impl Tool {
         })
     }
 
+    /// Runs it and fails unless it exits with `code` and says all of `words` on standard error.
+    pub fn exits_with(self, code: i32, words: &[&str]) -> Result<()> {
+        self.run()?.exited_with(code, words)
+    }
+
     /// Runs it and fails, with what it said, unless it exits with 0.
     pub fn ok(self) -> Result<Ran> {
         let ran = self.run()?;
@@ -139,6 +144,31 @@ impl Ran {
     /// Both outputs, for searching for a message.
     pub fn text(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
+    }
+
+    /// Fails unless the program has exited with `code` and said all of `words` on standard error.
+    pub fn exited_with(&self, code: i32, words: &[&str]) -> Result<()> {
+        let is_said: bool = words.iter().all(|word| self.stderr.contains(word));
+        ensure!(
+            self.code == Some(code) && is_said,
+            "not code {code} and {words:?}: {self:?}"
+        );
+        Ok(())
+    }
+
+    /// Fails unless the program has failed and said `words` on standard error.
+    pub fn refused_with(&self, words: &str) -> Result<()> {
+        ensure!(self.stderr.contains(words), "no error says '{words}': {self:?}");
+        self.failed_with(words)
+    }
+
+    /// Fails unless the program has failed and said `words` on either output.
+    pub fn failed_with(&self, words: &str) -> Result<()> {
+        ensure!(
+            self.code != Some(0) && self.text().contains(words),
+            "no failure with '{words}': {self:?}"
+        );
+        Ok(())
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::{Binaries, Cluster, ClusterOptions, stalls};
+use crate::{Binaries, Cluster, ClusterOptions};
 use anyhow::Result;
 
 /// Where a cluster keeps them.
@@ -52,7 +52,7 @@ pub fn cluster_of(
 
 /// Creates an encrypted volume and waits until it can be used.
 pub fn create_encrypted(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
-    let size = bytes.to_string();
-    let args = ["volume", "create", name, "--size", &size, "--encrypted"];
-    stalls::ok(|| cluster.cairn().args(args)).map(drop)
+    cluster
+        .ok(&format!("volume create {name} --size {bytes} --encrypted"))
+        .map(drop)
 }

@@ -22,6 +22,7 @@ mod http;
 pub mod image;
 pub mod keys;
 pub mod ledger;
+mod lines;
 pub mod load;
 pub mod manual;
 pub mod metrics;

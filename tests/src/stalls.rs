@@ -56,11 +56,5 @@ pub fn ok(command: impl Fn() -> Tool) -> Result<Ran> {
 pub fn refused(words: &str, command: impl Fn() -> Tool) -> Result<Ran> {
     let is_refused = |ran: &Ran| ran.code != Some(0) && ran.text().contains(words);
     let ran: Ran = answer(command, is_refused)?;
-    ensure!(
-        is_refused(&ran),
-        "`{}` is not refused with '{words}': {}",
-        ran.line,
-        ran.text()
-    );
-    Ok(ran)
+    ran.failed_with(words).map(|()| ran)
 }

@@ -7,7 +7,7 @@ use cairn_tests::{ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{MIB, add_vault, alone, cairn, noisy, refused, typed};
+use crate::user::{MIB, add_vault, alone, cairn, noisy, typed};
 
 #[test]
 fn a_standbys_own_label_does_not_stop_a_failover() -> Result<()> {
@@ -38,7 +38,8 @@ fn a_standby_takes_only_a_spare_volume_and_keeps_none_of_its_settings() -> Resul
         ] {
             typed(west.cluster, &format!("volume create data --replicas 1 {flags}"))?;
             typed(west.cluster, next)?;
-            refused(west.copy("run s3/shop --once"), 6, &["not part of the copy"])?;
+            west.copy("run s3/shop --once")
+                .exits_with(6, &["not part of the copy"])?;
             typed(west.cluster, "volume delete data --now --snapshots")?;
         }
         let spare: &str = "volume create data --size 4MiB --replicas 1 --bin 0 --iops 5000 --label owner=bob";
@@ -88,7 +89,7 @@ fn a_sleeping_volume_is_not_woken_to_check_its_sectors() -> Result<()> {
         add_vault(cluster)?;
         noisy(cluster, "v", MIB)?;
         wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
-        refused(cairn(cluster, "volume export v --iscsi"), 6, &["cairn volume wake v"])?;
+        cairn(cluster, "volume export v --iscsi").exits_with(6, &["cairn volume wake v"])?;
         ensure!(cluster.volume("v")?["asleep"] == true);
         Ok(())
     })
@@ -100,7 +101,7 @@ fn a_refused_request_wakes_no_volume_and_keeps_no_point() -> Result<()> {
         add_vault(cluster)?;
         noisy(cluster, "v", MIB)?;
         wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
-        refused(cairn(cluster, "volume export v --iscsi"), 1, &["no engine listens"])?;
+        cairn(cluster, "volume export v --iscsi").exits_with(1, &["no engine listens"])?;
         for export in [
             "v,client=a,generation=1",
             "v,shared=a,generation=1",
@@ -120,7 +121,7 @@ fn a_refused_request_wakes_no_volume_and_keeps_no_point() -> Result<()> {
             Ok(listed["points"][0]["name"].as_str().context("none")?.to_owned())
         })?;
         let words: String = format!("volume revert w --to {point} --undo-snapshot Monday");
-        refused(cairn(cluster, &words), 2, &["'Monday'"])?;
+        cairn(cluster, &words).exits_with(2, &["'Monday'"])?;
         ensure!(typed(cluster, "snapshot list w")?["snapshots"][0].is_null());
         Ok(())
     })
@@ -133,14 +134,10 @@ fn a_standby_gets_no_snapshot_and_only_a_forced_clone_before_its_first_round() -
         east.round()?;
         ensure!(west.round().is_err());
         wait::until("the snapshot is refused", TIMEOUT, || {
-            let words = "--timeout 2s snapshot create data --name zeros".split(' ');
-            refused(west.cluster.cairn().args(words), 5, &["without a complete round"])
+            let create = west.cluster.command("--timeout 2s snapshot create data --name zeros");
+            create.exits_with(5, &["without a complete round"])
         })?;
-        refused(
-            cairn(west.cluster, "volume clone data drill"),
-            6,
-            &["half of one", "--force"],
-        )?;
+        cairn(west.cluster, "volume clone data drill").exits_with(6, &["half of one", "--force"])?;
         ensure!(west.cluster.volume("drill").is_err());
         typed(west.cluster, "volume clone data drill --force").map(drop)
     })
@@ -151,22 +148,26 @@ fn a_demotion_that_cannot_end_in_a_promotion_fences_nothing() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         east.round().and_then(|_| west.round())?;
         noisy(east.cluster, "x", MIB)?;
-        refused(east.copy("set s3/shop x"), 6, &["data, wal", "--add"])?;
+        east.copy("set s3/shop x").exits_with(6, &["data, wal", "--add"])?;
         ensure!(east.cluster.volume("x")?["replication"].is_null());
         east.ok("set s3/shop --add x")?;
         typed(east.cluster, "volume delete x --force")?;
-        refused(east.copy("demote s3/shop --force"), 3, &["cairn copy set"])?;
+        east.copy("demote s3/shop --force").exits_with(3, &["cairn copy set"])?;
         east.load(1)?.stop();
-        refused(east.copy("create s3/shop data wal x"), 4, &["--keep-existing"])?;
-        refused(east.copy("create s3/shop data wal x --keep-existing"), 3, &["'x'"])?;
+        east.copy("create s3/shop data wal x")
+            .exits_with(4, &["--keep-existing"])?;
+        east.copy("create s3/shop data wal x --keep-existing")
+            .exits_with(3, &["'x'"])?;
         east.ok("set s3/shop --remove x")?;
 
         typed(west.cluster, "volume delete wal --force --keep-snapshots")?;
         west.round()?;
-        refused(east.copy("demote s3/shop"), 6, &["applies its rounds", "'wal'"])?;
+        east.copy("demote s3/shop")
+            .exits_with(6, &["applies its rounds", "'wal'"])?;
         east.round()?;
         ensure!(west.round().is_err());
-        refused(east.copy("demote s3/shop"), 6, &["applies its rounds", "'wal'"])?;
+        east.copy("demote s3/shop")
+            .exits_with(6, &["applies its rounds", "'wal'"])?;
         typed(west.cluster, "volume undelete wal")?;
         west.round()?;
         east.ok("demote s3/shop").map(drop)
@@ -180,11 +181,7 @@ fn a_repeated_command_finishes_what_it_names_and_nothing_else() -> Result<()> {
         add_vault(cluster)?;
         typed(cluster, "backup create data --to vault")?;
         typed(cluster, "backup restore vault/data new --bin 7d --no-wait")?;
-        refused(
-            cairn(cluster, "backup restore vault/data new --encrypted true"),
-            4,
-            &["encrypted 'true'"],
-        )?;
+        cairn(cluster, "backup restore vault/data new --encrypted true").exits_with(4, &["encrypted 'true'"])?;
         let warned: String = cairn(cluster, "backup restore vault/data new --bin 7d --tenant shop")
             .ok()?
             .stderr;
@@ -192,24 +189,16 @@ fn a_repeated_command_finishes_what_it_names_and_nothing_else() -> Result<()> {
 
         let snapshots = || typed(cluster, "snapshot list data").map(|listed| listed["snapshots"].clone());
         let of_backup: String = snapshots()?[0]["name"].as_str().unwrap_or_default().to_owned();
-        refused(
-            cairn(cluster, &format!("volume revert data --to {of_backup} --preview new")),
-            4,
-            &["'new'"],
-        )?;
+        cairn(cluster, &format!("volume revert data --to {of_backup} --preview new")).exits_with(4, &["'new'"])?;
         ensure!(snapshots()?[1].is_null());
         let preview: String = format!("volume revert data --to {of_backup} --preview");
         typed(cluster, &preview)?;
-        refused(cairn(cluster, &preview), 4, &["already exists"])?;
+        cairn(cluster, &preview).exits_with(4, &["already exists"])?;
         let preview: String = format!("{preview} --keep-existing");
         typed(cluster, &preview)?;
         typed(cluster, "volume attach data-preview --client writer")?;
-        refused(cairn(cluster, &preview), 4, &["other content"])?;
-        refused(
-            cairn(cluster, &format!("snapshot create new --name {of_backup}")),
-            2,
-            &["reserved"],
-        )
+        cairn(cluster, &preview).exits_with(4, &["other content"])?;
+        cairn(cluster, &format!("snapshot create new --name {of_backup}")).exits_with(2, &["reserved"])
     })
 }
 
@@ -273,19 +262,15 @@ fn a_primary_without_a_quorum_is_undeleted_with_its_lease() -> Result<()> {
 fn a_standby_of_another_size_is_promoted_only_by_force() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         east.round().and_then(|_| west.round())?;
-        refused(
-            cairn(west.cluster, "volume resize wal --size 16MiB"),
-            1,
-            &["is a standby"],
-        )?;
+        cairn(west.cluster, "volume resize wal --size 16MiB").exits_with(1, &["is a standby"])?;
         typed(east.cluster, "volume delete wal --force --now")?;
         typed(east.cluster, "volume create wal --size 4MiB --replicas 1")?;
         east.ok("set s3/shop data wal")?;
         east.round().and_then(|_| west.round())?;
         let says: [&str; 2] = ["'wal' has 8 MiB, and its primary 4 MiB", "--force"];
-        refused(east.copy("demote s3/shop"), 6, &says)?;
+        east.copy("demote s3/shop").exits_with(6, &says)?;
         east.ok("demote s3/shop --force")?;
-        refused(west.copy("promote s3/shop"), 6, &says)?;
+        west.copy("promote s3/shop").exits_with(6, &says)?;
         ensure!(west.ok("promote s3/shop --force")?["role"] == "Primary");
         Ok(())
     })
@@ -311,7 +296,7 @@ fn a_standby_gets_another_master_key_only_if_its_worker_names_it() -> Result<()>
     )?;
     typed(east, "copy create vault/shop v")?;
     typed(east, "copy run vault/shop --once")?;
-    refused(cairn(west, "copy run vault/shop --once"), 6, &["team", "--key-name"])?;
+    cairn(west, "copy run vault/shop --once").exits_with(6, &["team", "--key-name"])?;
     ensure!(west.volume("v").is_err());
     typed(west, "copy run vault/shop --once --key-name main")?;
     ensure!(west.volume("v")?["encryption"]["key_name"] == "main");

@@ -8,7 +8,6 @@ use cairn_tests::ClusterOptions;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::s3::Server;
-use cairn_tests::stalls;
 
 use crate::gate::{Gate, succeeds};
 use crate::user::{MIB, backup, files, json, noisy, read};
@@ -44,7 +43,7 @@ fn clients_do_not_wait_for_the_copy() -> Result<()> {
 
         worker.kill().and_then(|()| worker.wait())?;
         gate.release(false);
-        stalls::ok(|| cluster.cairn().args(["volume", "replicas", "new", "--count", "3"]))?;
+        cluster.ok("volume replicas new --count 3")?;
         client.send(Command::Read, 0, 15 * MIB, 1 << 20, &[])?;
         ensure!(
             client.receive_within(Duration::from_millis(300))?.is_none()

@@ -10,7 +10,7 @@ use cairn_tests::{ClusterOptions, Tool, wait};
 use serde_json::Value;
 
 use crate::sites::{Load, OUTAGE, Site, TIMEOUT, Worker, with_sites};
-use crate::user::{MIB, alone, files, json, listed, noisy, read, refused};
+use crate::user::{MIB, alone, files, json, listed, noisy, read};
 
 fn now_s() -> Result<u64> {
     Ok(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())
@@ -70,7 +70,7 @@ fn workers_keep_up_through_a_slow_and_a_lost_bucket() -> Result<()> {
             site.gate.rules().answer = None;
         }
         await_round(west)?;
-        refused(east.copy("demote s3/shop"), 4, &["--force"])?;
+        east.copy("demote s3/shop").exits_with(4, &["--force"])?;
         ensure!(!load.has_failed(), "the primary's client was disturbed");
         let acknowledged: u64 = load.stop();
         east.ok("demote s3/shop --force")?;
@@ -91,12 +91,10 @@ fn a_failback_sends_the_difference_and_a_new_size() -> Result<()> {
         east.load(50)?.stop();
         let mut reader: Client = Client::connect(&east.cluster.engines[0].nbd_unix(), "data,access=read")?;
         reader.read(0, 4096)?;
-        refused(west.copy("promote s3/shop"), 6, &["cairn copy demote", "--force"])?;
-        refused(
-            west.copy("promote s3/shop --force"),
-            6,
-            &["The copy is of", " old.", "--yes"],
-        )?;
+        west.copy("promote s3/shop")
+            .exits_with(6, &["cairn copy demote", "--force"])?;
+        west.copy("promote s3/shop --force")
+            .exits_with(6, &["The copy is of", " old.", "--yes"])?;
         ensure!(west.cluster.volume("data").is_err(), "the refusal has applied a round");
         west.ok("promote s3/shop --force --yes")?;
         west.cluster.json(&["volume", "resize", "data", "--size", "16MiB"])?;
@@ -117,7 +115,8 @@ fn a_failback_sends_the_difference_and_a_new_size() -> Result<()> {
 #[test]
 fn with_fence_after_the_engines_stop_a_primary_whose_worker_is_dead() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
-        refused(east.copy("set s3/shop --fence-after 5s"), 2, &["5s", "30s"])?;
+        east.copy("set s3/shop --fence-after 5s")
+            .exits_with(2, &["5s", "30s"])?;
         let load: Load = east.load(10)?;
         east.round()?;
         east.ok("set s3/shop --fence-after 30s")?;
@@ -134,11 +133,9 @@ fn with_fence_after_the_engines_stop_a_primary_whose_worker_is_dead() -> Result<
         // Without the bucket, it can go on with all its writes.
         east.ok("release data wal --yes")?;
         ensure!(east.last()? >= load.stop());
-        refused(
-            west.round().map(|_| east.copy("run s3/shop --once"))?,
-            6,
-            &["not part of the copy"],
-        )
+        west.round()
+            .map(|_| east.copy("run s3/shop --once"))?
+            .exits_with(6, &["not part of the copy"])
     })
 }
 
@@ -166,14 +163,14 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
         east.round()?;
         let foreign: Vec<u8> = noisy(west.cluster, "wal", MIB)?;
         let says: [&str; 3] = ["'wal'", "not part of the copy", "created 'data'"];
-        refused(west.copy("run s3/shop --once"), 7, &says)?;
-        refused(west.copy("run s3/shop --once"), 6, &says[..2])?;
+        west.copy("run s3/shop --once").exits_with(7, &says)?;
+        west.copy("run s3/shop --once").exits_with(6, &says[..2])?;
         ensure!(read(west.cluster, "wal")? == foreign);
         west.cluster.json(&["volume", "delete", "wal", "--force", "--now"])?;
         west.round()?;
-        refused(east.copy("create s3/other data"), 4, &["part of a copy"])?;
-        refused(west.copy("demote s3/shop"), 4, &["not the primary"])?;
-        refused(west.copy("promot s3/shop"), 2, &["promot"])?;
+        east.copy("create s3/other data").exits_with(4, &["part of a copy"])?;
+        west.copy("demote s3/shop").exits_with(4, &["not the primary"])?;
+        west.copy("promot s3/shop").exits_with(2, &["promot"])?;
         east.load(300)?.stop();
         east.round()?;
         let halfway = west.gate.stop_at(
@@ -187,18 +184,13 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
         let mut client: Client = Client::connect(&west.cluster.engines[0].nbd_unix(), "data")?;
         ensure!(client.read(0, 4096).is_err() && client.write(0, &[1; 4096]).is_err());
         drop(client);
-        for words in ["detach data --force", "attach data --client a --force"] {
-            refused(
-                west.cluster.cairn().arg("volume").args(words.split(' ')),
-                1,
-                &["its copy"],
-            )?;
+        for words in ["volume detach data --force", "volume attach data --client a --force"] {
+            west.cluster.command(words).exits_with(1, &["its copy"])?;
         }
-        refused(
-            west.cluster.cairn().args(["volume", "delete", "data"]),
-            6,
-            &["its copy"],
-        )?;
+        west.cluster
+            .cairn()
+            .args(["volume", "delete", "data"])
+            .exits_with(6, &["its copy"])?;
         east.ok("delete s3/shop")?;
         json(east.cluster, "collect s3")?;
         let snapshots: Value = east.cluster.json(&["snapshot", "list"])?;

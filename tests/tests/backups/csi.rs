@@ -18,7 +18,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
-use crate::user::{MIB, alone, await_volume, cairn, files, json, listed, noisy, read, refused, typed, write};
+use crate::user::{MIB, alone, await_volume, cairn, files, json, listed, noisy, read, typed, write};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";
@@ -162,7 +162,7 @@ fn a_sleep_waits_for_a_backup_whose_instant_was_promised() -> Result<()> {
         ensure!(outcome(&runtime, &client)? != Code::Ok);
         for words in ["volume sleep secret --to vault", "volume sleep secret --to nas"] {
             wait::until("the sleep is refused", TIMEOUT, || {
-                refused(cairn(cluster, words), 6, &["is being backed up"])
+                cairn(cluster, words).exits_with(6, &["is being backed up"])
             })?;
         }
         fs::remove_file(obstacle)?;

@@ -11,7 +11,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::s3::{KEY_ID, SECRET, Server};
 use cairn_tests::{Cluster, Tool};
 
-use crate::user::{MIB, alone, backup, noisy, refused};
+use crate::user::{MIB, alone, backup, noisy};
 
 /// What the platform has put into the pod's token file.
 const PROOF: &str = "proof-of-the-pod";
@@ -194,7 +194,7 @@ fn only_the_identity_that_a_target_names_is_asked() -> Result<()> {
             ("AZURE_STORAGE_KEY=!", "azure", "Base64"),
             ("AZURE_STORAGE_SAS_TOKEN=sv=1", "azure", "not a SAS token"),
         ] {
-            refused(platform.add(cluster, variables, kind), 2, &[told])?;
+            platform.add(cluster, variables, kind).exits_with(2, &[told])?;
             ensure!(platform.take().is_empty(), "{kind} has asked somebody");
         }
         for (variables, kind, header) in [
@@ -205,16 +205,14 @@ fn only_the_identity_that_a_target_names_is_asked() -> Result<()> {
             (FEDERATED, "azure --identity workload", "authorization: Bearer of-entra"),
             (&all, "azure --identity instance", "authorization: Bearer of-azure"),
         ] {
-            refused(
-                platform.add(cluster, variables, kind),
-                1,
-                &["the store at", "AccessDenied"],
-            )?;
+            platform
+                .add(cluster, variables, kind)
+                .exits_with(1, &["the store at", "AccessDenied"])?;
             let last: String = platform.take().pop().unwrap_or_default();
             ensure!(last.contains(" /store") && last.contains(header), "{kind}: {last}");
         }
         let distrusted: Tool = platform.add(cluster, &format!("{WEB} AWS_ROLE_ARN=other"), "s3 --identity workload");
-        refused(distrusted, 1, &["gets no credentials", "AccessDenied"])?;
+        distrusted.exits_with(1, &["gets no credentials", "AccessDenied"])?;
         ensure!(
             platform.take().iter().all(|request| request.starts_with("POST /sts")),
             "another identity has stood in"

@@ -14,7 +14,7 @@ use cairn_tests::{Cluster, ClusterOptions, verify, wait};
 use serde_json::Value;
 
 use crate::gate::{Gate, succeeds};
-use crate::user::{MIB, backup, files, json, listed, noisy, read, refused, restores};
+use crate::user::{MIB, backup, files, json, listed, noisy, read, restores};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -248,25 +248,15 @@ fn long_jobs_go_on_and_half_a_volume_is_not_copied() -> Result<()> {
             ensure!(scene.kill_at(restore, Victim::Worker, fetches, 12)?);
             Client::connect(&scene.cluster.engines[0].nbd_unix(), "new")?.write(63 * MIB, &[7; 8192])?;
             data[63 << 20..][..8192].fill(7);
-            refused(
-                scene.cluster.cairn().args(["volume", "clone", "new", "copy"]),
-                1,
-                &["being restored"],
-            )?;
-            refused(
-                scene
-                    .cluster
-                    .cairn()
-                    .args(["snapshot", "create", "new", "--name", "half"]),
-                1,
-                &["being restored"],
-            )?;
+            for line in ["volume clone new copy", "snapshot create new --name half"] {
+                scene.cluster.command(line).exits_with(1, &["being restored"])?;
+            }
             ensure!(scene.kill_at(restore, Victim::Engines, fetches, 12)?);
             ensure!(
                 read(scene.cluster, "new")? == data,
                 "the restored volume holds something else"
             );
-            refused(backup(scene.cluster, restore), 4, &["'new' exists"])?;
+            backup(scene.cluster, restore).exits_with(4, &["'new' exists"])?;
             json(scene.cluster, "verify s3/data --restore")?;
             ensure!(json(scene.cluster, "show s3/data")?["verified_unix_s"].is_u64());
             Ok(())

@@ -5,7 +5,7 @@ use cairn_tests::ClusterOptions;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::s3::Server;
 
-use crate::user::{MIB, backup, files, json, listed, noisy, refused, restores};
+use crate::user::{MIB, backup, files, json, listed, noisy, restores};
 
 #[test]
 fn a_locked_backup_outlives_whoever_has_the_credentials() -> Result<()> {
@@ -28,7 +28,7 @@ fn a_locked_backup_outlives_whoever_has_the_credentials() -> Result<()> {
             }
             let data: Vec<u8> = noisy(cluster, "data", 2 * MIB)?;
             noisy(cluster, "spare", MIB)?;
-            refused(backup(cluster, "create data --to plain --lock 1d"), 2, &["object lock"])?;
+            backup(cluster, "create data --to plain --lock 1d").exits_with(2, &["object lock"])?;
             json(cluster, "create data spare --to vault --name open")?;
             // They store nothing new, and have to lock what the first one has stored.
             for rest in ["day --lock 1d", "year --lock 365d", "hour --lock 1h"] {
@@ -39,7 +39,7 @@ fn a_locked_backup_outlives_whoever_has_the_credentials() -> Result<()> {
                 json(cluster, "delete vault/spare@open --force")?["freed_bytes"].as_u64() > Some(MIB),
                 "versions are not freed"
             );
-            refused(backup(cluster, "delete vault/data@year --force"), 6, &["locked until"])?;
+            backup(cluster, "delete vault/data@year --force").exits_with(6, &["locked until"])?;
 
             for file in ["packs", "layers", "backups", "cairn.json"]
                 .iter()

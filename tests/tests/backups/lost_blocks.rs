@@ -8,7 +8,7 @@ use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::{Value, json};
 
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{add_vault, alone, await_volume, backup, cairn, json, refused, typed, write};
+use crate::user::{add_vault, alone, await_volume, backup, cairn, json, typed, write};
 
 fn options() -> ClusterOptions {
     ClusterOptions {
@@ -61,14 +61,14 @@ fn a_backup_lacks_only_what_no_earlier_one_has_and_every_restore_says_so() -> Re
             made.text()
         );
         ensure!(json(cluster, "list vault")?["backups"][1]["lost_bytes"] == 4096);
-        refused(cairn(cluster, "volume sleep v --to vault"), 1, &["lost blocks"])?;
+        cairn(cluster, "volume sleep v --to vault").exits_with(1, &["lost blocks"])?;
         for words in [
             "restore vault/v whole --replicas 1",
             "restore vault/v lazy --replicas 1 --no-wait",
             "restore vault/v lazy",
             "verify vault/v --restore",
         ] {
-            refused(backup(cluster, words), 1, &["v@tuesday is incomplete: it lacks 4 KiB"])?;
+            backup(cluster, words).exits_with(1, &["v@tuesday is incomplete: it lacks 4 KiB"])?;
         }
         for volume in ["whole", "lazy"] {
             lacks(cluster, volume, &[3, 4, 5, 200], &[4])?;
@@ -90,7 +90,7 @@ fn a_volume_sleeps_once_the_loss_that_kept_it_awake_is_repaired() -> Result<()> 
         }
         write_marked(cluster, "v", &[3])?;
         corrupt(cluster, 3)?;
-        refused(cairn(cluster, "volume sleep v --to vault"), 4, &["lost blocks"])?;
+        cairn(cluster, "volume sleep v --to vault").exits_with(4, &["lost blocks"])?;
         write_marked(cluster, "twin", &[3])?;
         json(cluster, "create twin --to vault")?;
         typed(cluster, "volume repair v --from vault/twin")?;
@@ -107,7 +107,7 @@ fn a_refused_sleep_costs_no_later_backup_a_block_and_hinders_no_later_sleep() ->
         json(cluster, "create v --to vault")?;
         write_marked(cluster, "v", &[4])?;
         [3, 4].into_iter().try_for_each(|block| corrupt(cluster, block))?;
-        refused(cairn(cluster, "volume sleep v --to vault"), 4, &["lost blocks"])?;
+        cairn(cluster, "volume sleep v --to vault").exits_with(4, &["lost blocks"])?;
         // An attachment makes the attempt obsolete.
         write_marked(cluster, "v", &[5])?;
         json(cluster, "collect vault")?;
@@ -132,7 +132,7 @@ fn a_sleep_that_is_refused_after_its_backup_costs_no_later_backup_a_block() -> R
         write_marked(cluster, "v", &[4])?;
         // The sleep's incremental backup does not read it, but the comparison does.
         corrupt(cluster, 3)?;
-        refused(cairn(cluster, "volume sleep v --to vault"), 4, &["lost blocks"])?;
+        cairn(cluster, "volume sleep v --to vault").exits_with(4, &["lost blocks"])?;
         write_marked(cluster, "v", &[5])?;
         json(cluster, "collect vault")?;
         ensure!(labels != json!({}) && typed(cluster, "volume show v")?["labels"] == labels);
@@ -175,7 +175,8 @@ fn a_copy_goes_on_past_a_lost_block_and_its_standby_has_lost_the_same() -> Resul
             .into_iter()
             .try_for_each(|block| corrupt(east.cluster, block))?;
         for site in [&east, &west] {
-            refused(site.copy("run s3/shop --once"), 1, &["lacks 8 KiB", "'data'"])?;
+            site.copy("run s3/shop --once")
+                .exits_with(1, &["lacks 8 KiB", "'data'"])?;
         }
         write_marked(east.cluster, "data", &[6])?;
         east.ok("demote s3/shop --force")?;
@@ -191,7 +192,7 @@ fn a_standby_repairs_its_own_loss_from_the_round() -> Result<()> {
         east.round().and_then(|_| west.round())?;
         corrupt(west.cluster, 3)?;
         let scrub: String = format!("disk scrub {} --rate 1GiB --wait", west.cluster.disk_id(0)?);
-        refused(cairn(west.cluster, &scrub), 1, &["'data'"])?;
+        cairn(west.cluster, &scrub).exits_with(1, &["'data'"])?;
         east.ok("demote s3/shop --force")?;
         west.ok("promote s3/shop")?;
         lacks(west.cluster, "data", &[3, 4], &[])
@@ -207,7 +208,7 @@ fn a_repair_goes_on_to_an_earlier_backup_if_the_newest_lacks_blocks() -> Result<
         json(cluster, "create v --to vault")?;
         write_marked(cluster, "v", &[3])?;
         corrupt(cluster, 3)?;
-        refused(backup(cluster, "create v --to vault"), 1, &["incomplete"])?;
+        backup(cluster, "create v --to vault").exits_with(1, &["incomplete"])?;
         typed(cluster, "volume repair v --from vault/v")?;
         lacks(cluster, "v", &[3, 4], &[])
     })
@@ -221,7 +222,7 @@ fn a_primary_gets_back_from_the_round_before_what_a_round_finds_lost() -> Result
         // The same bytes, so that the next round has to read them.
         write_marked(east.cluster, "data", &[3])?;
         corrupt(east.cluster, 3)?;
-        refused(east.copy("run s3/shop --once"), 1, &["lacks 4 KiB"])?;
+        east.copy("run s3/shop --once").exits_with(1, &["lacks 4 KiB"])?;
         east.ok("demote s3/shop --force")?;
         west.ok("promote s3/shop")?;
         lacks(west.cluster, "data", &[3, 4], &[])

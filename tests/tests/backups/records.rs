@@ -11,7 +11,7 @@ use cairn_tests::nbd::Client;
 use serde_json::Value;
 
 use crate::label;
-use crate::user::{MIB, alone, backup, json, noisy, refused};
+use crate::user::{MIB, alone, backup, json, noisy};
 
 const LAST: &str = "cairn.storage/last-backup";
 const FAILED: &str = "cairn.storage/failed-";
@@ -29,7 +29,7 @@ pub(crate) fn fail(cluster: &Cluster, target: &str, words: &str) -> Result<()> {
     let [packs, away]: [PathBuf; 2] = [&format!("{target}/packs"), "away"].map(|name| cluster.dir().join(name));
     fs::rename(&packs, &away)?;
     File::create(&packs)?;
-    refused(backup(cluster, &format!("create {words} --to {target}")), 1, &["packs"])?;
+    backup(cluster, &format!("create {words} --to {target}")).exits_with(1, &["packs"])?;
     fs::remove_file(&packs)?;
     Ok(fs::rename(away, packs)?)
 }

@@ -13,7 +13,7 @@ use cairn_tests::{Cluster, Tool, wait};
 
 use crate::gate::Gate;
 use crate::sites::TIMEOUT;
-use crate::user::{MIB, add_vault, alone, backup, files, json, noisy, read, refused, restores, typed, write};
+use crate::user::{MIB, add_vault, alone, backup, files, json, noisy, read, restores, typed, write};
 
 fn wrong_names(cluster: &Cluster) -> Result<()> {
     cluster.create_volume("empty", MIB)?;
@@ -26,7 +26,7 @@ fn wrong_names(cluster: &Cluster) -> Result<()> {
         ("delete s3 --force", 2, "names no volume"),
         ("restore s3/data empty", 4, "'empty' exists"),
     ] {
-        refused(backup(cluster, words), code, &[told])?;
+        backup(cluster, words).exits_with(code, &[told])?;
     }
     Ok(())
 }
@@ -35,13 +35,9 @@ fn wrong_names(cluster: &Cluster) -> Result<()> {
 fn keeps_its_key_until_it_is_added_again(cluster: &Cluster, url: &str) -> Result<()> {
     let with_wrong_key = |words: &str| backup(cluster, words).env("AWS_SECRET_ACCESS_KEY", "wrong");
     let again: String = format!("target add s3 s3 {url}/bucket/one");
-    refused(with_wrong_key(&again), 1, &["credentials are wrong"])?;
+    with_wrong_key(&again).exits_with(1, &["credentials are wrong"])?;
     with_wrong_key("list s3").ok()?;
-    refused(
-        backup(cluster, &format!("target add s3 s3 {url}/bucket/two")),
-        2,
-        &["--recovery-key-file"],
-    )?;
+    backup(cluster, &format!("target add s3 s3 {url}/bucket/two")).exits_with(2, &["--recovery-key-file"])?;
     backup(cluster, &again).ok().map(drop)
 }
 
@@ -56,28 +52,20 @@ fn wrong_buckets_keys_credentials_and_clocks() -> Result<()> {
                 &format!("target add {name} s3 {}/{place} --recovery-key-file {key}", gate.url),
             )
         };
-        refused(add("s3", "bucket", "key"), 1, &["NoSuchBucket", "make the bucket"])?;
+        add("s3", "bucket", "key").exits_with(1, &["NoSuchBucket", "make the bucket"])?;
         server.create_bucket("bucket", false)?;
         server
             .request("PUT", "bucket/photos/cat.jpg")
             .args(["--data", "cat"])
             .ok()?;
-        refused(add("s3", "bucket", "key"), 4, &["photos/cat.jpg", "empty"])?;
+        add("s3", "bucket", "key").exits_with(4, &["photos/cat.jpg", "empty"])?;
         ensure!(!cluster.dir().join("key").exists(), "a key was written for nothing");
         add("s3", "bucket/one", "key").ok()?;
         add("other", "bucket/two", "other-key").ok()?;
-        refused(add("s3", "bucket/two", "other-key"), 4, &["already exists"])?;
-        refused(
-            add("again", "bucket/one", "other-key"),
-            2,
-            &["recovery key is not that of"],
-        )?;
-        refused(add("again", "bucket/one", "lost-key"), 3, &["lost-key"])?;
-        refused(
-            add("again", "bucket/three", "a.toml"),
-            2,
-            &["a.toml holds no recovery key"],
-        )?;
+        add("s3", "bucket/two", "other-key").exits_with(4, &["already exists"])?;
+        add("again", "bucket/one", "other-key").exits_with(2, &["recovery key is not that of"])?;
+        add("again", "bucket/one", "lost-key").exits_with(3, &["lost-key"])?;
+        add("again", "bucket/three", "a.toml").exits_with(2, &["a.toml holds no recovery key"])?;
 
         let data: Vec<u8> = noisy(cluster, "data", MIB)?;
         let create = || backup(cluster, "create data --to s3");
@@ -95,7 +83,7 @@ fn wrong_buckets_keys_credentials_and_clocks() -> Result<()> {
             gate.rules().answer = Some(format!(
                 "HTTP/1.1 {head}\r\nConnection: close\r\n\r\n<Error><Code>{code}</Code></Error>"
             ));
-            refused(create(), 1, &[words])?;
+            create().exits_with(1, &[words])?;
         }
         gate.rules().answer = None;
         wrong_names(cluster)?;
@@ -113,18 +101,10 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
         let mut bytes: Vec<u8> = fs::read(&pack)?;
         ensure!(bulk::count(&bytes, &data[5000..5032]) == 0, "the pack holds plaintext");
         fs::write(&pack, &bytes[..bytes.len() / 2])?;
-        refused(
-            backup(cluster, "verify nas/data"),
-            1,
-            &["packs/", "truncated or changed"],
-        )?;
+        backup(cluster, "verify nas/data").exits_with(1, &["packs/", "truncated or changed"])?;
         bytes[70_000] ^= 1;
         fs::write(&pack, bytes)?;
-        refused(
-            backup(cluster, "restore nas/data broken"),
-            1,
-            &["packs/", "'broken' is not fully restored"],
-        )?;
+        backup(cluster, "restore nas/data broken").exits_with(1, &["packs/", "'broken' is not fully restored"])?;
         let mut salvage: Child = backup(cluster, "restore nas/data broken --salvage").start()?;
         let mut client = Client::connect(&cluster.engines[0].nbd_unix(), "broken")?;
         let (lost, intact) = (client.call(Command::Read, 0, 4096, &[]), client.read(MIB, 1 << 20));
@@ -145,22 +125,14 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
             "create data --to nas",
             "target add nas dir nas --recovery-key-file key",
         ] {
-            refused(backup(cluster, words), 5, &["not there", "mounted"])?;
+            backup(cluster, words).exits_with(5, &["not there", "mounted"])?;
         }
         fs::rename(away, mounted)?;
-        refused(
-            backup(cluster, "delete nas/data@first"),
-            6,
-            &["nothing was deleted", "--yes"],
-        )?;
+        backup(cluster, "delete nas/data@first").exits_with(6, &["nothing was deleted", "--yes"])?;
         json(cluster, "show nas/data@first")?;
         json(cluster, "delete nas/data@first --yes")?;
-        refused(backup(cluster, "delete nas/data@second --yes"), 6, &["the last backup"])?;
-        refused(
-            backup(cluster, "delete nas/data@second"),
-            6,
-            &["the last backup", "--force"],
-        )?;
+        backup(cluster, "delete nas/data@second --yes").exits_with(6, &["the last backup"])?;
+        backup(cluster, "delete nas/data@second").exits_with(6, &["the last backup", "--force"])?;
         restores(cluster, "nas/data@second", &data)
     })
 }
@@ -186,11 +158,9 @@ fn a_full_directory_keeps_its_backups_and_can_be_emptied() -> Result<()> {
         let shell = Tool::new("unshare")
             .args(["--mount", "sh", "-c", script])
             .arg(&cluster.binaries().cli);
-        refused(
-            s3::as_user(shell, cluster.dir()).env("CAIRN_ENGINE", cluster.engines[0].control_address()),
-            0,
-            &["small is full"],
-        )?;
+        s3::as_user(shell, cluster.dir())
+            .env("CAIRN_ENGINE", cluster.engines[0].control_address())
+            .exits_with(0, &["small is full"])?;
         ensure!(read(cluster, "back")? == data);
         Ok(())
     })
@@ -209,12 +179,8 @@ fn a_corrupt_backup_does_not_stand_in_for_the_last_intact_one() -> Result<()> {
         for pack in files(&packs).iter().filter(|pack| !earlier.contains(pack)) {
             fs::write(pack, "x")?;
         }
-        refused(backup(cluster, "verify vault/data@second"), 1, &["packs/"])?;
-        refused(
-            backup(cluster, "delete vault/data@first"),
-            6,
-            &["apart from corrupt", "--force"],
-        )?;
+        backup(cluster, "verify vault/data@second").exits_with(1, &["packs/"])?;
+        backup(cluster, "delete vault/data@first").exits_with(6, &["apart from corrupt", "--force"])?;
         json(cluster, "delete vault/data@second --yes").map(drop)
     })
 }
@@ -251,11 +217,7 @@ fn no_backup_goes_into_memory_and_a_volume_sleeps_on_a_local_disk_only_if_told()
         noisy(cluster, "data", MIB)?;
         json(cluster, "target add near dir near --recovery-key-file key")?;
         json(cluster, "create data --to near")?;
-        refused(
-            crate::user::cairn(cluster, "volume sleep data --to near"),
-            6,
-            &["--allow-local-sleep"],
-        )?;
+        crate::user::cairn(cluster, "volume sleep data --to near").exits_with(6, &["--allow-local-sleep"])?;
         ensure!(crate::user::listed(cluster, "near")?.len() == 1 && cluster.volume("data")?["asleep"] != true);
 
         // A repository that was copied into memory can still be read.
@@ -269,10 +231,8 @@ fn no_backup_goes_into_memory_and_a_volume_sleeps_on_a_local_disk_only_if_told()
         let shell = Tool::new("unshare")
             .args(["--mount", "sh", "-c", script])
             .arg(&cluster.binaries().cli);
-        refused(
-            s3::as_user(shell, cluster.dir()).env("CAIRN_ENGINE", cluster.engines[0].control_address()),
-            2,
-            &["near cannot hold backups, since it is on tmpfs"],
-        )
+        s3::as_user(shell, cluster.dir())
+            .env("CAIRN_ENGINE", cluster.engines[0].control_address())
+            .exits_with(2, &["near cannot hold backups, since it is on tmpfs"])
     })
 }

@@ -119,11 +119,7 @@ fn a_release_asks_before_it_takes_a_salvaged_former_primary_back() -> Result<()>
         east.cluster.engines[0].kill()?;
         salvage_from_first(east.cluster, &["data", "wal"])?;
         let asked: Ran = east.copy("release data wal").run()?;
-        ensure!(
-            asked.code != Some(0) && asked.stderr.contains("Volume data goes back to the round of"),
-            "{}",
-            asked.text()
-        );
+        asked.refused_with("Volume data goes back to the round of")?;
         await_fences(east.cluster)?;
         let released: Ran = east.copy("release data wal --yes").ok()?;
         ensure!(released.stderr.contains("data@diverged-"), "{}", released.text());

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::label;
 use crate::sites::with_sites;
-use crate::user::{add_vault, alone, cairn, json, refused, typed, write};
+use crate::user::{add_vault, alone, cairn, json, typed, write};
 
 /// Those that every restore and standby inherits.
 const ALWAYS: &str =
@@ -70,7 +70,7 @@ fn clones_restores_and_woken_volumes_have_every_setting_unless_a_flag_names_it()
         );
         let again: String = format!("{create} --keep-existing");
         typed(cluster, &again)?;
-        refused(cairn(cluster, &again.replace("30d", "7d")), 4, &["bin '7d'"])?;
+        cairn(cluster, &again.replace("30d", "7d")).exits_with(4, &["bin '7d'"])?;
 
         typed(cluster, "volume sleep v --to vault")?;
         typed(cluster, "volume wake v")?;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::gate::Gate;
 use crate::label;
 use crate::sites::Worker;
-use crate::user::{MIB, add_vault, alone, backup, cairn, files, json, listed, noisy, read, refused, typed};
+use crate::user::{MIB, add_vault, alone, backup, cairn, files, json, listed, noisy, read, typed};
 
 const SECTORS: &str = "cairn.storage/sector-size";
 
@@ -53,7 +53,7 @@ fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
         })?;
         let claims: &str = "restore --claims --from nas --namespace shop";
         for words in ["restore nas/data back", "delete nas/data --force", claims] {
-            refused(backup(cluster, words), 4, &[&own, &other, "--cluster"])?;
+            backup(cluster, words).exits_with(4, &[&own, &other, "--cluster"])?;
         }
         ensure!(json(cluster, "list nas")?["backups"][1]["cluster"] == other);
         ensure!(json(cluster, "verify nas/data")?["name"] == "monday");
@@ -64,11 +64,7 @@ fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
 
         cluster.create_volume("successor", MIB)?;
         back_up_claim(cluster, "successor", "monday")?;
-        refused(
-            backup(cluster, claims),
-            4,
-            &["data@monday", "successor@monday", "--volume"],
-        )?;
+        backup(cluster, claims).exits_with(4, &["data@monday", "successor@monday", "--volume"])?;
         let objects: Value = json(cluster, &format!("{claims} --volume data"))?;
         let restored: &str = objects["items"][0]["metadata"]["name"].as_str().context("no volume")?;
         ensure!(read(cluster, restored)? == data);
@@ -81,13 +77,9 @@ fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
         let mut newest = files(&cluster.dir().join("nas/backups/data")).into_iter();
         fs::remove_file(newest.find(|file| !older.contains(file)).context("no new manifest")?)?;
         let chosen: Tool = backup(cluster, &format!("{claims} --volume data"));
-        refused(chosen, 4, &["data@friday may be the newest"])?;
+        chosen.exits_with(4, &["data@friday may be the newest"])?;
         fs::remove_dir_all(cluster.dir().join("nas/backups/data"))?;
-        refused(
-            backup(cluster, claims),
-            4,
-            &["data@monday", "is missing", "--without data"],
-        )?;
+        backup(cluster, claims).exits_with(4, &["data@monday", "is missing", "--without data"])?;
         Ok(())
     })
 }
@@ -109,7 +101,7 @@ fn claims_are_not_restored_from_two_instants_or_past_a_corrupt_manifest() -> Res
         json(cluster, "create successor log --to nas --name tuesday")?;
         let claims = |flags: &str| backup(cluster, &format!("restore --claims --from nas --namespace shop{flags}"));
         let words: [&str; 3] = ["data@monday", "log@tuesday", "--name monday"];
-        refused(claims(" --volume data"), 4, &words)?;
+        claims(" --volume data").exits_with(4, &words)?;
         let restored: String = claims(" --name monday").ok()?.stderr;
         ensure!(
             restored.contains("data@monday") && restored.contains("log@monday"),
@@ -122,11 +114,11 @@ fn claims_are_not_restored_from_two_instants_or_past_a_corrupt_manifest() -> Res
             Ok(fs::write(manifest.context("no manifest")?, [7; 500])?)
         };
         corrupt("data", true)?;
-        refused(claims(""), 4, &["data@monday", "is corrupt", "--without data"])?;
-        refused(claims(" --volume successor"), 4, &["--without data"])?;
+        claims("").exits_with(4, &["data@monday", "is corrupt", "--without data"])?;
+        claims(" --volume successor").exits_with(4, &["--without data"])?;
         claims(" --without data").ok()?;
         corrupt("log", false)?;
-        refused(claims(" --without data"), 4, &["log@tuesday may be the newest"])
+        claims(" --without data").exits_with(4, &["log@tuesday may be the newest"])
     })
 }
 
@@ -156,9 +148,9 @@ fn a_newer_manual_backup_is_restored_unless_it_splits_a_group() -> Result<()> {
         restores(" --name tuesday", &["files@tuesday"])?;
 
         create("data --name wednesday")?;
-        refused(claims(""), 4, &["data@wednesday", "log@monday", "--scheduled"])?;
+        claims("").exits_with(4, &["data@wednesday", "log@monday", "--scheduled"])?;
         create("log --name wednesday")?;
-        refused(claims(""), 4, &["data@wednesday", "log@wednesday", "--scheduled"])?;
+        claims("").exits_with(4, &["data@wednesday", "log@wednesday", "--scheduled"])?;
         restores(" --scheduled", &["data@monday", "log@monday", "files@monday"])?;
 
         create("data log --name thursday")?;
@@ -188,20 +180,16 @@ fn a_claim_with_only_manual_backups_is_not_passed_over() -> Result<()> {
         claim(cluster, "log", "wal")?;
         json(cluster, "create log --to nas --name tuesday")?;
         let both: [&str; 2] = ["files@tuesday of PVC uploads", "--without files --without successor"];
-        refused(claims(""), 4, &both)?;
-        refused(claims(" --name tuesday"), 4, &both)?;
-        refused(claims(" --without files"), 4, &["successor@tuesday of PVC db"])?;
+        claims("").exits_with(4, &both)?;
+        claims(" --name tuesday").exits_with(4, &both)?;
+        claims(" --without files").exits_with(4, &["successor@tuesday of PVC db"])?;
         let advice: [&str; 2] = [
             "--without data --without files --without successor to restore every PVC but db, uploads",
             "--volume data to restore PVC db from data@monday",
         ];
-        refused(claims(""), 4, &advice)?;
+        claims("").exits_with(4, &advice)?;
         for flags in [" --without files --without successor", " --scheduled"] {
-            refused(
-                claims(flags),
-                4,
-                &["successor@tuesday", "--without data", "--volume data"],
-            )?;
+            claims(flags).exits_with(4, &["successor@tuesday", "--without data", "--volume data"])?;
         }
         for (flags, words) in [
             (
@@ -221,7 +209,7 @@ fn a_claim_with_only_manual_backups_is_not_passed_over() -> Result<()> {
         label::set(cluster, "data", "cairn.storage/objects", "")?;
         label::set(cluster, "data", "cairn.storage/claim", "shop/renamed")?;
         json(cluster, "create data --to nas --name wednesday")?;
-        refused(claims(""), 4, &["data@wednesday of PVC renamed"])
+        claims("").exits_with(4, &["data@wednesday of PVC renamed"])
     })
 }
 
@@ -243,7 +231,7 @@ fn earlier_claims_of_a_volume_are_named() -> Result<()> {
         ] {
             ensure!(said.contains(words), "{said}");
         }
-        refused(claims(" --before 2020-01-01"), 3, &["PVC third is not restored"])
+        claims(" --before 2020-01-01").exits_with(3, &["PVC third is not restored"])
     })
 }
 
@@ -288,15 +276,15 @@ fn no_claim_is_left_out_unasked_or_unnamed() -> Result<()> {
             Ok(())
         };
         // The group was scaled down.
-        refused(claims(""), 4, &["--without b", "--name monday"])?;
-        refused(claims(" --without b --without uploads"), 3, &["volume 'uploads'"])?;
+        claims("").exits_with(4, &["--without b", "--name monday"])?;
+        claims(" --without b --without uploads").exits_with(3, &["volume 'uploads'"])?;
         says(" --without b", ["db-0: a@tuesday", "uploads: c@weekly"])?;
         says(" --name monday", ["db-1: b@monday", "PVC uploads is not restored"])?;
 
         json(cluster, "delete nas/a@monday --force")?;
-        refused(claims(""), 4, &["PVC db-1", "--without b"])?;
+        claims("").exits_with(4, &["PVC db-1", "--without b"])?;
         json(cluster, "delete nas/a --force")?;
-        refused(claims(""), 4, &["PVC db-1", "--without a"])?;
+        claims("").exits_with(4, &["PVC db-1", "--without a"])?;
         says(" --without a", ["db-1: b@monday", "uploads: c@weekly"])
     })
 }
@@ -329,18 +317,14 @@ fn a_missing_pool_is_refused_before_any_claim_or_standby_gets_a_volume() -> Resu
             let claims: &str = "backup restore --claims --from vault --namespace shop";
             for words in [claims, "copy run vault/shop --once"] {
                 let ran = cairn(away, words).run()?;
-                ensure!(
-                    ran.code != Some(0) && ran.stderr.contains("pool 'fast'"),
-                    "{}",
-                    ran.text()
-                );
+                ran.refused_with("pool 'fast'")?;
                 let left: Value = typed(away, "volume list")?;
                 ensure!(left["volumes"] == json!([]), "{left}");
             }
             let with = |flags: &str| cairn(away, &format!("{claims} {flags}"));
             with("--pool slow").ok()?;
             with("--pool slow").ok()?;
-            refused(with("--pool default"), 4, &["PVC data", "pool 'default'"])?;
+            with("--pool default").exits_with(4, &["PVC data", "pool 'default'"])?;
             with("--pool default --keep-existing").ok().map(drop)
         })
     })

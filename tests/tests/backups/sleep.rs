@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::gate::Gate;
 use crate::sites::{TIMEOUT, Worker};
 use crate::user::{
-    MIB, add_vault, alone, await_volume, cairn, files, json, listed, noisy, read, refused, restores, typed, write,
+    MIB, add_vault, alone, await_volume, cairn, files, json, listed, noisy, read, restores, typed, write,
 };
 
 const SLEEP: &str = "volume sleep v --to s3";
@@ -175,11 +175,7 @@ fn a_write_or_a_damaged_backup_keeps_a_volume_awake() -> Result<()> {
                     .context("no hold")?,
             );
             if is_written {
-                refused(
-                    cairn(trial.cluster, "backup delete s3/v --force --asleep"),
-                    6,
-                    &["only copy"],
-                )?;
+                cairn(trial.cluster, "backup delete s3/v --force --asleep").exits_with(6, &["only copy"])?;
                 trial.change(2)?;
             } else {
                 files(&trial.server.file("bucket/packs"))
@@ -212,20 +208,16 @@ fn an_unused_volume_sleeps_by_its_policy_survives_the_bin_and_wakes_for_a_client
     write(cluster, 0, "v", 3, &[7; 4096])?;
     let reader: Client = Client::connect(&cluster.engines[1].nbd_unix(), "v,access=read")?;
     await_volume(cluster, "v", |volume| volume["attached_to"].is_null())?;
-    refused(cairn(cluster, "volume sleep v --to vault"), 1, &["it is attached"])?;
+    cairn(cluster, "volume sleep v --to vault").exits_with(1, &["it is attached"])?;
     drop(reader);
     typed(cluster, "volume set v --sleep-target vault --sleep-after 2s")?;
     let _worker: Worker = Worker(cairn(cluster, "backup serve").start()?);
     await_volume(cluster, "v", |volume| {
         volume["asleep"] == true && volume["allocated_bytes"] == 0
     })?;
-    refused(
-        cairn(cluster, "backup delete vault/v --force --asleep"),
-        6,
-        &["only copy"],
-    )?;
-    refused(cairn(cluster, "backup target remove vault"), 6, &["sleeps"])?;
-    refused(cairn(cluster, "snapshot create v --name a"), 1, &["asleep"])?;
+    cairn(cluster, "backup delete vault/v --force --asleep").exits_with(6, &["only copy"])?;
+    cairn(cluster, "backup target remove vault").exits_with(6, &["sleeps"])?;
+    cairn(cluster, "snapshot create v --name a").exits_with(1, &["asleep"])?;
     for words in [
         "volume set v --sleep-after 0",
         "volume resize v --size 2MiB",
@@ -265,7 +257,7 @@ fn a_sleeping_volume_wakes_only_for_use_and_also_without_its_node() -> Result<()
             listed.status.success() && cluster.volume("v")?["asleep"] == true,
             "{listed:?}"
         );
-        refused(cairn(cluster, "copy create vault/c v"), 4, &["asleep"])?;
+        cairn(cluster, "copy create vault/c v").exits_with(4, &["asleep"])?;
         typed(cluster, "backup restore vault/v v --replicas 1")?;
         ensure!(cluster.volume("v")?["asleep"] == false, "it sleeps after a restore");
         sleep(cluster)?;
@@ -286,18 +278,14 @@ fn a_lost_node_takes_no_sleeping_volume_along_and_keeps_a_clones_source_awake() 
         typed(cluster, "volume create v --size 1MiB --replicas 1")?;
         write(cluster, 0, "v", 0, &[7; 4096])?;
         wait::until("it sleeps", TIMEOUT, || typed(cluster, "volume sleep v --to vault"))?;
-        refused(cairn(cluster, "backup create v --to vault"), 1, &["asleep"])?;
+        cairn(cluster, "backup create v --to vault").exits_with(1, &["asleep"])?;
         ensure!(!cluster.volume("v")?["labels"].to_string().contains("failed-"));
         let lost: usize = cluster.leader("v")?;
         cluster.engines[lost].kill()?;
         // The clone's replica on the lost node is never flattened.
         wait::until("the clone keeps its source awake", TIMEOUT, || {
             typed(cluster, "volume clone source twin --no-wait")?;
-            refused(
-                cairn(cluster, "volume sleep source --to vault"),
-                1,
-                &["clones still read"],
-            )
+            cairn(cluster, "volume sleep source --to vault").exits_with(1, &["clones still read"])
         })?;
         let remove: String = format!("cluster remove {}", cluster.engines[lost].config.name);
         for words in [&remove, "volume wake v"] {
@@ -316,11 +304,7 @@ fn nothing_is_collected_while_the_only_copy_is_missing() -> Result<()> {
         for folder in ["bucket/backups", "bucket/packs"] {
             let (own, hidden): (PathBuf, PathBuf) = (trial.server.file(folder), trial.cluster.dir().join("hidden"));
             fs::rename(&own, &hidden)?;
-            refused(
-                cairn(trial.cluster, COLLECT),
-                4,
-                &["is missing", "needs it", "put it back"],
-            )?;
+            cairn(trial.cluster, COLLECT).exits_with(4, &["is missing", "needs it", "put it back"])?;
             fs::rename(hidden, own)?;
         }
         trial.check()
@@ -397,7 +381,7 @@ fn a_sleep_waits_for_a_backup_to_any_target() -> Result<()> {
         );
         json(trial.cluster, &direct)?;
         for words in ["volume sleep v --to vault", "volume sleep v --to same"] {
-            refused(cairn(trial.cluster, words), 6, &["is being backed up"])?;
+            cairn(trial.cluster, words).exits_with(6, &["is being backed up"])?;
         }
         trial.gate.release(true);
         ensure!(worker.0.wait()?.success(), "the backup has failed");
@@ -456,11 +440,7 @@ fn a_point_whose_blocks_a_backup_keeps_holds_a_volume_awake() -> Result<()> {
         json(trial.cluster, "create v --to s3")?;
         trial.change(1)?;
         let ran = cairn(trial.cluster, SLEEP).run()?;
-        ensure!(
-            ran.code != Some(0) && ran.stderr.contains("recovery points"),
-            "{}",
-            ran.text()
-        );
+        ran.refused_with("recovery points")?;
         typed(trial.cluster, "volume set v --sleep-target s3 --sleep-after 30d")?;
         let told: Value = typed(trial.cluster, "volume explain v")?;
         ensure!(

@@ -10,7 +10,7 @@ use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
 use serde_json::Value;
 
 use crate::sites::{TIMEOUT, Worker, with_sites};
-use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, refused, typed};
+use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, typed};
 
 fn snapshots(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
     let listed: Value = typed(cluster, &format!("snapshot list {volume}"))?;
@@ -47,14 +47,12 @@ fn nothing_is_made_of_half_a_round() -> Result<()> {
             // Each is retried until its timeout. On a slow machine that can end before the first answer.
             wait::until(words, TIMEOUT, || {
                 let command: Tool = west.cluster.cairn().args(["--timeout", "2s"]);
-                refused(command.args(words.split(' ')), 5, &["in the middle of a round"])
+                command
+                    .args(words.split(' '))
+                    .exits_with(5, &["in the middle of a round"])
             })?;
         }
-        refused(
-            cairn(west.cluster, &format!("snapshot delete data@{round}")),
-            1,
-            &["last complete round"],
-        )?;
+        cairn(west.cluster, &format!("snapshot delete data@{round}")).exits_with(1, &["last complete round"])?;
         west.round()?;
         typed(west.cluster, "snapshot create data --name half")?;
         ensure!([west.last_in("data@between")?, west.last_in("data@half")?] == [first, second]);
@@ -100,19 +98,11 @@ fn a_member_that_is_undeleted_under_another_name_has_left_its_copy() -> Result<(
         }
         east.round()?;
         let ran: Ran = west.copy("run s3/shop --once").run()?;
-        ensure!(
-            ran.code != Some(0) && ran.text().contains("not part of the copy"),
-            "{}",
-            ran.text()
-        );
+        ran.failed_with("not part of the copy")?;
         west.copy("release wal --yes").ok()?;
         ensure!(read(west.cluster, "wal")? == data);
 
-        refused(
-            cairn(east.cluster, "backup target remove s3"),
-            6,
-            &["copy 'shop'", "--force"],
-        )?;
+        cairn(east.cluster, "backup target remove s3").exits_with(6, &["copy 'shop'", "--force"])?;
         east.round()?;
         typed(east.cluster, "backup target remove s3 --force")?;
         typed(east.cluster, "volume delete data --force")?;
@@ -134,7 +124,7 @@ fn a_kept_round_outlives_its_copy_and_counts_for_the_quota() -> Result<()> {
         // A revert would add two snapshots, so it must not add the first.
         for words in [format!("{revert} --dry-run"), revert.clone()] {
             let ran: Ran = cairn(east.cluster, &words).run()?;
-            ensure!(ran.code != Some(0) && ran.text().contains("quota"), "{}", ran.text());
+            ran.failed_with("quota")?;
         }
         ensure!(snapshots(east.cluster, "data")?.len() == 1);
         let plan: Value = typed(east.cluster, &format!("{revert} --keep"))?;
@@ -170,7 +160,7 @@ fn recovery_points_do_not_cover_the_time_as_a_standby() -> Result<()> {
         west.ok("demote s3/shop --force")?;
         east.ok("promote s3/shop")?;
         let plan = |time: &str| cairn(east.cluster, &format!("volume revert data --to {time} --dry-run"));
-        refused(plan(&during), 3, &["a standby takes none"])?;
+        plan(&during).exits_with(3, &["a standby takes none"])?;
         east.round().and_then(|_| west.round())?;
         typed(west.cluster, &format!("volume revert data --to {during} --keep"))?;
         plan(&before).ok()?;
@@ -210,7 +200,9 @@ fn a_clone_that_has_slept_is_still_the_same_clone() -> Result<()> {
         }
         typed(cluster, "volume clone v twin --wait --keep-existing")?;
         for words in ["volume clone other twin", "volume create twin --size 1MiB --replicas 1"] {
-            refused(cairn(cluster, words).arg("--keep-existing"), 4, &["exists and differs"])?;
+            cairn(cluster, words)
+                .arg("--keep-existing")
+                .exits_with(4, &["exists and differs"])?;
         }
         ensure!(read(cluster, "twin")? == data);
         Ok(())

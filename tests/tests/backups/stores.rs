@@ -9,7 +9,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::s3::{self, KEY_ID, SECRET};
 use cairn_tests::{Cluster, Tool, ports, wait};
 
-use crate::user::{MIB, alone, backup, json, noisy, read, refused};
+use crate::user::{MIB, alone, backup, json, noisy, read};
 
 const START_TIME_MAX: Duration = Duration::from_secs(180);
 /// [`SECRET`] in Base64.
@@ -100,16 +100,13 @@ fn with_and_without_locks(cluster: &Cluster, mut store: Running, port: u16) -> R
     }
     json(cluster, "create plain --to vault --name day --lock 1d")?;
     json(cluster, "create plain --to vault --name year --lock 365d")?;
-    refused(backup(cluster, "delete vault/plain@year --force"), 6, &["locked until"])?;
-    refused(
-        backup(
-            cluster,
-            &format!("target add plain s3 http://127.0.0.1:{port}/plain/prefix"),
-        )
-        .env("AWS_SECRET_ACCESS_KEY", "wrong"),
-        1,
-        &["credentials are wrong"],
+    backup(cluster, "delete vault/plain@year --force").exits_with(6, &["locked until"])?;
+    backup(
+        cluster,
+        &format!("target add plain s3 http://127.0.0.1:{port}/plain/prefix"),
     )
+    .env("AWS_SECRET_ACCESS_KEY", "wrong")
+    .exits_with(1, &["credentials are wrong"])
 }
 
 #[test]
@@ -190,10 +187,10 @@ fn azurite() -> Result<()> {
         life(cluster, "signed", &format!("azure {url}/signed"), |words| {
             with(words, "", &token)
         })?;
-        refused(with("create keyed --to keyed --lock 1d", "", ""), 2, &["cannot lock"])?;
+        with("create keyed --to keyed --lock 1d", "", "").exits_with(2, &["cannot lock"])?;
         let again: String = format!("target add keyed azure {url}/keyed");
-        refused(with(&again, "d3Jvbmc=", ""), 1, &["credentials"])?;
+        with(&again, "d3Jvbmc=", "").exits_with(1, &["credentials"])?;
         let absent: String = format!("target add absent azure {url}-absent --recovery-key-file key");
-        refused(with(&absent, ACCOUNT_KEY, ""), 1, &["make the container"])
+        with(&absent, ACCOUNT_KEY, "").exits_with(1, &["make the container"])
     })
 }

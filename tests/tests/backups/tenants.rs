@@ -13,7 +13,7 @@ use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use serde_json::Value;
 
 use crate::sites::TIMEOUT;
-use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, refused, typed, write};
+use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, typed, write};
 
 #[test]
 fn of_a_hundred_creations_at_once_exactly_ten_fit_a_quota_for_ten() -> Result<()> {
@@ -57,15 +57,11 @@ fn of_a_hundred_creations_at_once_exactly_ten_fit_a_quota_for_ten() -> Result<()
             ("clone OWN copy", "volumes"),
             ("limit OWN --iops 201", "iops"),
         ] {
-            refused(
-                cairn(cluster, &format!("volume {}", words.replace("OWN", &own))),
-                1,
-                &[resource, "quota"],
-            )?;
+            cairn(cluster, &format!("volume {}", words.replace("OWN", &own))).exits_with(1, &[resource, "quota"])?;
         }
         typed(cluster, &format!("volume delete {own}"))?;
         typed(cluster, "volume create other --size 1MiB --tenant shop")?;
-        refused(cairn(cluster, &format!("volume undelete {own}")), 1, &["quota"])?;
+        cairn(cluster, &format!("volume undelete {own}")).exits_with(1, &["quota"])?;
         typed(cluster, "tenant delete shop")?;
         ensure!(
             typed(cluster, "tenant list")?["tenants"][0]["used"]["iops"] == 0,
@@ -88,17 +84,9 @@ fn the_space_of_snapshots_and_backups_refuses_new_ones_but_no_write() -> Result<
         typed(cluster, "snapshot create v --name a")?;
         write(cluster, 0, "v", 0, &data)?;
         typed(cluster, "snapshot create v --name a --keep-existing")?;
-        refused(
-            cairn(cluster, "snapshot create v --name b"),
-            1,
-            &["snapshot-space (used 1"],
-        )?;
+        cairn(cluster, "snapshot create v --name b").exits_with(1, &["snapshot-space (used 1"])?;
         typed(cluster, "backup create v --to vault --name a")?;
-        refused(
-            cairn(cluster, "backup create v --to vault --name b"),
-            1,
-            &["backup-space (used 1"],
-        )?;
+        cairn(cluster, "backup create v --to vault --name b").exits_with(1, &["backup-space (used 1"])?;
         for words in [
             "snapshot delete v a",
             "snapshot create v --name b",
@@ -112,7 +100,7 @@ fn the_space_of_snapshots_and_backups_refuses_new_ones_but_no_write() -> Result<
         let shop: Value = typed(cluster, "tenant list shop")?;
         let charged: Option<u64> = shop["tenants"][0]["used"]["backup-space"].as_u64();
         ensure!(charged.unwrap_or(0) == 0, "a deleted backup is charged: {shop}");
-        refused(cairn(cluster, "snapshot create v --name d"), 1, &["snapshots (used 2"])
+        cairn(cluster, "snapshot create v --name d").exits_with(1, &["snapshots (used 2"])
     })
 }
 
@@ -212,11 +200,7 @@ fn a_restore_and_a_test_restore_keep_zones_and_master_key() -> Result<()> {
         .collect();
     ensure!(has_scratch == [false, false, true], "{has_scratch:?}");
     keys::write(cluster.dir(), 1)?;
-    refused(
-        cairn(cluster, "backup restore vault/v moved --zones x"),
-        1,
-        &["team", "--key-name"],
-    )?;
+    cairn(cluster, "backup restore vault/v moved --zones x").exits_with(1, &["team", "--key-name"])?;
     ensure!(cluster.volume("moved").is_err());
     typed(cluster, "backup restore vault/v moved --zones x --key-name=")?;
     for (name, is_in_y, key) in [("same", true, "team"), ("moved", false, "main")] {
@@ -330,8 +314,7 @@ fn the_report_has_the_engines_counts_across_changes_of_leader() -> Result<()> {
             let prices: PathBuf = cluster.dir().join("prices.csv");
             fs::write(&prices, "\u{feff}Resource;Price\r\nrequests;1.000.000,00 €\r\n")?;
             let csv: String = cluster
-                .cairn()
-                .args("usage --by label:team -o csv --prices".split(' '))
+                .command("usage --by label:team -o csv --prices")
                 .arg(&prices)
                 .ok()?
                 .stdout;
@@ -340,7 +323,7 @@ fn the_report_has_the_engines_counts_across_changes_of_leader() -> Result<()> {
                 cells[0] == "\"'=1+1\"" && cells[7] == format!("{}.000000", cells[5]),
                 "{csv}"
             );
-            refused(cairn(cluster, "usage --month 2001-01"), 3, &["2001-01"])
+            cairn(cluster, "usage --month 2001-01").exits_with(3, &["2001-01"])
         },
     )
 }
@@ -357,11 +340,7 @@ fn a_volume_cools_returns_and_follows_its_user_within_its_zones() -> Result<()> 
     with_fresh(&options, |cluster| {
         let is_on =
             |volume: &Value, node: &str| volume["replicas"][0]["node"] == node && volume["replicas"][1].is_null();
-        refused(
-            cairn(cluster, "volume create w --size 1MiB --replicas 1 --zones y"),
-            1,
-            &["not in y"],
-        )?;
+        cairn(cluster, "volume create w --size 1MiB --replicas 1 --zones y").exits_with(1, &["not in y"])?;
         typed(cluster, "tenant set shop --capacity cold=0")?;
         typed(
             cluster,

@@ -10,7 +10,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use serde_json::Value;
 
-use crate::user::{MIB, alone, backup, files, json, noisy, refused, restores};
+use crate::user::{MIB, alone, backup, files, json, noisy, restores};
 
 fn snapshots(cluster: &Cluster) -> Result<usize> {
     let all: Value = cluster.json(&["snapshot", "list", "data"])?;
@@ -28,22 +28,18 @@ fn status_0_means_saved_and_failures_leave_one_snapshot() -> Result<()> {
         let monday: &str = "create data --to nas --name monday";
         json(cluster, monday)?;
         Client::connect(&cluster.engines[0].nbd_unix(), "data")?.write(0, &[7; 4096])?;
-        refused(backup(cluster, monday), 4, &["nothing was saved", "--keep-existing"])?;
+        backup(cluster, monday).exits_with(4, &["nothing was saved", "--keep-existing"])?;
         json(cluster, &format!("{monday} --keep-existing"))?;
 
         let [packs, away]: [PathBuf; 2] = ["nas/packs", "away"].map(|name| cluster.dir().join(name));
         fs::rename(&packs, &away)?;
         for words in [&format!("{monday} --keep-existing"), "restore nas/data new --no-wait"] {
-            refused(backup(cluster, words), 1, &["packs/", "is missing"])?;
+            backup(cluster, words).exits_with(1, &["packs/", "is missing"])?;
         }
         // No pack can be written.
         File::create(&packs)?;
         for night in 0..4 {
-            refused(
-                backup(cluster, &format!("create data --to nas --name night-{night}")),
-                1,
-                &["packs"],
-            )?;
+            backup(cluster, &format!("create data --to nas --name night-{night}")).exits_with(1, &["packs"])?;
             ensure!(
                 snapshots(cluster)? == 2,
                 "not only the base and the last failure are left"
@@ -84,7 +80,7 @@ fn hidden_manifests_and_a_lost_header_or_key_cost_no_backup() -> Result<()> {
             "{report}"
         );
         for words in ["create data --to nas --name one", "restore nas/data@one new"] {
-            refused(backup(cluster, words), 4, &["data@one", "is missing"])?;
+            backup(cluster, words).exits_with(4, &["data@one", "is missing"])?;
         }
         fs::rename(path("away"), path("nas/backups"))?;
 
@@ -129,7 +125,7 @@ fn a_removed_target_keeps_its_key_and_an_empty_place_is_reported() -> Result<()>
         ensure!(!add("nas dir nas")?.contains("warning"));
         json(cluster, "create data --to nas")?;
         let typo = backup(cluster, "target add typo dir nsa --recovery-key-file key");
-        refused(typo, 6, &["check the mount", "--reuse-key"])?;
+        typo.exits_with(6, &["check the mount", "--reuse-key"])?;
         ensure!(!cluster.dir().join("nsa").exists());
         add("second dir nsa --reuse-key")?;
         fs::remove_file(cluster.dir().join("key"))?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use cairn_history::bulk;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Tool, s3, stalls};
+use cairn_tests::{Cluster, ClusterOptions, Tool, s3};
 use serde_json::Value;
 
 pub(crate) const MIB: u64 = 1 << 20;
@@ -26,19 +26,6 @@ pub(crate) fn backup(cluster: &Cluster, words: &str) -> Tool {
 
 pub(crate) fn json(cluster: &Cluster, words: &str) -> Result<Value> {
     backup(cluster, words).ok()?.json()
-}
-
-/// It must end with this code, and say all of these.
-pub(crate) fn refused(command: Tool, code: i32, words: &[&str]) -> Result<()> {
-    let ran = command.run()?;
-    ensure!(
-        ran.code == Some(code) && words.iter().all(|word| ran.stderr.contains(word)),
-        "`{}` should say {words:?}; {:?}: {}",
-        ran.line,
-        ran.code,
-        ran.text()
-    );
-    Ok(())
 }
 
 /// Makes a volume that is full of noise, and returns that.
@@ -65,7 +52,7 @@ pub(crate) fn restores(cluster: &Cluster, path: &str, expected: &[u8]) -> Result
     let new: String = path.replace(['/', '@'], "-");
     json(cluster, &format!("restore {path} {new} --replicas 1"))?;
     ensure!(read(cluster, &new)? == expected, "{path} holds something else");
-    stalls::ok(|| cluster.cairn().args(["volume", "delete", &new])).map(drop)
+    cluster.ok(&format!("volume delete {new}")).map(drop)
 }
 
 /// As `VOLUME@NAME`.

@@ -8,7 +8,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::wait;
 
 use crate::sites::{TIMEOUT, Worker};
-use crate::user::{MIB, add_vault, alone, cairn, files, noisy, read, refused, typed};
+use crate::user::{MIB, add_vault, alone, cairn, files, noisy, read, typed};
 
 #[test]
 fn a_volume_stays_asleep_without_its_target_and_wakes_from_one_for_all_clusters() -> Result<()> {
@@ -19,7 +19,7 @@ fn a_volume_stays_asleep_without_its_target_and_wakes_from_one_for_all_clusters(
         let [targets, away]: [PathBuf; 2] = ["backup-targets", "away"].map(|name| cluster.dir().join(name));
         let own: Option<PathBuf> = files(&targets).into_iter().find(|file| file.ends_with("vault.json"));
         fs::rename(own.context("no target")?, &away)?;
-        refused(cairn(cluster, "volume wake v"), 3, &["vault"])?;
+        cairn(cluster, "volume wake v").exits_with(3, &["vault"])?;
         ensure!(cluster.volume("v")?["asleep"] == true);
 
         // Where a target goes that is added while no cluster answers.

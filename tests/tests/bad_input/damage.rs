@@ -231,11 +231,7 @@ fn a_file_on_btrfs_is_made_without_copy_on_write_or_warned_of() -> Result<()> {
     );
     fs::write(beneath.0.join("old"), [0; BLOCK])?;
     let ran: Ran = format(&beneath.0.join("old"), "--size 40MiB")?;
-    ensure!(
-        ran.code == Some(0) && ran.stderr.contains("btrfs, with copy-on-write"),
-        "{}",
-        ran.text()
-    );
+    ran.exited_with(0, &["btrfs, with copy-on-write"])?;
     drop(beneath);
     Ok(fs::remove_dir_all(&dir)?)
 }

@@ -52,9 +52,7 @@ fn a_loop_device_is_discarded_only_on_request_and_keeps_its_data() -> Result<()>
         for number in 0..VOLUMES {
             let create: String =
                 format!("volume create v{number} --size {VOLUME_BYTES} --replicas 1 --pool loop --points off");
-            wait::until("the pool has its disk", TIMEOUT, || {
-                cluster.cairn().args(create.split(' ')).ok()
-            })?;
+            wait::until("the pool has its disk", TIMEOUT, || cluster.command(&create).ok())?;
         }
         write(cluster, VOLUME_BYTES, 10)?;
         // More than the device holds.

@@ -177,10 +177,11 @@ fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() ->
         let [file, first, second]: [PathBuf; 3] = ["late", "first", "second"].map(|name| cluster.dir().join(name));
         File::create(&file)?.set_len(128 << 20)?;
         let late: Loop = Loop::over(&file)?;
-        let cairn = |cluster: &Cluster, words: &str| cluster.cairn().args(words.split(' '));
         let add: String = format!("disk add a:{} --pool", late.device.display());
-        cairn(cluster, &format!("{add} late")).ok()?;
-        cairn(cluster, "volume create w --size 1MiB --replicas 1 --pool late").ok()?;
+        cluster.command(&format!("{add} late")).ok()?;
+        cluster
+            .command("volume create w --size 1MiB --replicas 1 --pool late")
+            .ok()?;
         Client::connect(&cluster.engines[0].nbd_tcp(), "w")?.write(0, &[7; BLOCK])?;
         cluster.engines[0].terminate(TIMEOUT)?;
 
@@ -200,14 +201,14 @@ fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() ->
         resized()?;
         cluster.start_engines()?;
         wait::until("the disk is missing", TIMEOUT, || {
-            let said: String = cairn(cluster, "disk list").ok()?.stdout;
+            let said: String = cluster.command("disk list").ok()?.stdout;
             ensure!(said.contains("all have its id"), "{said}");
             Ok(())
         })?;
 
         fs::write(&file, &content)?;
         resized()?;
-        let refused: String = cairn(cluster, &format!("{add} other")).run()?.stderr;
+        let refused: String = cluster.command(&format!("{add} other")).run()?.stderr;
         ensure!(refused.contains("in pool 'late'"), "{refused}");
         wait::until("its volume serves", 2 * TIMEOUT, || {
             ensure!(cluster.volume("w")?["health"] == "healthy");
@@ -221,7 +222,7 @@ fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() ->
 #[test]
 fn a_late_device_returns_under_another_name_although_a_second_disk_has_taken_its_own() -> Result<()> {
     one_engine(|cluster| {
-        let cairn = |cluster: &Cluster, words: &str| cluster.cairn().args(words.split(' ')).ok();
+        let cairn = |cluster: &Cluster, words: &str| cluster.command(words).ok();
         let mut devices: Vec<Loop> = Vec::new();
         for pool in ["late", "other"] {
             File::create(cluster.dir().join(pool))?.set_len(128 << 20)?;

@@ -59,23 +59,22 @@ fn volumes_snapshots_and_clones_are_exported_from_a_disk_with_regions() -> Resul
     cluster.format_with(0, 256 << 20, &["--regions", "2"])?;
     cluster.start_engines()?;
     cluster.init()?;
-    let cairn = |words: &str| cluster.json(&Vec::from_iter(words.split(' ')));
     let connect = |name: &str| Client::connect(&cluster.engines[0].nbd_tcp(), name);
     cluster.create_volume("v", 32 << 20)?;
     let (mut client, mut volume): (Client, Vec<u8>) = (connect("v")?, vec![0; 32 * MIB]);
     volume[..12 * MIB].fill(b'a');
     (0..12).try_for_each(|at| client.write((at * MIB) as u64, &volume[..MIB]))?;
-    cairn("snapshot create v --name s")?;
+    cluster.typed("snapshot create v --name s")?;
     let (snapshot, mut clone): (Vec<u8>, Vec<u8>) = (volume.clone(), volume.clone());
-    cairn("volume resize v --size 40MiB")?;
+    cluster.typed("volume resize v --size 40MiB")?;
     volume.resize(40 * MIB, 0);
     client.disconnect()?;
     put(&mut connect("v")?, &mut volume, 11 * MIB, b'b')?;
     put(&mut connect("v")?, &mut volume, 39 * MIB, b'c')?;
-    cairn("volume create 2 --size 4MiB --replicas 1 --encrypted")?;
+    cluster.typed("volume create 2 --size 4MiB --replicas 1 --encrypted")?;
     let mut secret: Vec<u8> = vec![0; 4 * MIB];
     put(&mut connect("2")?, &mut secret, MIB, b'd')?;
-    cairn("volume clone v@s copy")?;
+    cluster.typed("volume clone v@s copy")?;
     put(&mut connect("copy")?, &mut clone, 10 * MIB, b'e')?;
     expect(dir, "a.disk v image", 4, &["a.disk is in use", "stop its engine"])?;
     cluster.engines[0].kill()?;
@@ -238,7 +237,7 @@ fn a_salvaged_volume_is_exported_with_its_later_writes() -> Result<()> {
                 "volume salvage v --yes",
                 "snapshot create v --name s --keep-existing",
             ] {
-                wait::until(words, patience, || cluster.cairn_to(&[0]).args(words.split(' ')).ok())?;
+                wait::until(words, patience, || cluster.command_to(&[0], words).ok())?;
             }
             let snapshot: Vec<u8> = content.clone();
             wait::until("it serves", patience, || {

@@ -123,10 +123,7 @@ fn serve_without_room(cluster: &mut Cluster, small: &[SmallFilesystem]) -> Resul
     // Some room may be left in files that are there: so many changes of the catalogue take it.
     for number in 0..40 {
         let name = format!("s{number}");
-        cluster
-            .cairn()
-            .args(["snapshot", "create", "v", "--name", &name])
-            .ok()?;
+        cluster.command(&format!("snapshot create v --name {name}")).ok()?;
         client.write(0, &[1; 4096])?;
     }
     wait_for_catalogue(cluster, true)?;

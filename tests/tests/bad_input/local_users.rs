@@ -45,11 +45,7 @@ fn refuses_other_users(has_certificate: bool) -> Result<()> {
     };
     for words in ["volume delete data --force --now", "authority token administrator/x"] {
         let ran = as_nobody(&cluster.engines[0].control_address(), words)?;
-        ensure!(
-            ran.code != Some(0) && ran.text().contains("asks for a certificate"),
-            "{words}: {}",
-            ran.text()
-        );
+        ran.failed_with("asks for a certificate")?;
     }
     let socket = home.path().join("control.sock");
     let _listener = UnixListener::bind(&socket)?;

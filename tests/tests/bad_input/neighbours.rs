@@ -16,10 +16,6 @@ fn as_nobody(program: &str) -> Tool {
     Tool::new("setpriv").args(["--reuid", "65534", "--regid", "65534", "--clear-groups", program])
 }
 
-fn cairn(cluster: &Cluster, line: &str) -> Result<serde_json::Value> {
-    cluster.json(&Vec::from_iter(line.split(' ')))
-}
-
 fn restart(cluster: &mut Cluster, meanwhile: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     cluster.engines[0].terminate(LIMIT)?;
     meanwhile(cluster)?;
@@ -88,14 +84,8 @@ fn open_files_are_closed(cluster: &mut Cluster) -> Result<()> {
     ensure!(is_private(&paths[0].join("db"))?);
 
     let (bucket, key) = (cluster.dir().join("bucket"), cluster.dir().join("vault.key"));
-    cairn(
-        cluster,
-        &format!(
-            "backup target add vault dir {} --recovery-key-file {}",
-            bucket.display(),
-            key.display()
-        ),
-    )?;
+    let (dir, key) = (bucket.display(), key.display());
+    cluster.typed(&format!("backup target add vault dir {dir} --recovery-key-file {key}"))?;
     for entry in fs::read_dir(&bucket)? {
         let path = entry?.path();
         ensure!(is_private(&path)?, "{} is open", path.display());
@@ -138,7 +128,7 @@ fn a_host_name_renames_nothing(cluster: &mut Cluster) -> Result<()> {
     engine.start()?;
     engine.wait_ready(LIMIT)?;
     ensure!(engine.log().contains("this node keeps its name a"));
-    let nodes = cairn(cluster, "node list")?.to_string();
+    let nodes = cluster.typed("node list")?.to_string();
     ensure!(!nodes.contains("dhcp"), "{nodes}");
     Ok(())
 }
@@ -151,7 +141,7 @@ fn another_user_gets_nothing_and_a_careless_administrator_breaks_nothing() -> Re
         ..ClusterOptions::default()
     };
     with_fresh(&options, |cluster| {
-        cairn(cluster, "volume create data --size 4MiB --replicas 1 --tenant acme")?;
+        cluster.typed("volume create data --size 4MiB --replicas 1 --tenant acme")?;
         nbd_refuses(cluster)?;
         metrics_need_authority_for_names(cluster)?;
         open_files_are_closed(cluster)?;

@@ -158,7 +158,7 @@ fn what_would_stop_a_start_is_found_without_one() -> Result<()> {
     }
     let taken = TcpListener::bind(format!("127.0.0.1:{port}"))?;
     let ran = check(&dir, &text)?;
-    ensure!(ran.code != Some(0) && ran.text().contains(&port), "{}", ran.text());
+    ran.failed_with(&port)?;
     drop(taken);
     Ok(fs::remove_dir_all(&dir)?)
 }

@@ -90,10 +90,7 @@ fn a_volume_grows_while_it_is_used() -> Result<()> {
             pod.start()?;
             let (before, _) = pod.usage()?;
             let larger = (400 * MIB).to_string();
-            cluster
-                .cairn()
-                .args(["volume", "resize", name, "--size", &larger])
-                .ok()?;
+            cluster.command(&format!("volume resize {name} --size {larger}")).ok()?;
             ensure!(pod.expand()? == i64::try_from(400 * MIB)?);
             let (after, _) = pod.usage()?;
             ensure!(after > before + 50 * (1 << 20), "{before} bytes became {after}");
@@ -115,10 +112,7 @@ fn a_snapshot_of_an_xfs_that_has_just_grown_twice_mounts() -> Result<()> {
         let pod = Pod::new(node, "twice", "xfs")?;
         pod.start()?;
         for size in ["512MiB", "704MiB"] {
-            cluster
-                .cairn()
-                .args(["volume", "resize", "twice", "--size", size])
-                .ok()?;
+            cluster.command(&format!("volume resize twice --size {size}")).ok()?;
             pod.expand()?;
             let mut file: File = File::options().append(true).open(pod.path().join("record"))?;
             for _ in 0..3 {
@@ -126,15 +120,9 @@ fn a_snapshot_of_an_xfs_that_has_just_grown_twice_mounts() -> Result<()> {
                 file.sync_all()?;
             }
         }
-        cluster
-            .cairn()
-            .args(["snapshot", "create", "twice", "--name", "grown"])
-            .ok()?;
+        cluster.command("snapshot create twice --name grown").ok()?;
         pod.stop()?;
-        cluster
-            .cairn()
-            .args(["volume", "clone", "twice@grown", "twice-copy"])
-            .ok()?;
+        cluster.command("volume clone twice@grown twice-copy").ok()?;
         let copy = Pod::new(node, "twice-copy", "xfs")?;
         copy.start()?;
         ensure!(fs::read(copy.path().join("record"))? == b"0111111");
@@ -151,14 +139,10 @@ fn a_volume_that_is_restored_larger_gets_all_of_its_room() -> Result<()> {
         write(&pod.path().join("record"), b"kept")?;
         let (before, _) = pod.usage()?;
         pod.stop()?;
-        cluster
-            .cairn()
-            .args(["snapshot", "create", "first", "--name", "monday"])
-            .ok()?;
+        cluster.command("snapshot create first --name monday").ok()?;
         let larger = (400 * MIB).to_string();
         cluster
-            .cairn()
-            .args(["volume", "clone", "first@monday", "larger", "--size", &larger])
+            .command(&format!("volume clone first@monday larger --size {larger}"))
             .ok()?;
         let restored = Pod::new(node, "larger", "xfs")?;
         restored.start()?;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, Node, stalls};
+use cairn_tests::{Cluster, Node};
 use nix::sys::stat::{major, minor};
 
 use crate::pod::{Pod, with_node, write};
@@ -17,7 +17,7 @@ fn overwrite(cluster: &Cluster, volume: &str, offset: u64, data: &[u8]) -> Resul
     let mut client = Client::connect(&cluster.engines[0].nbd_unix(), volume)?;
     client.write(offset, data)?;
     client.disconnect()?;
-    stalls::ok(|| cluster.cairn().args(["volume", "detach", volume, "--force"])).map(drop)
+    cluster.ok(&format!("volume detach {volume} --force")).map(drop)
 }
 
 fn assert_refused_and_unchanged(
@@ -52,7 +52,7 @@ fn a_filesystem_without_its_superblock_is_not_formatted() -> Result<()> {
             assert_refused_and_unchanged(cluster, node, filesystem, filesystem)?;
         }
         // A clone has no block of its own at first.
-        stalls::ok(|| cluster.cairn().args(["volume", "clone", "ext4", "clone"]))?;
+        cluster.ok("volume clone ext4 clone")?;
         assert_refused_and_unchanged(cluster, node, "clone", "ext4")
     })
 }

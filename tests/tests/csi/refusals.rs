@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::{Cluster, Node, stalls, wait};
+use cairn_tests::{Cluster, Node, wait};
 
 use crate::kubelet::Kubelet;
 use crate::pod::{Pod, with_node, write};
@@ -69,7 +69,7 @@ fn another_node_can_have_what_one_could_not_stage() -> Result<()> {
             let next = Pod::new(&mut second, volume, there)?;
             next.start().with_context(|| format!("{volume}, after: {refused}"))?;
             next.stop()?;
-            stalls::ok(|| cluster.cairn().args(["volume", "delete", volume]))?;
+            cluster.ok(&format!("volume delete {volume}"))?;
         }
         Ok(())
     })

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Plan};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, keys, stalls, verify, wait};
+use cairn_tests::{Cluster, ClusterOptions, keys, verify, wait};
 use serde_json::Value;
 
 const VOLUME: &str = "v";
@@ -43,11 +43,7 @@ fn versions(cluster: &Cluster) -> Result<Vec<(u64, u64)>> {
 /// Rewraps until it is done: whoever asks while an engine is away asks again.
 fn rewrap_all(cluster: &Cluster) -> Result<()> {
     wait::until("all keys are rewrapped", TIMEOUT, || {
-        cluster
-            .cairn()
-            .args(["volume", "rewrap", "--all", "--timeout", "5s"])
-            .ok()
-            .map(drop)
+        cluster.command("volume rewrap --all --timeout 5s").ok().map(drop)
     })
 }
 
@@ -94,10 +90,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
         "'{refused}'"
     );
     let ran = cluster.run(&["volume", "create", "x", "--size", "1MiB", "--encrypted"])?;
-    ensure!(
-        ran.code != Some(0) && ran.stderr.contains("key service (file"),
-        "{ran:?}"
-    );
+    ran.refused_with("key service (file")?;
     fs::rename(file.with_extension("away"), &file)?;
 
     let outcome = load.stop()?;
@@ -117,7 +110,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
         verify::expect_clean(&read.mismatches)?;
         ensure!(read.blocks > 0, "nothing was read");
     }
-    stalls::ok(|| cluster.cairn().args(["volume", "delete", "w", "--now"]))?;
+    cluster.ok("volume delete w --now")?;
     ensure!(versions(&cluster)? == [(4, 1)], "{:?}", versions(&cluster)?);
     Ok(())
 }
@@ -131,11 +124,7 @@ fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     client.write(0, &[5; 4096])?;
     client.disconnect()?;
     cluster.json(&["snapshot", "create", "gone", "--name", "last"])?;
-    stalls::ok(|| {
-        cluster
-            .cairn()
-            .args(["volume", "delete", "gone", "--keep-snapshots", "--now"])
-    })?;
+    cluster.ok("volume delete gone --keep-snapshots --now")?;
     keys::write(cluster.dir(), 2)?;
     rewrap_all(&cluster)?;
     ensure!(versions(&cluster)? == [(2, 1)], "{:?}", versions(&cluster)?);
@@ -172,8 +161,8 @@ fn a_node_is_not_drained_while_it_could_not_open_its_volume_again() -> Result<()
             Ok(())
         })?;
     }
-    stalls::ok(|| cluster.cairn().args(["node", "drain", "c"]))?;
+    cluster.ok("node drain c")?;
     cluster.json(&["node", "return", "c"])?;
     keys::write(cluster.dir(), 1)?;
-    stalls::ok(|| cluster.cairn().args(["node", "drain", "a"])).map(drop)
+    cluster.ok("node drain a").map(drop)
 }

@@ -211,17 +211,7 @@ fn an_engine_with_a_key_service_locks_its_memory_unless_a_limit_applies() -> Res
         "{locked} kB are locked, with a limit of {limit} and capabilities {capabilities:x}"
     );
 
-    let create = [
-        "volume",
-        "create",
-        "v",
-        "--size",
-        "32MiB",
-        "--replicas",
-        "1",
-        "--encrypted",
-    ];
-    cairn_tests::stalls::ok(|| cluster.cairn().args(create))?;
+    cluster.ok("volume create v --size 32MiB --replicas 1 --encrypted")?;
     cluster.engines[0].terminate(TIMEOUT)?;
     let engine = &cluster.engines[0];
     let export = cluster.cairn().args(["disk", "export", "--config"]);

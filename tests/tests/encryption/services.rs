@@ -70,17 +70,18 @@ fn prove(settings: &str, rotate: impl Fn() -> Result<()>, revoke: impl Fn() -> R
         .iter_mut()
         .for_each(|engine| engine.config.settings = format!("{settings}\n"));
     cluster.found(ClusterOptions::default().disk_bytes)?;
-    let typed = |words: &str| cluster.json(&Vec::from_iter(words.split(' ')));
-    let before = typed("volume create v --size 1MiB --encrypted --key-name team")?;
+    let before = cluster.typed("volume create v --size 1MiB --encrypted --key-name team")?;
     ensure!(
-        typed("volume create w --size 1MiB --encrypted --key-name missing").is_err(),
+        cluster
+            .typed("volume create w --size 1MiB --encrypted --key-name missing")
+            .is_err(),
         "there is no such key"
     );
     Client::connect(&cluster.engines[0].nbd_unix(), "v")?.write(0, &[7; 4096])?;
     rotate()?;
-    typed("volume rewrap v")
-        .and_then(|_| typed("key status"))
-        .and_then(|_| typed("volume clone v copy"))?;
+    for line in ["volume rewrap v", "key status", "volume clone v copy"] {
+        cluster.typed(line)?;
+    }
     ensure!(
         cluster.volume("v")?["encryption"] != before["encryption"],
         "it is wrapped as before"

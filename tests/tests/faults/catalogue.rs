@@ -71,8 +71,7 @@ fn the_log_is_cut_and_members_that_are_behind_wiped_or_new_get_the_state() -> Re
         cluster.engines[0].kill()?;
         let volume = wait::until("the others answer", TIMEOUT, || {
             cluster
-                .cairn_to(&[1, 2, new])
-                .args(["volume", "show", VOLUME, "-o", "json"])
+                .command_to(&[1, 2, new], &format!("volume show {VOLUME} -o json"))
                 .ok()?
                 .json()
         })?;

@@ -37,17 +37,9 @@ fn content() -> Vec<u8> {
 /// Creates and fills the volume on the first engine, and returns that engine's disk.
 fn fill(cluster: &Cluster) -> Result<PathBuf> {
     let node: &str = &cluster.engines[0].config.name;
-    cluster.json(&[
-        "volume",
-        "create",
-        VOLUME,
-        "--size",
-        "1MiB",
-        "--replicas",
-        "1",
-        "--near",
-        node,
-    ])?;
+    cluster.typed(&format!(
+        "volume create {VOLUME} --size 1MiB --replicas 1 --near {node}"
+    ))?;
     let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), VOLUME)?;
     client.write(0, &content())?;
     client.disconnect()?;
@@ -91,13 +83,7 @@ fn a_disk_without_superblocks_is_exported_by_the_volume_s_name() -> Result<()> {
         let (disk, image): (PathBuf, PathBuf) = (fill(cluster)?, cluster.dir().join("image"));
         cluster.engines[0].kill()?;
         erase_ends(&disk)?;
-        cluster
-            .cairn()
-            .args(["disk", "export"])
-            .arg(&disk)
-            .arg(VOLUME)
-            .arg(&image)
-            .ok()?;
+        cluster.command("disk export").arg(&disk).arg(VOLUME).arg(&image).ok()?;
         ensure!(fs::read(&image)?.starts_with(&content()), "the image is wrong");
         Ok(())
     })
@@ -123,11 +109,7 @@ fn a_disk_with_a_lost_block_is_replaced_and_only_that_block_fails() -> Result<()
         let replace = ["disk", "replace", &old, &new, "--wait", "--timeout", "120s"];
         let ran = cluster.cairn().args(replace).run()?;
         // The replica has moved, but the old disk may yet return the block.
-        ensure!(
-            ran.code == Some(1) && ran.stderr.contains("is still needed"),
-            "{}",
-            ran.text()
-        );
+        ran.exited_with(1, &["is still needed"])?;
         cluster.engines[0].kill()?;
         for number in [LOST - 1, LOST + 1] {
             let read: Vec<u8> = wait::until("an intact block is read", TIMEOUT, || {

@@ -9,40 +9,17 @@ use cairn_tests::load::Load;
 use crate::scene::{self, BLOCKS, GATEWAY, VOLUME};
 
 fn set_replicas(cluster: &Cluster, count: usize) -> Result<()> {
-    let (text, args) = (
-        count.to_string(),
-        ["volume", "replicas", VOLUME, "--timeout", "60s", "-o", "json"],
-    );
-    let volume = cluster.cairn().args(args).args(["--count", &text]).ok()?.json()?;
-    ensure!(
-        volume["replicas"]
-            .as_array()
-            .is_some_and(|replicas| replicas.len() == count),
-        "{volume}"
-    );
+    let volume = cluster.typed(&format!("volume replicas {VOLUME} --timeout 60s --count {count}"))?;
+    ensure!(volume["replicas"].as_array().map(Vec::len) == Some(count), "{volume}");
     scene::healthy(cluster)
 }
 
 #[test]
 fn a_volume_outlives_the_engine_that_it_began_on_and_ends_on_one() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
-        let size = (BLOCKS * 4096).to_string();
-        let first = cluster.engines[0].config.name.clone();
-        let create = [
-            "volume",
-            "create",
-            VOLUME,
-            "--replicas",
-            "1",
-            "--size",
-            &size,
-            "--near",
-            &first,
-            "-o",
-            "json",
-        ];
-        let made = cluster.cairn().args(create).ok()?.json()?;
-        ensure!(made["replicas"][0]["node"] == first.as_str(), "{made}");
+        let size = BLOCKS * 4096;
+        let made = cluster.typed(&format!("volume create {VOLUME} --replicas 1 --size {size} --near a"))?;
+        ensure!(made["replicas"][0]["node"] == "a", "{made}");
         let load = Load::start(
             &cluster.engines[GATEWAY].nbd_tcp(),
             VOLUME,

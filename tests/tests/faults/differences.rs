@@ -28,16 +28,6 @@ fn with_difference(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> 
     })
 }
 
-fn fails_with(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
-    let ran = cluster.run(&Vec::from_iter(line.split(' ')))?;
-    ensure!(
-        ran.code != Some(0) && ran.text().contains(words),
-        "{line}: {}",
-        ran.text()
-    );
-    Ok(())
-}
-
 fn block(cluster: &Cluster, engine: usize) -> Result<Vec<u8>> {
     let export = format!("{VOLUME},access=read");
     Client::connect(&cluster.engines[engine].nbd_tcp(), &export)?.read(forge::OFFSET, 4096)
@@ -47,12 +37,8 @@ fn block(cluster: &Cluster, engine: usize) -> Result<Vec<u8>> {
 fn a_scrub_names_the_replica_and_clients_keep_their_version_until_it_is_chosen() -> Result<()> {
     with_difference(|cluster| {
         let disk = cluster.disk_id(FORGED)?;
-        fails_with(
-            cluster,
-            &format!("disk scrub {disk} --rate 1GiB --wait"),
-            "'v' differs on c ",
-        )?;
-        fails_with(cluster, "status", "ReplicasDiffer")?;
+        cluster.fails_with(&format!("disk scrub {disk} --rate 1GiB --wait"), "'v' differs on c ")?;
+        cluster.fails_with("status", "ReplicasDiffer")?;
 
         // The catalogue remembers it. A writer on that node would otherwise attract the leadership.
         cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
@@ -78,7 +64,7 @@ fn a_scrub_names_the_replica_and_clients_keep_their_version_until_it_is_chosen()
             Ok(())
         })?;
 
-        fails_with(cluster, "volume salvage v --yes", "--from")?;
+        cluster.fails_with("volume salvage v --yes", "--from")?;
         cluster.json(&["volume", "salvage", VOLUME, "--from", "c", "--yes"])?;
         scene::healthy(cluster)?;
         wait::until("the replicas are equal", TIMEOUT, || {
@@ -95,16 +81,12 @@ fn a_scrub_names_the_replica_and_clients_keep_their_version_until_it_is_chosen()
 #[test]
 fn a_move_finds_the_difference_and_removes_no_peer() -> Result<()> {
     with_difference(|cluster| {
-        fails_with(
-            cluster,
-            "volume move v --from b --to d --timeout 60s",
-            "'v' differs on c ",
-        )?;
-        fails_with(cluster, "volume move v --from a --to d", "ReplicasDiffer")?;
-        fails_with(cluster, "volume replicas v --count 1", "ReplicasDiffer")?;
-        fails_with(cluster, "volume clone v copy", "ReplicasDiffer")?;
+        cluster.fails_with("volume move v --from b --to d --timeout 60s", "'v' differs on c ")?;
+        cluster.fails_with("volume move v --from a --to d", "ReplicasDiffer")?;
+        cluster.fails_with("volume replicas v --count 1", "ReplicasDiffer")?;
+        cluster.fails_with("volume clone v copy", "ReplicasDiffer")?;
         let standstill = "differ on c, and the move to d stands still until you choose one";
-        fails_with(cluster, "node drain a --timeout 5s", standstill)?;
+        cluster.fails_with("node drain a --timeout 5s", standstill)?;
         let explained = cluster.run(&["volume", "explain", VOLUME])?.text();
         ensure!(explained.contains(standstill), "{explained}");
         let volume = cluster.volume(VOLUME)?;
@@ -136,9 +118,9 @@ fn the_status_says_which_snapshot_keeps_the_versions_and_a_backup_warns() -> Res
         run("tenant set shop --snapshots 1")?;
         run("volume set v --tenant shop")?;
         wait::until("the difference is found", TIMEOUT, || {
-            fails_with(cluster, "volume verify v", "'v' differs on c ")
+            cluster.fails_with("volume verify v", "'v' differs on c ")
         })?;
-        fails_with(cluster, "status", "v (snapshot difference-2 keeps their versions)")?;
+        cluster.fails_with("status", "v (snapshot difference-2 keeps their versions)")?;
         wait::until("that snapshot is taken", TIMEOUT, || {
             Client::connect(&cluster.engines[0].nbd_tcp(), "v@difference-2")?.disconnect()
         })?;
@@ -152,7 +134,7 @@ fn the_status_says_which_snapshot_keeps_the_versions_and_a_backup_warns() -> Res
 
         let warning = run("snapshot delete v@difference-2")?.stderr;
         ensure!(warning.contains("kept the version of each"), "{warning}");
-        fails_with(cluster, "status", "v (no snapshot keeps their versions")
+        cluster.fails_with("status", "v (no snapshot keeps their versions")
     })
 }
 
@@ -163,7 +145,7 @@ fn a_replica_that_is_offline_is_not_called_equal() -> Result<()> {
         scene::healthy(cluster)?;
         cluster.engines[FORGED].kill()?;
         wait::until("the others are compared", TIMEOUT, || {
-            fails_with(cluster, "volume verify v", "not compared on c")
+            cluster.fails_with("volume verify v", "not compared on c")
         })?;
         let ran = cluster.run(&["disk", "scrub", &cluster.disk_id(0)?, "--rate", "1GiB", "--wait"])?;
         ensure!(ran.text().contains("Not all replicas of volume 'v'"), "{}", ran.text());
@@ -187,14 +169,14 @@ fn a_salvage_does_not_change_what_a_clone_reads() -> Result<()> {
         scene::healthy(cluster)?;
         cluster.json(&["volume", "clone", VOLUME, "branch"])?;
         wait::until("the difference is found", TIMEOUT, || {
-            fails_with(cluster, "volume verify v", "'v' differs on c ")
+            cluster.fails_with("volume verify v", "'v' differs on c ")
         })?;
-        fails_with(cluster, "volume salvage v --from c --yes", "its clone 'branch'")?;
+        cluster.fails_with("volume salvage v --from c --yes", "its clone 'branch'")?;
 
         cluster.json(&["cluster", "rebuilds", "--pause"])?;
         cluster.json(&["volume", "salvage", VOLUME, "--from", "a", "--yes"])?;
         wait::until("the missing replicas are named", TIMEOUT, || {
-            fails_with(cluster, "volume verify v", "only 1 of its 3 replicas")
+            cluster.fails_with("volume verify v", "only 1 of its 3 replicas")
         })
     })
 }

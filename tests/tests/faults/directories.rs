@@ -12,7 +12,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions};
 use serde_json::Value;
 
-use crate::life::{cairn, refused, until_said};
+use crate::life::{cairn, until_said};
 
 const MIB: u32 = 1 << 20;
 static ZEROS: [u8; MIB as usize] = [0; MIB as usize];
@@ -56,15 +56,15 @@ fn a_disk_keeps_the_reserve_grows_online_and_outlasts_a_full_filesystem() -> Res
             skip("it needs to mount a loop device");
             return Ok(());
         };
-        refused(cluster, &add(&directory, "--size 90%"), "the reserve is 20%")?;
+        cluster.refused(&add(&directory, "--size 90%"), "the reserve is 20%")?;
         // What a crash during the creation leaves must not count against the next attempt.
         nix::fcntl::posix_fallocate(File::create(directory.join(".cairn.disk.unfinished"))?, 0, 400 << 20)?;
         ensure!(cairn(cluster, &add(&directory, "--size 100MiB"))?.contains("100 MiB"));
         cairn(cluster, "volume create v --size 200MiB --replicas 1 --pool files")?;
         write(cluster, 0..20)?;
-        refused(cluster, &add(&directory, "--size 400MiB --reserve 50%"), "has no room")?;
+        cluster.refused(&add(&directory, "--size 400MiB --reserve 50%"), "has no room")?;
         ensure!(cairn(cluster, &add(&directory, "--size 300MiB"))?.contains("300 MiB"));
-        refused(cluster, &add(&directory, "--size 100MiB"), "cannot shrink")?;
+        cluster.refused(&add(&directory, "--size 100MiB"), "cannot shrink")?;
         let filler: File = File::create(directory.join("filler"))?;
         ensure!(nix::fcntl::posix_fallocate(&filler, 0, 600 << 20).is_err());
         ensure!(
@@ -98,7 +98,7 @@ fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole
     with_fresh(&engines(1), |cluster| {
         let [directory, away]: [PathBuf; 2] = ["pool", "away"].map(|name| cluster.dir().join(name));
         let command: String = add(&directory, "--size 100MiB --reserve 0%");
-        refused(cluster, &command, "does not exist")?;
+        cluster.refused(&command, "does not exist")?;
         fs::create_dir(&directory)?;
         cairn(cluster, &command)?;
         cairn(cluster, "volume create v --size 8MiB --replicas 1 --pool files")?;
@@ -111,7 +111,7 @@ fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole
             fs::create_dir(&directory)?;
             cluster.start_engines()?;
             until_said(cluster, "disk list", |said| said.contains("is not there any more"))?;
-            refused(cluster, &command, "mount its filesystem")?;
+            cluster.refused(&command, "mount its filesystem")?;
             ensure!(fs::read_dir(&directory)?.next().is_none());
             Ok(())
         };
@@ -121,7 +121,7 @@ fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole
         let (bytes, copy): (Vec<u8>, File) = (fs::read(away.join("cairn.disk"))?, File::create(&file)?);
         copy.set_len(bytes.len() as u64)?;
         copy.write_all_at(&bytes[..MIB as usize], 0)?;
-        refused(cluster, &command, "is open for writing")?;
+        cluster.refused(&command, "is open for writing")?;
         for (at, piece) in (0..).step_by(MIB as usize).zip(bytes.chunks(MIB as usize)) {
             if piece != &ZEROS[..piece.len()] {
                 copy.write_all_at(piece, at)?;
@@ -133,7 +133,7 @@ fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole
             file.metadata()?.blocks() * 512 >= bytes.len() as u64,
             "it is still sparse"
         );
-        refused(cluster, &add(&away, "--size 200MiB --reserve 0%"), "is a copy of")?;
+        cluster.refused(&add(&away, "--size 200MiB --reserve 0%"), "is a copy of")?;
         fs::remove_dir_all(&away)?;
         until_said(cluster, "status", |said| said.contains("All is well"))?;
         check(cluster, 8)?;
@@ -143,8 +143,7 @@ fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole
         cluster.engines[0].kill()?;
         cluster.start_engines()?;
         until_said(cluster, "disk list", |said| said.matches("cairn.disk").count() > 1)?;
-        refused(
-            cluster,
+        cluster.refused(
             &format!("disk remove a:{}", file.display()),
             &format!("{lost} (missing)"),
         )
@@ -159,20 +158,20 @@ fn memory_other_files_and_other_nodes_disks_are_refused() -> Result<()> {
             add(&directory, "--size 100MiB --reserve 0%"),
             directory.join("cairn.disk"),
         );
-        refused(cluster, &add(Path::new("/dev/shm"), "--size 40MiB"), "tmpfs")?;
+        cluster.refused(&add(Path::new("/dev/shm"), "--size 40MiB"), "tmpfs")?;
         std::os::unix::fs::symlink("elsewhere", &directory)?;
-        refused(cluster, &command, "is behind the link")?;
+        cluster.refused(&command, "is behind the link")?;
         fs::remove_file(&directory)?;
         fs::create_dir(&directory)?;
-        refused(cluster, &format!("disk add a:{}", directory.display()), "needs a size")?;
+        cluster.refused(&format!("disk add a:{}", directory.display()), "needs a size")?;
         fs::write(&file, "somebody's notes")?;
-        refused(cluster, &command, "is not a Cairn disk")?;
+        cluster.refused(&command, "is not a Cairn disk")?;
         ensure!(fs::read(&file)? == b"somebody's notes");
         fs::remove_file(&file)?;
         cairn(cluster, &command)?;
         cluster.engines[0].kill()?;
         let of_b: [String; 2] = [command.replace(" a:", " b:"), format!("disk add b:{}", file.display())];
-        let from_b = |words: &String| cluster.cairn().args(words.split(' ')).run();
+        let from_b = |words: &String| cluster.command(words).run();
         for words in &of_b {
             ensure!(from_b(words)?.text().contains("is a disk of another node"), "{words}");
         }

@@ -18,12 +18,7 @@ pub(crate) fn during(cluster: &mut Cluster, commands: &[String]) -> Result<usize
     let cluster: &Cluster = cluster;
     let give = |words: &String| -> Result<()> {
         let ran: Ran = stalls::answer(
-            || {
-                cluster
-                    .cairn_to(&[0, 1, 2])
-                    .args(words.split(' '))
-                    .args(["--timeout", "60s"])
-            },
+            || cluster.command_to(&[0, 1, 2], words).args(["--timeout", "60s"]),
             |ran| ran.text().contains("the meta group has no leader"),
         )?;
         ensure!(ran.code == Some(0), "{words}: {}", ran.text());

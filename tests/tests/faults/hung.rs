@@ -74,11 +74,7 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         scene::progresses(&load)?;
         status_says(cluster, &["DiskFailed", "unresponsive", "VolumesDegraded"])?;
         // Through the engine whose member of the meta group hangs.
-        stalls::ok(|| {
-            cluster
-                .cairn_to(&[0])
-                .args(["snapshot", "create", VOLUME, "--name", "s"])
-        })?;
+        stalls::ok(|| cluster.command_to(&[0], &format!("snapshot create {VOLUME} --name s")))?;
         let spare: usize = cluster.add_engine(&options())?;
         scene::healthy(cluster)?;
         ensure!(cluster.volume(VOLUME)?["replicas"].to_string().contains("\"d\""));
@@ -99,18 +95,7 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
 #[test]
 fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()> {
     with_freezer(Frozen::Disk, |cluster, freezer| {
-        let create = [
-            "volume",
-            "create",
-            "one",
-            "--size",
-            "4MiB",
-            "--replicas",
-            "1",
-            "--near",
-            "a",
-        ];
-        stalls::ok(|| cluster.cairn().args(create))?;
+        cluster.ok("volume create one --size 4MiB --replicas 1 --near a")?;
         let mut client: Client = Client::connect(&cluster.engines[GATEWAY].nbd_tcp(), "one")?;
         client.write(0, &[1; 4096])?;
         freezer.freeze()?;
@@ -128,7 +113,7 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
             "snapshot create one --name s --timeout 8s --keep-existing",
         ] {
             wait::until("the disk is named", TIMEOUT, || {
-                let said: String = cluster.run(&Vec::from_iter(words.split(' ')))?.text();
+                let said: String = cluster.command(words).run()?.text();
                 ensure!(said.contains("of node a is unresponsive"), "{words}: {said}");
                 Ok(())
             })?;
@@ -146,11 +131,7 @@ fn a_data_directory_that_hangs_is_reported_and_stops_nothing() -> Result<()> {
         freezer.freeze()?;
         // Each of these has engine a write there: its audit log, its catalogue, and who has opened which disk.
         for name in ["one", "two", "three", "four"] {
-            stalls::ok(|| {
-                cluster
-                    .cairn_to(&[0])
-                    .args(["snapshot", "create", VOLUME, "--name", name])
-            })?;
+            stalls::ok(|| cluster.command_to(&[0], &format!("snapshot create {VOLUME} --name {name}")))?;
         }
         cluster.engines[1].kill()?;
         cluster.start_engines()?;

@@ -37,7 +37,7 @@ fn start(fabric: &Arc<Fabric>) -> Result<Cluster> {
 }
 
 fn typed(cluster: &Cluster, words: &str) -> Result<Value> {
-    wait::until(words, TIMEOUT, || cluster.json(&Vec::from_iter(words.split(' '))))
+    wait::until(words, TIMEOUT, || cluster.typed(words))
 }
 
 fn status_says(cluster: &Cluster, words: &str) -> Result<()> {

@@ -41,7 +41,7 @@ fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Resu
             ("key status", ""),
             ("audit", ""),
         ] {
-            let said: String = cluster.cairn_to(&[0, 1, 2]).args(words.split(' ')).ok()?.stdout;
+            let said: String = cluster.command_to(&[0, 1, 2], words).ok()?.stdout;
             ensure!(said.contains(expected), "{words}: {said}");
         }
         // A command that waited for this time to run out would outlast the test's own limit.
@@ -54,8 +54,7 @@ fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Resu
             &format!("cluster add {}", cluster.engines[newcomer].control_address()),
         ] {
             let said: String = cluster
-                .cairn_to(&[0, 1, 2])
-                .args(words.split(' '))
+                .command_to(&[0, 1, 2], words)
                 .args(["--timeout", "60m"])
                 .run()?
                 .text();

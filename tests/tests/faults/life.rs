@@ -20,16 +20,12 @@ fn options(engines: usize, lost_after_s: Option<u64>) -> ClusterOptions {
 }
 
 pub(crate) fn cairn(cluster: &Cluster, words: &str) -> Result<String> {
-    Ok(stalls::ok(|| cluster.cairn().args(words.split(' ')).args(["--timeout", "60s"]))?.stdout)
-}
-
-pub(crate) fn refused(cluster: &Cluster, words: &str, expected: &str) -> Result<()> {
-    stalls::refused(expected, || cluster.cairn().args(words.split(' '))).map(drop)
+    Ok(stalls::ok(|| cluster.command(words).args(["--timeout", "60s"]))?.stdout)
 }
 
 pub(crate) fn until_said(cluster: &Cluster, words: &str, holds: impl Fn(&str) -> bool) -> Result<()> {
     wait::until(words, TIMEOUT, || {
-        let said: String = cluster.cairn().args(words.split(' ')).run()?.stdout;
+        let said: String = cluster.command(words).run()?.stdout;
         ensure!(!said.is_empty() && holds(&said), "{said}");
         Ok(())
     })
@@ -48,7 +44,7 @@ fn a_retired_node_stays_out_until_it_is_added() -> Result<()> {
     with_fresh(&options(4, Some(3)), |cluster| {
         cluster.create_volume("v", 8 << 20)?;
         cairn(cluster, "node drain d --retire")?;
-        refused(cluster, "node drain d", "it is retiring")?;
+        cluster.refused("node drain d", "it is retiring")?;
         cluster.engines[3].kill()?;
         until_said(cluster, "node list", |said| !said.contains("\nd "))?;
         cluster.engines[3].start()?;
@@ -76,11 +72,7 @@ fn a_volume_in_the_bin_waits_for_its_lost_node_even_if_that_is_removed() -> Resu
         cluster.engines[3].kill()?;
         until_said(cluster, "status", |said| said.contains("NodeLost: Node d"))?;
         ensure!(cairn(cluster, "bin list")?.contains("ledger"));
-        refused(
-            cluster,
-            "cluster remove d",
-            "volume 'ledger' in the bin has no other replica",
-        )?;
+        cluster.refused("cluster remove d", "volume 'ledger' in the bin has no other replica")?;
         cairn(cluster, "cluster remove d --force")?;
         until_said(cluster, "status", |said| said.contains("All is well"))?;
         cluster.engines[3].start()?;
@@ -95,7 +87,7 @@ fn a_dead_node_is_told_of_until_it_is_removed_and_its_last_replicas_need_force()
     with_fresh(&options(4, Some(3)), |cluster| {
         cairn(cluster, "volume create ledger --size 8MiB --replicas 1 --near d")?;
         cluster.engines[3].kill()?;
-        refused(cluster, "cluster remove d", "volume 'ledger' has no other replica")?;
+        cluster.refused("cluster remove d", "volume 'ledger' has no other replica")?;
         until_said(cluster, "status", |said| said.contains("NodeLost: Node d"))?;
         cairn(cluster, "volume delete ledger --force --now")?;
         until_said(cluster, "cluster status", |said| {
@@ -118,22 +110,14 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
         let load = scene::load_through_gateway(cluster)?;
         let (first, path): (String, PathBuf) = (cluster.disk_id(0)?, cluster.dir().join("second.disk"));
         let second: String = add(cluster, &path, "fats")?;
-        refused(
-            cluster,
-            &format!("disk remove {first}"),
-            "its disk is being removed, but",
-        )?;
-        refused(cluster, &format!("disk add {second} --pool fast"), "cairn disk move")?;
+        cluster.refused(&format!("disk remove {first}"), "its disk is being removed, but")?;
+        cluster.refused(&format!("disk add {second} --pool fast"), "cairn disk move")?;
         cairn(cluster, &format!("disk move {second} --pool fast"))?;
         until_said(cluster, "disk pools", |said| said.contains("fast"))?;
         cairn(cluster, "volume create f --size 8MiB --replicas 1 --pool fast")?;
-        refused(cluster, &format!("disk move {second} --pool default"), "volume 'f'")?;
+        cluster.refused(&format!("disk move {second} --pool default"), "volume 'f'")?;
         cairn(cluster, "volume delete f")?;
-        refused(
-            cluster,
-            &format!("disk remove {second}"),
-            "`cairn bin empty f` purges it",
-        )?;
+        cluster.refused(&format!("disk remove {second}"), "`cairn bin empty f` purges it")?;
         cairn(cluster, "bin empty f --yes")?;
         File::options().write(true).open(&path)?.set_len(1 << 30)?;
         until_said(cluster, "disk list", |said| {
@@ -142,7 +126,7 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
         })?;
         cairn(cluster, &format!("disk remove {second}"))?;
         until_said(cluster, "disk list", |said| !said.contains("second.disk"))?;
-        refused(cluster, &format!("disk add {second}"), "was removed")?;
+        cluster.refused(&format!("disk add {second}"), "was removed")?;
         wait::until("it is closed", TIMEOUT, || {
             cairn(cluster, &format!("disk format --force --no-zero {}", path.display()))
         })?;
@@ -207,7 +191,7 @@ fn disks_that_were_replaced_or_removed_are_not_missed() -> Result<()> {
             cairn(cluster, &format!("disk replace {from} {to} --wait"))
         })?;
         wait::until("its engine knows", TIMEOUT, || {
-            refused(cluster, &format!("disk add {from}"), "was replaced")
+            cluster.refused(&format!("disk add {from}"), "was replaced")
         })?;
         cluster.engines[0].kill()?;
         [old, new].iter().try_for_each(std::fs::remove_file)?;

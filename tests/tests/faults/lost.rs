@@ -126,11 +126,7 @@ fn a_new_machine_takes_the_name_and_the_replicas_of_one_that_is_gone() -> Result
         let (name, id) = (cluster.engines[lost].config.name.clone(), node_id(cluster, lost)?);
         let remove = || cluster.cairn().args(["cluster", "remove", &name]).run();
         let refused = remove()?;
-        ensure!(
-            refused.code != Some(0) && refused.text().contains("stop its engine first"),
-            "{}",
-            refused.text()
-        );
+        refused.failed_with("stop its engine first")?;
         cluster.engines[lost].kill()?;
         let removed = cluster.cairn().args(["cluster", "remove", &name]).ok()?;
         // There is no place for them yet.

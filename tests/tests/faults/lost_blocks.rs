@@ -8,7 +8,7 @@ use cairn_tests::command::Ran;
 use cairn_tests::config::Config;
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, rot, stalls, wait};
+use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::{Value, json};
 
 use crate::scene::{self, TIMEOUT, VOLUME};
@@ -21,10 +21,6 @@ pub(crate) fn options() -> ClusterOptions {
         disk_bytes: 128 << 20,
         ..ClusterOptions::default()
     }
-}
-
-pub(crate) fn ok(cluster: &Cluster, line: &str) -> Result<Ran> {
-    stalls::ok(|| cluster.cairn().args(line.split(' ')))
 }
 
 fn disk(cluster: &Cluster, engine: usize) -> PathBuf {
@@ -96,7 +92,7 @@ pub(crate) fn is_intact(cluster: &Cluster, engine: usize) -> Result<()> {
 #[test]
 fn a_loss_is_shown_across_scrubs_and_restarts_until_nothing_has_the_block() -> Result<()> {
     with_fresh(&options(), |cluster| {
-        ok(cluster, "volume create v --size 4MiB --replicas 1 --near a")?;
+        cluster.ok("volume create v --size 4MiB --replicas 1 --near a")?;
         write_block(cluster, &[0])?;
         let disk: PathBuf = disk(cluster, 0);
         shows_loss_until_it_is_gone(cluster, || rot::corrupt(&disk, &rot::marked(1)))
@@ -105,7 +101,7 @@ fn a_loss_is_shown_across_scrubs_and_restarts_until_nothing_has_the_block() -> R
 
 /// The volume's only replica is on the first engine, where `lose` takes the block at [`OFFSET`].
 pub(crate) fn shows_loss_until_it_is_gone(cluster: &mut Cluster, lose: impl FnOnce() -> Result<()>) -> Result<()> {
-    ok(cluster, "snapshot create v --name s")?;
+    cluster.ok("snapshot create v --name s")?;
     lose()?;
     let id: String = cluster.disk_id(0)?;
     let scrub: [&str; 6] = ["disk", "scrub", &id, "--rate", "1GiB", "--wait"];
@@ -122,15 +118,15 @@ pub(crate) fn shows_loss_until_it_is_gone(cluster: &mut Cluster, lose: impl FnOn
     ensure!(cluster.volume(VOLUME)?["health"] == "corrupt");
     let without_pass: Ran = cluster.run(&scrub[..2])?;
     ensure!(without_pass.code == Some(1), "{}", without_pass.text());
-    let shown: String = ok(cluster, "volume show v")?.stdout;
+    let shown: String = cluster.ok("volume show v")?.stdout;
     ensure!(shown.contains("1048576   4 KiB  the volume, @s"), "{shown}");
     let config: &Config = &cluster.engines[0].config;
     ensure!(Page::fetch(config.at(config.metrics))?.sum("cairn_volume_lost_bytes") == Some(4096.0));
     client(cluster, 0)?.write(OFFSET, &[1; 4096])?;
     lists(cluster, &range(false, &["s"]))?;
-    ok(cluster, "snapshot delete v s --now")?;
+    cluster.ok("snapshot delete v s --now")?;
     lists(cluster, &Value::Null)?;
-    ok(cluster, "disk scrub").map(drop)
+    cluster.ok("disk scrub").map(drop)
 }
 
 #[test]
@@ -144,8 +140,8 @@ fn fenced_replicas_stay_until_they_have_supplied_what_nobody_knew_to_be_corrupt(
         for engine in [0, 2] {
             rot::corrupt(&disk(cluster, engine), &rot::marked(1))?;
         }
-        ok(cluster, "cluster salvage --yes")?;
-        ok(cluster, "volume salvage v --yes")?;
+        cluster.ok("cluster salvage --yes")?;
+        cluster.ok("volume salvage v --yes")?;
         cluster.engines[0].start()?;
         wait::until("the returned replica is kept", TIMEOUT, || {
             ensure!(cluster.engines[0].log().contains("a former replica is kept"));
@@ -175,10 +171,7 @@ fn a_replica_that_was_replaced_while_it_was_away_supplies_a_lost_block() -> Resu
         for engine in &holders[..2] {
             rot::corrupt(&disk(cluster, *engine), &rot::marked(1))?;
         }
-        ok(
-            cluster,
-            &format!("cluster remove {}", cluster.engines[away].config.name),
-        )?;
+        cluster.ok(&format!("cluster remove {}", cluster.engines[away].config.name))?;
         scene::healthy(cluster)?;
         ensure!(client(cluster, holders[0])?.read(OFFSET, 4096).is_err());
         lists(cluster, &range(true, &[]))?;

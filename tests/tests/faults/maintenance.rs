@@ -11,12 +11,12 @@ use serde_json::Value;
 use crate::scene::{self, GATEWAY, TIMEOUT, VOLUME};
 
 pub(crate) fn cairn(cluster: &Cluster, line: &str) -> Result<Value> {
-    let command = || cluster.cairn_to(&[GATEWAY]).args(line.split(' '));
+    let command = || cluster.command_to(&[GATEWAY], line);
     stalls::ok(|| command().args(["-o", "json", "--timeout", "3m"]).timeout(4 * TIMEOUT))?.json()
 }
 
 pub(crate) fn refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
-    stalls::refused(words, || cluster.cairn_to(&[GATEWAY]).args(line.split(' '))).map(drop)
+    stalls::refused(words, || cluster.command_to(&[GATEWAY], line)).map(drop)
 }
 
 /// Waits until a command's answer is as expected.

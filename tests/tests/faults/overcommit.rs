@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::{Cluster, ClusterOptions};
 
-use crate::life::{cairn, refused};
+use crate::life::cairn;
 
 #[test]
 fn no_request_takes_a_pool_past_its_limit() -> Result<()> {
@@ -31,13 +31,13 @@ fn no_request_takes_a_pool_past_its_limit() -> Result<()> {
             &format!("volume create v{} --size 400MiB --keep-existing", made[0]),
         )?;
         let limit: &str = "overcommit limit of pool 'default'";
-        refused(cluster, &format!("volume resize v{} --size 800MiB", made[0]), limit)?;
-        refused(cluster, &format!("volume clone v{} copy", made[0]), limit)?;
+        cluster.refused(&format!("volume resize v{} --size 800MiB", made[0]), limit)?;
+        cluster.refused(&format!("volume clone v{} copy", made[0]), limit)?;
         cairn(cluster, "volume create single --size 400MiB --replicas 1")?;
-        refused(cluster, "volume replicas single --count 3", limit)?;
+        cluster.refused("volume replicas single --count 3", limit)?;
         cairn(cluster, &format!("volume delete v{}", made[1]))?;
         cairn(cluster, "volume replicas single --count 3")?;
-        refused(cluster, &format!("volume undelete v{}", made[1]), limit)?;
+        cluster.refused(&format!("volume undelete v{}", made[1]), limit)?;
         cairn(cluster, "volume delete single")?;
         cairn(cluster, &format!("volume undelete v{}", made[1])).map(drop)
     })

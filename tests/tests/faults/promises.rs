@@ -142,7 +142,7 @@ fn work_that_lacks_the_space_is_refused_and_a_pool_move_is_taken_back() -> Resul
         refused(cluster, "volume clone v k", "copies up to 40 MiB")?;
         refused(cluster, "volume move v --pool cold", "has 40 MiB free")?;
         ensure!(nodes(&cluster.volume("v")?) == "abc");
-        let created = stalls::ok(|| cluster.cairn().args(["volume", "create", "large", "--size", "1GiB"]))?;
+        let created = cluster.ok("volume create large --size 1GiB")?;
         ensure!(created.stderr.contains("can be written"), "{}", created.text());
 
         // One that fits is accepted, and taken back without a node of that pool. On a very busy machine it has arrived by then.

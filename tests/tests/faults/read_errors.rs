@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::failing_disk::await_listed;
 use crate::faulty_disk::FaultyDisk;
-use crate::lost_blocks::{OFFSET, client, is_intact, lists, ok, options, range, shows_loss_until_it_is_gone};
+use crate::lost_blocks::{OFFSET, client, is_intact, lists, options, range, shows_loss_until_it_is_gone};
 use crate::scene::{self, TIMEOUT};
 
 /// The first engine's disk, and the file behind it.
@@ -49,7 +49,7 @@ fn with_faulty_disk(work: impl FnOnce(&mut Cluster, &Faulty) -> Result<()>) -> R
     cluster.init()?;
     cluster.wait_ready()?;
     with(cluster, |cluster| {
-        ok(cluster, "volume create v --size 4MiB --replicas 1 --near a")?;
+        cluster.ok("volume create v --size 4MiB --replicas 1 --near a")?;
         let mut writer: Client = client(cluster, 0)?;
         writer.write(OFFSET, &[rot::marked(1), rot::marked(2)].concat())?;
         writer.disconnect()?;
@@ -76,7 +76,7 @@ fn an_unreadable_block_is_shown_as_a_changed_one_is() -> Result<()> {
 fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         faulty.spoil(&rot::marked(1))?;
-        ok(cluster, "volume clone v twin")?;
+        cluster.ok("volume clone v twin")?;
         let clone_lacks = |bytes: Value| {
             wait::until("the clone is flattened", TIMEOUT, || {
                 let twin: Value = cluster.volume("twin")?;
@@ -88,7 +88,7 @@ fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<(
             })
         };
         clone_lacks(4096.into())?;
-        ok(cluster, "volume replicas v --count 3")?;
+        cluster.ok("volume replicas v --count 3")?;
         scene::healthy(cluster)?;
         lists(cluster, &range(true, &[]))?;
         ensure!(client(cluster, 1)?.read(OFFSET, 4096).is_err());
@@ -107,7 +107,7 @@ fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<(
 fn a_scrub_that_repairs_every_lost_block_succeeds() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         faulty.spoil(&rot::marked(1))?;
-        ok(cluster, "volume clone v twin --wait")?;
+        cluster.ok("volume clone v twin --wait")?;
         faulty.disk.recover();
         scrub_exits_with(cluster, 0)
     })
@@ -117,11 +117,10 @@ fn a_scrub_that_repairs_every_lost_block_succeeds() -> Result<()> {
 fn a_repair_that_the_drive_does_not_keep_is_not_reported_as_one() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         let [vault, key]: [String; 2] = ["vault", "key"].map(|name| cluster.dir().join(name).display().to_string());
-        ok(
-            cluster,
-            &format!("backup target add vault dir {vault} --recovery-key-file {key}"),
-        )?;
-        ok(cluster, "backup create v --to vault")?;
+        cluster.ok(&format!(
+            "backup target add vault dir {vault} --recovery-key-file {key}"
+        ))?;
+        cluster.ok("backup create v --to vault")?;
         faulty
             .disk
             .spoil_for_good(rot::places(&faulty.backing, &rot::marked(1))?[0]);
@@ -141,7 +140,7 @@ fn a_repair_that_the_drive_does_not_keep_is_not_reported_as_one() -> Result<()> 
 fn a_superblock_that_is_unreadable_for_a_moment_does_not_fail_the_disk() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         faulty.disk.spoil_for_good(0);
-        ok(cluster, &format!("disk scrub {} --rate 1GiB", cluster.disk_id(0)?))?;
+        cluster.ok(&format!("disk scrub {} --rate 1GiB", cluster.disk_id(0)?))?;
         wait::until("the copy is rewritten", TIMEOUT, || {
             ensure!(cluster.engines[0].log().contains("superblock is corrupt"));
             Ok(())
@@ -157,10 +156,10 @@ fn a_superblock_that_is_unreadable_for_a_moment_does_not_fail_the_disk() -> Resu
 fn a_start_after_a_surface_scan_and_a_crash_meets_no_bad_sector() -> Result<()> {
     with_faulty_disk(|cluster, faulty| {
         faulty.spoil_blank_space()?;
-        ok(
-            cluster,
-            &format!("disk scrub {} --surface --rate 1GiB --wait", cluster.disk_id(0)?),
-        )?;
+        cluster.ok(&format!(
+            "disk scrub {} --surface --rate 1GiB --wait",
+            cluster.disk_id(0)?
+        ))?;
         let mut writer: Client = client(cluster, 0)?;
         (0..12).try_for_each(|_| writer.write(3 << 20, &vec![7; 1 << 20]))?;
         cluster.engines[0].kill()?;

@@ -19,15 +19,10 @@ const VOLUME_BYTES: u32 = 14 << 20;
 fn add(cluster: &Cluster, regions: u8) -> Result<(PathBuf, String)> {
     let path: PathBuf = cluster.dir().join(format!("{regions}.disk"));
     File::create(&path)?.set_len(BYTES)?;
-    cluster.json(&[
-        "disk",
-        "add",
-        &format!("a:{}", path.display()),
-        "--pool",
-        "fast",
-        "--regions",
-        &regions.to_string(),
-    ])?;
+    cluster.typed(&format!(
+        "disk add a:{} --pool fast --regions {regions}",
+        path.display()
+    ))?;
     wait::until("the catalogue has it", Duration::from_secs(60), || {
         let pools: Value = cluster.json(&["disk", "pools", "--replicas", "1"])?;
         ensure!(
@@ -75,17 +70,9 @@ fn regions_are_one_disk() -> Result<()> {
             let (_, old): (PathBuf, String) = add(cluster, 4)?;
             for number in 1..=VOLUMES {
                 let name: String = format!("v{number}");
-                cluster.json(&[
-                    "volume",
-                    "create",
-                    &name,
-                    "--size",
-                    &VOLUME_BYTES.to_string(),
-                    "--replicas",
-                    "1",
-                    "--pool",
-                    "fast",
-                ])?;
+                cluster.typed(&format!(
+                    "volume create {name} --size {VOLUME_BYTES} --replicas 1 --pool fast"
+                ))?;
                 Client::connect(&cluster.engines[0].nbd_unix(), &name)?
                     .write(0, &vec![number; VOLUME_BYTES as usize])?;
             }

@@ -98,8 +98,7 @@ fn half_a_request_goes_along_and_a_client_that_is_fenced_meanwhile_stays_so() ->
         idle.read(0, 4096)?;
 
         cluster
-            .cairn_to(&[1])
-            .args(["volume", "detach", VOLUME, "--force"])
+            .command_to(&[1], &format!("volume detach {VOLUME} --force"))
             .ok()?;
         ensure!(client.write(0, &[2; 4096]).is_err(), "it writes through the relay");
         come_back(cluster, &relay, 1)?;

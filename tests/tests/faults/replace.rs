@@ -129,11 +129,7 @@ fn a_replacement_goes_on_when_the_meta_leader_is_killed_in_the_middle_of_it() ->
 /// The engine whose disk was taken out lives, and knows that nothing on it counts any more.
 fn is_empty_and_out_of_the_meta_group(cluster: &Cluster, engine: usize, disk: &str) -> Result<()> {
     wait::until("the replaced disk is empty", scene::TIMEOUT, || {
-        let status = cluster
-            .cairn_to(&[engine])
-            .args(["cluster", "status", "-o", "json"])
-            .ok()?
-            .json()?;
+        let status = cluster.command_to(&[engine], "cluster status -o json").ok()?.json()?;
         let nodes = status["nodes"].as_array().context("no nodes")?;
         let name = &cluster.engines[engine].config.name;
         let node = nodes.iter().find(|node| node["name"] == **name).context("no node")?;

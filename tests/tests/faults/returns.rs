@@ -8,9 +8,7 @@ use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, wait};
 use crate::scene::{self, TIMEOUT};
 
 fn cairn(cluster: &Cluster, engines: &[usize], words: &str) -> Result<String> {
-    wait::until(words, TIMEOUT, || {
-        Ok(cluster.cairn_to(engines).args(words.split(' ')).ok()?.stdout)
-    })
+    wait::until(words, TIMEOUT, || Ok(cluster.command_to(engines, words).ok()?.stdout))
 }
 
 #[test]

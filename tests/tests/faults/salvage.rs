@@ -15,11 +15,7 @@ use crate::scene::{self, GATEWAY, TIMEOUT, VOLUME};
 
 /// Finds the missing replicas of the volume `data`, and salvages it, with the manual's commands.
 fn follow_the_manual(cluster: &Cluster) -> Result<()> {
-    let cairn = |line: &str| {
-        cluster
-            .cairn_to(&[GATEWAY])
-            .args(line.trim_start_matches("cairn ").split(' '))
-    };
+    let cairn = |line: &str| cluster.command_to(&[GATEWAY], line.trim_start_matches("cairn "));
     let run = |line: &str| -> Result<String> { Ok(stalls::ok(|| cairn(line))?.stdout) };
     DISASTER_RECOVERY.follow("Recover from quorum loss", |page| {
         page.replace("kubectl cairn", "cairn")?;
@@ -62,11 +58,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
             &["volume", "salvage", "data", "--yes"],
         ] {
             let ran: Ran = stalls::refused("has a quorum", || cluster.cairn().args(refused))?;
-            ensure!(
-                ran.code == Some(1) && ran.stderr.contains("has a quorum"),
-                "{}",
-                ran.text()
-            );
+            ran.exited_with(1, &["has a quorum"])?;
         }
         scene::in_step(cluster, &[0, 1, 2])?;
         // From here on c has acknowledged all that the client is told of.
@@ -74,11 +66,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         scene::progresses(&load)?;
         cluster.engines[1].kill()?;
         let unconfirmed: Ran = stalls::refused("are lost", || cluster.cairn().args(["cluster", "salvage"]))?;
-        ensure!(
-            unconfirmed.code == Some(6) && unconfirmed.stderr.contains("are lost"),
-            "{}",
-            unconfirmed.text()
-        );
+        unconfirmed.exited_with(6, &["are lost"])?;
         follow_the_manual(cluster)?;
         let mut outcome: Outcome = load.stop()?;
         ensure!(outcome.failure.is_some(), "the client from before is not fenced");
@@ -114,7 +102,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         let mut outcome: Outcome = scene::stop_clean(load)?;
         // The new members have all of it.
         cluster.engines[GATEWAY].kill()?;
-        stalls::ok(|| cluster.cairn().args(["snapshot", "create", "data", "--name", "after"]))?;
+        cluster.ok("snapshot create data --name after")?;
         read_back(cluster, 3, &mut outcome.ledger)
     })
 }
@@ -133,7 +121,7 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         };
         cluster.engines[0].kill()?;
         write(cluster, GATEWAY, 1)?;
-        stalls::ok(|| cluster.cairn().args(["snapshot", "create", VOLUME, "--name", "s"]))?;
+        cluster.ok(&format!("snapshot create {VOLUME} --name s"))?;
         write(cluster, GATEWAY, 1)?;
         cluster.start_engines()?;
         scene::healthy(cluster)?;
@@ -142,11 +130,7 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         ensure!(read(cluster, GATEWAY, "v@s")? == 1);
         cluster.engines[GATEWAY].terminate(TIMEOUT)?;
         write(cluster, 0, 2)?;
-        stalls::ok(|| {
-            cluster
-                .cairn()
-                .args(["volume", "create", "lost", "--size", "4MiB", "--replicas", "1"])
-        })?;
+        cluster.ok("volume create lost --size 4MiB --replicas 1")?;
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
         cluster.engines[GATEWAY].start()?;
         cluster.engines[GATEWAY].wait_healthy(TIMEOUT)?;
@@ -154,12 +138,8 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
             read(cluster, GATEWAY, "v@s,catalogue=local")? == 1,
             "a snapshot needs no quorum"
         );
-        stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
-        stalls::ok(|| {
-            cluster
-                .cairn()
-                .args(["volume", "salvage", VOLUME, "--from", "c", "--yes"])
-        })?;
+        cluster.ok("cluster salvage --yes")?;
+        cluster.ok(&format!("volume salvage {VOLUME} --from c --yes"))?;
         ensure!(read(cluster, GATEWAY, VOLUME)? == 1);
         write(cluster, GATEWAY, 3)?;
         cluster.start_engines()?;
@@ -172,11 +152,7 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         scene::settled(cluster, &[0, 1, 2])?;
         cluster.engines[GATEWAY].kill()?;
         ensure!(read(cluster, 0, VOLUME)? == 3 && read(cluster, 1, "v@s")? == 1);
-        stalls::ok(|| {
-            cluster
-                .cairn()
-                .args(["volume", "create", "new", "--size", "4MiB", "--replicas", "1"])
-        })?;
+        cluster.ok("volume create new --size 4MiB --replicas 1")?;
         Ok(())
     })
 }
@@ -188,8 +164,8 @@ fn the_disk_of_a_retained_replica_is_not_removed_without_force() -> Result<()> {
         scene::in_step(cluster, &[0, 1, 2])?;
         let disk = cluster.disk_id(0)?;
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
-        stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
-        stalls::ok(|| cluster.cairn().args(["volume", "salvage", VOLUME, "--yes"]))?;
+        cluster.ok("cluster salvage --yes")?;
+        cluster.ok(&format!("volume salvage {VOLUME} --yes"))?;
         for _ in 0..2 {
             cluster.add_engine(&scene::options())?;
         }
@@ -223,24 +199,13 @@ fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> R
     };
     with_fresh(&options, |cluster| {
         let outsider: usize = cluster.add_engine(&options)?;
-        let create = [
-            "volume",
-            "create",
-            VOLUME,
-            "--size",
-            "4MiB",
-            "--replicas",
-            "1",
-            "--near",
-            "d",
-        ];
-        stalls::ok(|| cluster.cairn().args(create))?;
+        cluster.ok("volume create v --size 4MiB --replicas 1 --near d")?;
         Client::connect(&cluster.engines[outsider].nbd_tcp(), VOLUME)?.write(0, &[7; 4096])?;
         scene::in_step(cluster, &[0, 1, 2, outsider])?;
         (0..3).try_for_each(|engine| cluster.engines[engine].kill())?;
-        let told: String = stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?.text();
+        let told: String = cluster.ok("cluster salvage --yes")?.text();
         ensure!(told.contains("All recorded usage is lost"), "{told}");
-        stalls::ok(|| cluster.cairn().args(["snapshot", "create", VOLUME, "--name", "s"]))?;
+        cluster.ok(&format!("snapshot create {VOLUME} --name s"))?;
         // The new log alone has the catalogue.
         cluster.engines[outsider].kill()?;
         std::fs::remove_dir_all(cluster.engines[outsider].config.data_dir.join("catalogue"))?;
@@ -253,18 +218,8 @@ fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> R
 
 fn create_on(cluster: &Cluster, engine: usize, name: &str, byte: u8) -> Result<()> {
     let near: &str = &cluster.engines[engine].config.name;
-    let create = [
-        "volume",
-        "create",
-        name,
-        "--size",
-        "4MiB",
-        "--replicas",
-        "1",
-        "--near",
-        near,
-    ];
-    stalls::ok(|| cluster.cairn_to(&[engine]).args(create))?;
+    let create: String = format!("volume create {name} --size 4MiB --replicas 1 --near {near}");
+    stalls::ok(|| cluster.command_to(&[engine], &create))?;
     Client::connect(&cluster.engines[engine].nbd_tcp(), name)?.write(0, &[byte; 4096])
 }
 
@@ -338,13 +293,9 @@ fn a_salvage_cancels_an_unfinished_snapshot() -> Result<()> {
         cluster.create_volume(VOLUME, 4 << 20)?;
         // With a down, c has all that is committed.
         cluster.engines[0].kill()?;
-        stalls::ok(|| {
-            cluster
-                .cairn()
-                .args(["snapshot", "create", VOLUME, "--name", "finished"])
-        })?;
+        cluster.ok(&format!("snapshot create {VOLUME} --name finished"))?;
         cluster.engines[1].kill()?;
-        stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
+        cluster.ok("cluster salvage --yes")?;
         let expect = |wanted: &[&str]| {
             let listed: Value = cluster.json(&["snapshot", "list", VOLUME])?;
             let snapshots: &Vec<Value> = listed["snapshots"].as_array().context("no snapshots")?;
@@ -361,7 +312,7 @@ fn a_salvage_cancels_an_unfinished_snapshot() -> Result<()> {
             cluster.run(&["snapshot", "create", VOLUME, "--name", "unfinished", "--timeout", "3s"])?;
             expect(&["finished", "unfinished"])
         })?;
-        stalls::ok(|| cluster.cairn().args(["volume", "salvage", VOLUME, "--yes"]))?;
+        cluster.ok(&format!("volume salvage {VOLUME} --yes"))?;
         wait::until("it is cancelled", TIMEOUT, || expect(&["finished"]))
     })
 }

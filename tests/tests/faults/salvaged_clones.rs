@@ -6,7 +6,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
 use serde_json::{Value, json};
 
-use crate::lost_blocks::{client, holders, ok, options};
+use crate::lost_blocks::{client, holders, options};
 use crate::salvage;
 use crate::scene::{self, TIMEOUT, VOLUME};
 
@@ -35,8 +35,8 @@ fn a_salvage_names_a_lost_snapshot_and_its_clone_and_neither_holds_up_the_rebuil
         let mut writer: Client = client(cluster, holders[0])?;
         (0..16).try_for_each(|mib: u64| writer.write(mib << 20, &vec![7; 1 << 20]))?;
         writer.disconnect()?;
-        ok(cluster, "snapshot create v --name monday")?;
-        ok(cluster, "volume clone v@monday copy")?;
+        cluster.ok("snapshot create v --name monday")?;
+        cluster.ok("volume clone v@monday copy")?;
         holders[..2]
             .iter()
             .try_for_each(|engine| cluster.engines[*engine].kill())?;
@@ -47,7 +47,7 @@ fn a_salvage_names_a_lost_snapshot_and_its_clone_and_neither_holds_up_the_rebuil
             ensure!(replicas.all(|replica| replica["created"] == true), "{clone}");
             Ok(())
         })?;
-        let said: String = ok(cluster, "volume salvage v --yes")?.stderr;
+        let said: String = cluster.ok("volume salvage v --yes")?.stderr;
         ensure!(
             said.contains("Snapshot 'monday'") && said.contains("Volume 'copy'"),
             "{said}"
@@ -79,7 +79,7 @@ fn a_deleted_source_does_not_keep_a_lost_node_from_being_removed() -> Result<()>
         let mut writer: Client = Client::connect(&cluster.engines[2].nbd_tcp(), "source")?;
         (0..8).try_for_each(|mib: u64| writer.write(mib << 20, &vec![7; 1 << 20]))?;
         writer.disconnect()?;
-        ok(cluster, "volume clone source v")?;
+        cluster.ok("volume clone source v")?;
         wait::until("every replica has the snapshot and the clone", TIMEOUT, || {
             for volume in [cluster.volume("source")?, cluster.volume(VOLUME)?] {
                 let mut replicas = volume["replicas"].as_array().into_iter().flatten();
@@ -87,11 +87,11 @@ fn a_deleted_source_does_not_keep_a_lost_node_from_being_removed() -> Result<()>
             }
             Ok(())
         })?;
-        ok(cluster, "volume delete source --now --force")?;
+        cluster.ok("volume delete source --now --force")?;
         scene::in_step(cluster, &[0, 1, 2])?;
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
         for line in ["cluster salvage --yes", "volume salvage v --yes", "cluster remove a"] {
-            ok(cluster, line)?;
+            cluster.ok(line)?;
         }
         ensure!(client(cluster, 2)?.read(7 << 20, 4096)? == [7; 4096]);
         Ok(())

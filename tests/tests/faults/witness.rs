@@ -9,7 +9,7 @@ use cairn_tests::ledger::Ledger;
 use cairn_tests::load::Load;
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::scene::{self, BLOCKS, TIMEOUT, VOLUME};
@@ -26,9 +26,7 @@ fn options() -> ClusterOptions {
 }
 
 fn start_load(cluster: &Cluster) -> Result<Load> {
-    let size: String = (BLOCKS * 4096).to_string();
-    let create: [&str; 7] = ["volume", "create", VOLUME, "--size", &size, "--replicas", "2"];
-    stalls::ok(|| cluster.cairn().args(create))?;
+    cluster.ok(&format!("volume create {VOLUME} --size {} --replicas 2", BLOCKS * 4096))?;
     scene::healthy(cluster)?;
     let ledger: Ledger = Ledger::new(1, 0, BLOCKS);
     let load: Load = Load::start(&cluster.engines[WITNESS].nbd_tcp(), VOLUME, ledger, scene::plan())?;
@@ -137,7 +135,7 @@ fn the_only_reachable_replica_moves_and_the_lost_one_is_rebuilt() -> Result<()> 
         let mut ledger: Ledger = scene::stop_clean(start_load(cluster)?)?.ledger;
         let new: [usize; 2] = [cluster.add_engine(&options())?, cluster.add_engine(&options())?];
         cluster.engines[0].kill()?;
-        let run = |line: &str| wait::until(line, TIMEOUT, || cluster.cairn_to(&[1]).args(line.split(' ')).ok());
+        let run = |line: &str| wait::until(line, TIMEOUT, || cluster.command_to(&[1], line).ok());
         run("volume move v --from b --to d --no-wait")?;
         run("cluster remove a")?;
         scene::settled(cluster, &[1, WITNESS, new[0], new[1]])?;
@@ -157,7 +155,7 @@ fn a_cancelled_third_replica_leaves_two_and_their_witness() -> Result<()> {
             "volume move v --cancel",
             "cluster rebuilds --resume",
         ] {
-            stalls::ok(|| cluster.cairn().args(line.split(' ')))?;
+            cluster.ok(line)?;
         }
         scene::settled(cluster, &[0, 1, WITNESS, new])?;
         scene::healthy(cluster)?;
@@ -186,8 +184,7 @@ fn a_replica_without_space_for_the_writes_on_the_witness_gets_them_once_there_is
             client.disconnect()
         };
         for name in ["other", VOLUME] {
-            let create: String = format!("volume create {name} --size {MIB}MiB --replicas 2");
-            stalls::ok(|| cluster.cairn().args(create.split(' ')))?;
+            cluster.ok(&format!("volume create {name} --size {MIB}MiB --replicas 2"))?;
         }
         fill(cluster, "other")?;
         scene::healthy(cluster)?;

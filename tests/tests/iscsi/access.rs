@@ -59,11 +59,10 @@ fn only_a_named_initiator_with_the_secret_logs_in_until_the_export_ends() -> Res
             "delete disk",
             "export disk --iscsi --multipath",
         ] {
-            let ran: Ran = cluster.cairn().arg("volume").args(command.split(' ')).run()?;
-            ensure!(
-                ran.code != Some(0) && ran.stderr.contains("cairn volume unexport disk"),
-                "{ran:?}"
-            );
+            cluster
+                .command(&format!("volume {command}"))
+                .run()?
+                .refused_with("cairn volume unexport disk")?;
         }
         cluster.json(&["volume", "unexport", "disk"])?;
         let said: String = inquire(NAMED, right, MUTUAL_SECRET)?;
@@ -90,7 +89,6 @@ fn a_target_that_anybody_can_discover_does_not_name_its_volume() -> Result<()> {
 fn an_initiator_that_logs_in_again_does_not_reach_a_reverted_volume() -> Result<()> {
     with_portals("127.0.0.1", |cluster| {
         let before = export(cluster, "disk", &[])?;
-        let cairn = |line: &str| cluster.json(&Vec::from_iter(line.split(' ')));
         let inquire = |target: &str| {
             let url = cluster.engines[0].iscsi_url("", target);
             anyhow::Ok(Tool::new("iscsi-inq").arg(url).run()?.text())
@@ -100,20 +98,20 @@ fn an_initiator_that_logs_in_again_does_not_reach_a_reverted_volume() -> Result<
         let said = nobody.arg(cluster.engines[0].iscsi_url("", &before)).run()?.text();
         ensure!(said.contains("Authorization failure"), "{said}");
 
-        cairn("snapshot create disk --name monday")?;
-        cairn("volume unexport disk")?;
-        ensure!(cairn("volume export disk --iscsi")?["target"] == before);
+        cluster.typed("snapshot create disk --name monday")?;
+        cluster.typed("volume unexport disk")?;
+        ensure!(cluster.typed("volume export disk --iscsi")?["target"] == before);
 
-        cairn("volume unexport disk")?;
-        cairn("volume revert disk --to monday")?;
-        let after = cairn("volume export disk --iscsi")?["target"].clone();
+        cluster.typed("volume unexport disk")?;
+        cluster.typed("volume revert disk --to monday")?;
+        let after = cluster.typed("volume export disk --iscsi")?["target"].clone();
         let said = inquire(&before)?;
         ensure!(said.contains("Target not found"), "{said}");
         let said = inquire(after.as_str().unwrap_or_default())?;
         ensure!(said.contains("Vendor:CAIRN"), "{said}");
 
-        cairn("volume unexport disk")?;
-        ensure!(cairn("volume export disk --iscsi")?["target"] == after);
+        cluster.typed("volume unexport disk")?;
+        ensure!(cluster.typed("volume export disk --iscsi")?["target"] == after);
         Ok(())
     })
 }
@@ -153,11 +151,7 @@ fn content_for_larger_sectors_is_exported_only_with_a_flag() -> Result<()> {
             if is_refused {
                 cairn_tests::wait::until("it is refused", timeout, || {
                     let ran: Ran = cluster.cairn().args(args).run()?;
-                    ensure!(
-                        ran.code == Some(6) && ran.stderr.contains("--ignore-sector-size"),
-                        "{ran:?}"
-                    );
-                    Ok(())
+                    ran.exited_with(6, &["--ignore-sector-size"])
                 })?;
                 ensure!(cluster.volume(name)?["iscsi_target"].is_null());
             }

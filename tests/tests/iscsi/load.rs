@@ -73,17 +73,7 @@ fn a_full_queue_on_a_capped_storage_network_needs_one_login() -> Result<()> {
         outside.start()?;
         cluster.wait_ready()?;
         // The only replica is at the portal, so the initiators have its link to themselves.
-        cluster.json(&[
-            "volume",
-            "create",
-            "disk",
-            "--size",
-            "128MiB",
-            "--replicas",
-            "1",
-            "--near",
-            "a",
-        ])?;
+        cluster.typed("volume create disk --size 128MiB --replicas 1 --near a")?;
         let exported: Value = cluster.json(&["volume", "export", "disk", "--iscsi", "--multipath"])?;
         let url: String = cluster.engines[0].iscsi_url("", exported["target"].as_str().unwrap_or_default());
         let portal: String = cluster.engines[0].iscsi_url("", "").replace("//0", "");

@@ -163,10 +163,7 @@ fn kill_keepers(guest: &Machine) -> Result<()> {
 
 /// Lets the pod have the volume's new size. A kubelet asks again if it is told to, as while requests of an earlier connection may be under way.
 fn expand(cluster: &Cluster, kubelet: &Kubelet, bytes: u64) -> Result<()> {
-    cluster
-        .cairn()
-        .args(["volume", "resize", "volume", "--size", &bytes.to_string()])
-        .ok()?;
+    cluster.command(&format!("volume resize volume --size {bytes}")).ok()?;
     wait::until("the pod has the volume's new size", Duration::from_secs(60), || {
         ensure!(kubelet.expand()? == i64::try_from(bytes)?, "another size");
         Ok(())
@@ -358,10 +355,7 @@ fn a_ublk_device_outlives_engine_driver_and_keeper_and_fails_once_fenced() -> Re
         wait_for_more(guest, Duration::from_secs(90)).context("without its keeper")?;
 
         let larger = (160 * MIB).to_string();
-        cluster
-            .cairn()
-            .args(["volume", "resize", "volume", "--size", &larger])
-            .ok()?;
+        cluster.command(&format!("volume resize volume --size {larger}")).ok()?;
         let refused = kubelet.expand().err().context("Linux 6.12 has made a device larger")?;
         ensure!(
             format!("{refused:#}").contains("restart the pod to get the new size"),

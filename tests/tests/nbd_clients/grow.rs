@@ -11,9 +11,7 @@ use cairn_tests::{Cluster, Tool, wait};
 const MIB: u64 = 1 << 20;
 
 fn resize(cluster: &Cluster, name: &str, bytes: u64) -> Tool {
-    cluster
-        .cairn()
-        .args(["volume", "resize", name, "--size", &bytes.to_string()])
+    cluster.command(&format!("volume resize {name} --size {bytes}"))
 }
 
 /// libnbd, through every engine: that with the leader, and those without.
@@ -72,15 +70,9 @@ fn what_cannot_be_is_refused_by_name() -> Result<()> {
     with_shared(|cluster| {
         cluster.create_volume("fixed", 8 * MIB)?;
         let shrunk = resize(cluster, "fixed", 4 * MIB).run()?;
-        ensure!(
-            shrunk.code == Some(1) && shrunk.stderr.contains("cannot shrink to 4 MiB"),
-            "{shrunk:?}"
-        );
+        shrunk.exited_with(1, &["cannot shrink to 4 MiB"])?;
         let absurd = resize(cluster, "fixed", 1 << 50).run()?;
-        ensure!(
-            absurd.code == Some(2) && absurd.stderr.contains("up to 64 TiB"),
-            "{absurd:?}"
-        );
+        absurd.exited_with(2, &["up to 64 TiB"])?;
         resize(cluster, "fixed", 8 * MIB).ok()?;
         Ok(())
     })

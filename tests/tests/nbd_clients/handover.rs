@@ -82,10 +82,7 @@ fn whoever_has_a_volume_is_named_as_he_named_himself() -> Result<()> {
         })?;
         for verb in ["delete", "detach"] {
             let refused = stalls::refused("client 'db-1'", || cluster.cairn().args(["volume", verb, "named"]))?;
-            ensure!(
-                refused.code == Some(6) && refused.stderr.contains("client 'db-1'"),
-                "{refused:?}"
-            );
+            refused.exited_with(6, &["client 'db-1'"])?;
         }
         client.disconnect()
     })

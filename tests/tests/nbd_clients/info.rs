@@ -93,19 +93,7 @@ fn maps_data_and_holes() -> Result<()> {
 #[test]
 fn an_unknown_export_is_refused_by_name() -> Result<()> {
     with_shared(|cluster| {
-        let ran = Tool::new("nbdinfo")
-            .arg(cluster.engines[0].uri("no-such-volume"))
-            .run()?;
-        ensure!(
-            ran.code != Some(0),
-            "an export that does not exist was served: {}",
-            ran.text()
-        );
-        ensure!(
-            ran.text().contains("no-such-volume"),
-            "the name is not in the message: {}",
-            ran.text()
-        );
-        Ok(())
+        let info = Tool::new("nbdinfo").arg(cluster.engines[0].uri("no-such-volume"));
+        info.run()?.failed_with("no-such-volume")
     })
 }

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::fio::{Job, Target};
 use cairn_tests::metrics::Page;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const LIMIT: &str = "cairn_map_memory_limit_bytes";
@@ -46,10 +46,10 @@ fn the_budget_is_divided_again_when_a_disk_is_added_or_removed() -> Result<()> {
         let path: PathBuf = cluster.dir().join("second.img");
         File::create(&path)?.set_len(256 << 20)?;
         let disk: String = format!("a:{}", path.display());
-        stalls::ok(|| cluster.cairn().args(["disk", "add", &disk]))?;
+        cluster.ok(&format!("disk add {disk}"))?;
         await_metric(cluster, LIMIT, &[520 << 20, 780 << 20])?;
         ensure!(cluster.engines[0].log().contains("780 MiB"), "the size is not logged");
-        stalls::ok(|| cluster.cairn().args(["disk", "remove", &disk]))?;
+        cluster.ok(&format!("disk remove {disk}"))?;
         await_metric(cluster, LIMIT, &[1300 << 20])
     })
 }
@@ -64,11 +64,7 @@ fn a_setting_wins_and_is_reported_once_the_data_outgrows_it() -> Result<()> {
     cluster.engines[0].config.map_memory = Some(256 << 10);
     cluster.found(3 << 30)?;
     await_metric(&cluster, "cairn_map_memory_shortfall_bytes", &[0])?;
-    stalls::ok(|| {
-        cluster
-            .cairn()
-            .args("volume create v --size 1320MiB --replicas 1".split(' '))
-    })?;
+    cluster.ok("volume create v --size 1320MiB --replicas 1")?;
     Job::new(Target::Nbd(cluster.engines[0].unix_uri("v")), "write", "1m", 8)
         .with("size=1320M")
         .run()?;

@@ -19,14 +19,9 @@ fn connect(cluster: &Cluster, engine: usize, flags: &[&str]) -> Result<(Client, 
 fn only_the_two_attached_clients_of_a_shared_volume_can_write() -> Result<()> {
     with_shared(|cluster| {
         let refused = |words: &str, flags: &[&str]| -> Result<()> {
-            let ran = stalls::refused(words, || {
-                cluster
-                    .cairn()
-                    .args(["volume", "attach", "shared", "--client"])
-                    .args(flags)
-            })?;
-            ensure!(ran.code == Some(1) && ran.stderr.contains(words), "{ran:?}");
-            Ok(())
+            let attach = || cluster.command("volume attach shared --client").args(flags);
+            let ran = stalls::refused(words, attach)?;
+            ran.exited_with(1, &[words])
         };
         cluster.create_volume("shared", 4 << 20)?;
         let (mut exclusive, _) = connect(cluster, 0, &["db"])?;

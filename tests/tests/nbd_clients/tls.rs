@@ -17,52 +17,21 @@ struct Authority {
 
 impl Authority {
     fn make(dir: &Path) -> Result<Self> {
-        let openssl = |args: &[&str]| Tool::new("openssl").args(args).dir(dir).ok().map(|_| ());
-        let key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
-        let mut root = vec!["req", "-x509", "-days", "2", "-subj", "/CN=test authority"];
-        root.extend(["-keyout", "ca-key.pem", "-out", "ca-cert.pem"]);
-        root.extend([
-            "-addext",
-            "basicConstraints=critical,CA:TRUE",
-            "-addext",
-            "keyUsage=keyCertSign",
-        ]);
-        root.extend(key);
-        openssl(&root)?;
-        let mut request = vec![
-            "req",
-            "-subj",
-            "/CN=localhost",
-            "-keyout",
-            "server-key.pem",
-            "-out",
-            "server.csr",
-        ];
-        request.extend(key);
-        openssl(&request)?;
+        let openssl = |line: &str| Tool::new("openssl").args(line.split(' ')).dir(dir);
+        let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+        let root = openssl(&format!(
+            "req -x509 -days 2 -keyout ca-key.pem -out ca-cert.pem {key} \
+             -addext basicConstraints=critical,CA:TRUE -addext keyUsage=keyCertSign"
+        ));
+        root.args(["-subj", "/CN=test authority"]).ok()?;
+        let request = format!("req -subj /CN=localhost -keyout server-key.pem -out server.csr {key}");
+        openssl(&request).ok()?;
         let names = "subjectAltName=DNS:localhost,IP:127.0.0.1,URI:spiffe://cairn/engine/a\n\
                      basicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth\n";
         fs::write(dir.join("server.ext"), names)?;
-        let mut sign = vec![
-            "x509",
-            "-req",
-            "-days",
-            "2",
-            "-in",
-            "server.csr",
-            "-out",
-            "server-cert.pem",
-        ];
-        sign.extend([
-            "-CA",
-            "ca-cert.pem",
-            "-CAkey",
-            "ca-key.pem",
-            "-CAcreateserial",
-            "-extfile",
-            "server.ext",
-        ]);
-        openssl(&sign)?;
+        let sign = "x509 -req -days 2 -in server.csr -out server-cert.pem \
+                    -CA ca-cert.pem -CAkey ca-key.pem -CAcreateserial -extfile server.ext";
+        openssl(sign).ok()?;
         Ok(Self { dir: dir.to_path_buf() })
     }
 
@@ -170,11 +139,7 @@ fn a_certificate_for_one_volume_opens_that_one_only() -> Result<()> {
         let refused = ask("other", &own)?;
         // libnbd does not pass on the server's words.
         let words = "server replied with error to opt_go request";
-        ensure!(
-            refused.code != Some(0) && refused.text().contains(words),
-            "{}",
-            refused.text()
-        );
+        refused.failed_with(words)?;
         ensure!(
             ask("own", &dir)?.code != Some(0),
             "somebody without a certificate was served"

@@ -218,16 +218,9 @@ fn check(release: &Path, binaries: &Binaries, dir: &Path) -> Result<()> {
 /// The catalogue's log grows until every engine cuts it.
 fn cut(binaries: &Binaries, dir: &Path) -> Result<()> {
     for quota in 1..=COMMANDS {
-        let args: [&str; 7] = [
-            "--engine",
-            CONTROL,
-            "tenant",
-            "set",
-            "shop",
-            "--volumes",
-            &quota.to_string(),
-        ];
-        wait::until("the quota is set", TIMEOUT, || Tool::new(&binaries.cli).args(args).ok())?;
+        let line: String = format!("--engine {CONTROL} tenant set shop --volumes {quota}");
+        let set = || Tool::new(&binaries.cli).args(line.split(' ')).ok();
+        wait::until("the quota is set", TIMEOUT, set)?;
     }
     for engine in ENGINES {
         let config: String = fs::read_to_string(dir.join("c").join(engine).join("engine.toml"))?;

@@ -78,7 +78,7 @@ fn surface() -> Result<BTreeSet<String>> {
             Ok(())
         })?;
         for question in QUESTIONS {
-            let answer = cluster.json(&question.split(' ').collect::<Vec<_>>());
+            let answer = cluster.typed(question);
             let name = question.split(' ').take(2).collect::<Vec<_>>().join(" ");
             let answer: Value = answer.with_context(|| question.to_owned())?;
             fields(&format!("json {name}."), &answer, &mut lines);

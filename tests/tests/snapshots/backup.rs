@@ -93,10 +93,7 @@ fn rebuild(cluster: &Cluster, volume: &str) -> Result<()> {
         cluster.json(&["snapshot", "create", volume, "--name", name])?;
         if name == "s1" {
             let size = GROWN_BYTES.to_string();
-            cluster
-                .cairn()
-                .args(["volume", "resize", volume, "--size", &size])
-                .ok()?;
+            cluster.command(&format!("volume resize {volume} --size {size}")).ok()?;
             bytes = GROWN_BYTES;
         }
     }
@@ -189,7 +186,7 @@ fn refusals(cluster: &Cluster, volume: &str) -> Result<()> {
     ] {
         let tool: Tool = cluster.cairn().args(["snapshot", "diff", volume]);
         let ran = tool.args(snapshots).run()?;
-        ensure!(ran.code == Some(code) && ran.stderr.contains(words), "{ran:?}");
+        ran.exited_with(code, &[words])?;
     }
     Ok(())
 }

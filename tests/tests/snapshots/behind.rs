@@ -29,12 +29,12 @@ fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
         "snapshot create old --name new --keep-existing",
         "volume create new --size 16MiB --replicas 1 --keep-existing",
     ] {
-        wait::until(line, TIMEOUT, || cluster.cairn_to(&[1, 2]).args(line.split(' ')).ok())?;
+        wait::until(line, TIMEOUT, || cluster.command_to(&[1, 2], line).ok())?;
     }
     cluster.engines[1..].iter().try_for_each(Engine::pause)?;
     cluster.engines[0].start()?;
     cluster.engines[0].wait_healthy(TIMEOUT)?;
-    let ask = |line: &str| cluster.cairn_to(&[0]).args(line.split(' '));
+    let ask = |line: &str| cluster.command_to(&[0], line);
     wait::until("it tells of what it knows", TIMEOUT, || ask("volume show old").ok())?;
 
     let address = cluster.engines[0].nbd_tcp();
@@ -52,10 +52,7 @@ fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
         .map(|tool| thread::spawn(move || tool.run()))
     {
         let ran = asking.join().ok().context("the command panicked")??;
-        ensure!(
-            ran.code == Some(UNAVAILABLE) && ran.stderr.contains("may have missed it"),
-            "{ran:?}"
-        );
+        ran.exited_with(UNAVAILABLE, &["may have missed it"])?;
     }
     cluster.engines[1..].iter().try_for_each(Engine::resume)?;
     ensure!(reader.join().ok().context("the reader panicked")?? == BLOCK);

@@ -6,11 +6,11 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use serde_json::Value;
 
-use crate::typing::{TIMEOUT, fill, holds, refused, typed};
+use crate::typing::{TIMEOUT, fill, holds, refused};
 use crate::with_keys;
 
 fn ids(cluster: &Cluster, volume: &str) -> Result<Vec<Value>> {
-    let bin: Value = typed(cluster, "bin list")?;
+    let bin: Value = cluster.typed("bin list")?;
     let entries = bin["entries"].as_array().context("no entries")?.iter();
     Ok(entries
         .filter(|own| own["volume"] == volume && own["snapshot"].is_null())
@@ -24,26 +24,23 @@ fn volumes_of_one_name_and_their_snapshots_come_back() -> Result<()> {
         for byte in [1, 2] {
             cluster.create_volume("twice", 1 << 20)?;
             fill(cluster, "twice", 0..1, byte)?;
-            typed(cluster, "snapshot create twice --name s")?;
+            cluster.typed("snapshot create twice --name s")?;
             refused(cluster, "volume delete twice", "--snapshots")?;
-            typed(cluster, "volume delete twice --snapshots")?;
+            cluster.typed("volume delete twice --snapshots")?;
         }
         refused(cluster, "volume undelete twice", "--id")?;
-        typed(
-            cluster,
-            &format!("volume undelete twice --id {}", ids(cluster, "twice")?[0]),
-        )?;
+        cluster.typed(&format!("volume undelete twice --id {}", ids(cluster, "twice")?[0]))?;
         refused(cluster, "volume undelete twice", "--as")?;
-        typed(cluster, "volume undelete twice --as second")?;
+        cluster.typed("volume undelete twice --as second")?;
         holds(cluster, "twice", 0..1, 1)?;
-        typed(cluster, "snapshot delete second s")?;
+        cluster.typed("snapshot delete second s")?;
         fill(cluster, "second", 0..1, 3)?;
-        typed(cluster, "snapshot undelete second@s")?;
+        cluster.typed("snapshot undelete second@s")?;
         holds(cluster, "second@s", 0..1, 2)?;
-        typed(cluster, "volume delete second --snapshots --now")?;
+        cluster.typed("volume delete second --snapshots --now")?;
         refused(cluster, "volume undelete second", "not in the bin")?;
-        typed(cluster, "volume protect twice --bin 1s")?;
-        typed(cluster, "volume delete twice --snapshots --force")?;
+        cluster.typed("volume protect twice --bin 1s")?;
+        cluster.typed("volume delete twice --snapshots --force")?;
         wait::until("it has expired", TIMEOUT, || {
             ids(cluster, "twice")?.is_empty().then_some(()).context("it is there")
         })
@@ -60,32 +57,29 @@ fn an_encrypted_volume_keeps_its_key_in_the_bin_and_is_rewrapped_there() -> Resu
         |_| Ok(()),
     )?;
     for (name, flag) in [("erased", "--now"), ("kept", "--force")] {
-        typed(
-            cluster,
-            &format!("volume create {name} --size 1MiB --replicas 1 --encrypted"),
-        )?;
+        cluster.typed(&format!("volume create {name} --size 1MiB --replicas 1 --encrypted"))?;
         fill(cluster, name, 0..1, 7)?;
-        typed(cluster, &format!("volume delete {name} {flag}"))?;
+        cluster.typed(&format!("volume delete {name} {flag}"))?;
     }
     refused(cluster, "volume undelete erased", "not in the bin")?;
     keys::write(cluster.dir(), 2)?;
     wait::until("it is rewrapped", TIMEOUT, || {
-        (typed(cluster, "volume rewrap --all")?["volumes"][0]["changed"] == true)
+        (cluster.typed("volume rewrap --all")?["volumes"][0]["changed"] == true)
             .then_some(())
             .context("it is not")
     })?;
-    typed(cluster, "volume undelete kept")?;
+    cluster.typed("volume undelete kept")?;
     holds(cluster, "kept", 0..1, 7)?;
-    typed(cluster, "volume delete kept --bin --force")?;
+    cluster.typed("volume delete kept --bin --force")?;
     refused(cluster, "bin empty", "--yes")?;
-    typed(cluster, "bin empty --yes")?;
-    ensure!(typed(cluster, "volume rewrap --all")?["volumes"][0].is_null());
+    cluster.typed("bin empty --yes")?;
+    ensure!(cluster.typed("volume rewrap --all")?["volumes"][0].is_null());
     Ok(())
 }
 
 /// A field of the first disk, in MiB.
 fn mib(cluster: &Cluster, field: &str) -> Result<u64> {
-    Ok(typed(cluster, "disk list")?["disks"][0][field]
+    Ok(cluster.typed("disk list")?["disks"][0][field]
         .as_u64()
         .context("no size")?
         >> 20)
@@ -93,7 +87,7 @@ fn mib(cluster: &Cluster, field: &str) -> Result<u64> {
 
 /// The volumes for which the audit log has this call.
 fn audited(cluster: &Cluster, call: &str) -> Result<Vec<Value>> {
-    let log: Value = typed(cluster, "audit")?;
+    let log: Value = cluster.typed("audit")?;
     let changes = log["changes"].as_array().context("no changes")?.iter();
     Ok(changes
         .filter(|own| own["call"] == call)
@@ -104,21 +98,21 @@ fn audited(cluster: &Cluster, call: &str) -> Result<Vec<Value>> {
 #[test]
 fn the_last_snapshot_that_fits_goes_to_the_bin_and_yields_only_to_a_new_one() -> Result<()> {
     with_fresh(&small(1), |cluster| {
-        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        cluster.typed("volume create v --size 1MiB --replicas 1")?;
         for number in 0..1000 {
-            typed(cluster, &format!("snapshot create v --name s{number}"))?;
+            cluster.typed(&format!("snapshot create v --name s{number}"))?;
         }
         for name in ["s1", "s2", "s3"] {
-            typed(cluster, &format!("snapshot delete v@{name}"))?;
+            cluster.typed(&format!("snapshot delete v@{name}"))?;
         }
         ensure!(audited(cluster, "PurgeEarly")?.is_empty());
-        typed(cluster, "snapshot create v --name new")?;
-        typed(cluster, "volume clone v twin")?;
+        cluster.typed("snapshot create v --name new")?;
+        cluster.typed("volume clone v twin")?;
         wait::until("both purges are audited", TIMEOUT, || {
             ensure!(audited(cluster, "PurgeEarly")? == ["v", "v"]);
             Ok(())
         })?;
-        typed(cluster, "snapshot undelete v@s3").map(drop)
+        cluster.typed("snapshot undelete v@s3").map(drop)
     })
 }
 
@@ -137,7 +131,7 @@ fn a_full_bin_counts_as_free_and_gives_way_only_to_writes_oldest_first() -> Resu
     with_fresh(&small(1), |cluster| {
         let largest = || {
             Ok::<_, anyhow::Error>(
-                typed(cluster, "disk pools --replicas 1")?["pools"][0]["largest_volume_bytes"].as_u64(),
+                cluster.typed("disk pools --replicas 1")?["pools"][0]["largest_volume_bytes"].as_u64(),
             )
         };
         let (part, empty) = (
@@ -145,18 +139,18 @@ fn a_full_bin_counts_as_free_and_gives_way_only_to_writes_oldest_first() -> Resu
             largest()?.context("no figure")?,
         );
         for name in ["old", "new"] {
-            typed(cluster, &format!("volume create {name} --size 1GiB --replicas 1"))?;
+            cluster.typed(&format!("volume create {name} --size 1GiB --replicas 1"))?;
             fill(cluster, name, 0..part, 1)?;
-            typed(cluster, &format!("volume delete {name}"))?;
+            cluster.typed(&format!("volume delete {name}"))?;
         }
         wait::until("the bin counts as free", TIMEOUT, || {
             ensure!(mib(cluster, "used_bytes")? == 0 && largest()? > Some(empty * 9 / 10));
             Ok(())
         })?;
-        typed(cluster, "volume create live --size 1GiB --replicas 1")?;
+        cluster.typed("volume create live --size 1GiB --replicas 1")?;
         fill(cluster, "live", 0..1, 2)?;
         ensure!(
-            typed(cluster, "bin list")?["entries"][1].is_object(),
+            cluster.typed("bin list")?["entries"][1].is_object(),
             "nothing has waited"
         );
         fill(cluster, "live", 1..part / 2, 2)?;
@@ -164,7 +158,7 @@ fn a_full_bin_counts_as_free_and_gives_way_only_to_writes_oldest_first() -> Resu
             ensure!(audited(cluster, "PurgeEarly")? == ["old"]);
             Ok(())
         })?;
-        typed(cluster, "volume undelete new")?;
+        cluster.typed("volume undelete new")?;
         holds(cluster, "new", 0..part, 1)
     })
 }
@@ -180,20 +174,17 @@ fn full_disks_shed_their_replicas_of_a_deleted_volume_which_regrows_when_it_is_u
             ("on-c", "1 --near c"),
             ("live", "3 --near a"),
         ] {
-            typed(
-                cluster,
-                &format!("volume create {name} --size 1GiB --replicas {options}"),
-            )?;
+            cluster.typed(&format!("volume create {name} --size 1GiB --replicas {options}"))?;
             fill(cluster, name, 0..if name == "live" { 1 } else { part }, 1)?;
         }
-        typed(cluster, "volume delete deleted")?;
+        cluster.typed("volume delete deleted")?;
         fill(cluster, "live", 1..part + 4, 2)?;
         wait::until("two replicas are shed", TIMEOUT, || {
             ensure!(audited(cluster, "ShedReplica")? == ["deleted"; 2]);
             Ok(())
         })?;
         for line in ["volume delete live --now", "volume undelete deleted"] {
-            typed(cluster, line)?;
+            cluster.typed(line)?;
         }
         holds(cluster, "deleted", 0..part, 1)?;
         wait::until("it has regrown", TIMEOUT, || {
@@ -207,13 +198,13 @@ fn full_disks_shed_their_replicas_of_a_deleted_volume_which_regrows_when_it_is_u
 fn a_full_disk_purges_no_volume_that_another_has_while_a_third_is_offline() -> Result<()> {
     with_fresh(&small(3), |cluster| {
         let part: u64 = mib(cluster, "capacity_bytes")? * 3 / 5;
-        typed(cluster, "volume create deleted --size 1GiB")?;
-        typed(cluster, "volume create live --size 1GiB --replicas 1 --near a")?;
+        cluster.typed("volume create deleted --size 1GiB")?;
+        cluster.typed("volume create live --size 1GiB --replicas 1 --near a")?;
         fill(cluster, "deleted", 0..part, 1)?;
-        typed(cluster, "volume delete deleted")?;
+        cluster.typed("volume delete deleted")?;
         cluster.engines[2].kill()?;
         fill(cluster, "live", 0..part, 2)?;
-        typed(cluster, "volume undelete deleted")?;
+        cluster.typed("volume undelete deleted")?;
         holds(cluster, "deleted", 0..part, 1)?;
         wait::until("one copy is reported", TIMEOUT, || {
             let status: String = cluster.run(&["status"])?.text();
@@ -228,23 +219,20 @@ fn the_bin_yields_to_a_new_replica_on_the_disk_that_needs_it() -> Result<()> {
     with_fresh(&small(3), |cluster| {
         let part: u64 = mib(cluster, "capacity_bytes")? / 10;
         for (name, node, parts) in [("live", "a", 4), ("in-the-way", "b", 7), ("beside", "c", 1)] {
-            typed(
-                cluster,
-                &format!("volume create {name} --size 1GiB --replicas 1 --near {node}"),
-            )?;
+            cluster.typed(&format!("volume create {name} --size 1GiB --replicas 1 --near {node}"))?;
             fill(cluster, name, 0..(parts * part + 4), 1)?;
         }
         for name in ["beside", "in-the-way"] {
-            typed(cluster, &format!("volume delete {name}"))?;
+            cluster.typed(&format!("volume delete {name}"))?;
         }
         wait::until("it has three replicas", TIMEOUT, || {
-            typed(cluster, "volume replicas live --count 3")
+            cluster.typed("volume replicas live --count 3")
         })?;
         wait::until("the purge is audited", TIMEOUT, || {
             ensure!(audited(cluster, "PurgeEarly")? == ["in-the-way"]);
             Ok(())
         })?;
-        typed(cluster, "volume undelete beside").map(drop)
+        cluster.typed("volume undelete beside").map(drop)
     })
 }
 
@@ -254,14 +242,14 @@ fn a_snapshot_shows_what_it_keeps_beside_a_deleted_one() -> Result<()> {
         cluster.create_volume("weekly", 1 << 20)?;
         fill(cluster, "weekly", 0..1, 1)?;
         for name in ["monday", "tuesday", "wednesday"] {
-            typed(cluster, &format!("snapshot create weekly --name {name}"))?;
+            cluster.typed(&format!("snapshot create weekly --name {name}"))?;
         }
         fill(cluster, "weekly", 0..1, 2)?;
         for name in ["tuesday", "wednesday"] {
-            typed(cluster, &format!("snapshot delete weekly@{name}"))?;
+            cluster.typed(&format!("snapshot delete weekly@{name}"))?;
         }
         wait::until("it shows", TIMEOUT, || {
-            let monday: Value = typed(cluster, "snapshot show weekly@monday")?;
+            let monday: Value = cluster.typed("snapshot show weekly@monday")?;
             ensure!(
                 monday["kept_bytes"] == 1 << 20 && monday["exclusive_bytes"] == 1 << 20,
                 "{monday}"
@@ -276,15 +264,10 @@ fn a_refused_deletion_names_a_client_that_only_its_own_engine_knows() -> Result<
     with_keys(|cluster| {
         // At most one of the two engines leads the meta group.
         for (name, engine) in [("via-b", 1), ("via-c", 2)] {
-            typed(
-                cluster,
-                &format!("volume create {name} --size 1MiB --replicas 1 --near a"),
-            )?;
+            cluster.typed(&format!("volume create {name} --size 1MiB --replicas 1 --near a"))?;
             let address: String = cluster.engines[engine].control_address();
-            let attached: Value = typed(
-                cluster,
-                &format!("volume attach {name} --client {name}-db --engine {address}"),
-            )?;
+            let attached: Value =
+                cluster.typed(&format!("volume attach {name} --client {name}-db --engine {address}"))?;
             let export: &str = attached["export"].as_str().context("no export")?;
             let mut client: Client = Client::connect(&cluster.engines[engine].nbd_tcp(), export)?;
             client.write(0, &[1; 4096])?;
@@ -306,8 +289,8 @@ fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<(
             ..small(1)
         },
         |cluster| {
-            let all = |lines: &[&str]| lines.iter().try_for_each(|line| typed(cluster, line).map(drop));
-            let part: u64 = (typed(cluster, "disk list")?["disks"][0]["capacity_bytes"]
+            let all = |lines: &[&str]| lines.iter().try_for_each(|line| cluster.typed(line).map(drop));
+            let part: u64 = (cluster.typed("disk list")?["disks"][0]["capacity_bytes"]
                 .as_u64()
                 .context("no size")?
                 * 9
@@ -328,19 +311,19 @@ fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<(
             ])?;
             fill(cluster, "busy", 0..part, 2)?;
             ensure!(
-                typed(cluster, "bin list")?["entries"][2].is_object(),
+                cluster.typed("bin list")?["entries"][2].is_object(),
                 "nothing has waited"
             );
             fill(cluster, "busy", part..part * 3 / 2, 2)?;
             wait::until("the snapshots are purged", TIMEOUT, || {
-                typed(cluster, "bin list")?["entries"][1]
+                cluster.typed("bin list")?["entries"][1]
                     .is_null()
                     .then_some(())
                     .context("they are there")
             })?;
-            typed(cluster, "volume protect busy --points on")?;
+            cluster.typed("volume protect busy --points on")?;
             let point: String = wait::until("there is a point", TIMEOUT, || {
-                Ok(typed(cluster, "volume points busy")?["points"][0]["name"]
+                Ok(cluster.typed("volume points busy")?["points"][0]["name"]
                     .as_str()
                     .context("none")?
                     .to_owned())
@@ -359,8 +342,8 @@ fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<(
 #[test]
 fn a_volume_stays_in_a_pool_that_is_no_longer_allowed_and_no_other_enters() -> Result<()> {
     with_keys(|cluster| {
-        typed(cluster, "volume create settled --size 1MiB --tenant confined")?;
-        typed(cluster, "tenant set confined --allowed-pools other")?;
+        cluster.typed("volume create settled --size 1MiB --tenant confined")?;
+        cluster.typed("tenant set confined --allowed-pools other")?;
         for line in [
             "volume create newcomer --size 1MiB --tenant confined",
             "volume clone settled newcomer",
@@ -374,7 +357,7 @@ fn a_volume_stays_in_a_pool_that_is_no_longer_allowed_and_no_other_enters() -> R
             "tenant set confined --all-pools",
             "volume clone settled newcomer",
         ] {
-            typed(cluster, line)?;
+            cluster.typed(line)?;
         }
         Ok(())
     })

@@ -104,10 +104,8 @@ fn known(cluster: &Cluster) -> Result<(f64, f64)> {
     Ok((sum("cairn_volumes"), sum("cairn_snapshots")))
 }
 
-fn is_refused(cluster: &Cluster, args: &[&str], words: &str) -> Result<()> {
-    let ran = cluster.run(args)?;
-    ensure!(ran.code != Some(0) && ran.stderr.contains(words), "{args:?}: {ran:?}");
-    Ok(())
+fn is_refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
+    cluster.command(line).run()?.refused_with(words)
 }
 
 #[test]
@@ -142,12 +140,9 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
         // What clones need stays, without a name.
         cluster.json(&["snapshot", "delete", "data", "kept", "--now"])?;
         cluster.json(&["volume", "delete", "data", "--force", "--now"])?;
-        is_refused(cluster, &["volume", "show", "data"], "there is no volume 'data'")?;
-        is_refused(
-            cluster,
-            &["volume", "clone", "data", "late"],
-            "there is no volume 'data'",
-        )?;
+        for line in ["volume show data", "volume clone data late"] {
+            is_refused(cluster, line, "there is no volume 'data'")?;
+        }
         cluster.create_volume("data", 4 * MIB)?;
         // The metrics are of one engine's own catalogue, which may lag.
         wait::until("the source is kept for its clones", Duration::from_secs(60), || {
@@ -175,29 +170,20 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
 }
 
 fn refusals(cluster: &Cluster) -> Result<()> {
-    let clone = |rest: &[&'static str], words: &str| {
-        let args: Vec<&str> = ["volume", "clone"].iter().chain(rest).copied().collect();
-        is_refused(cluster, &args, words)
-    };
+    let clone = |rest: &str, words: &str| is_refused(cluster, &format!("volume clone {rest}"), words);
+    clone("data@nothing x", "there is no snapshot 'nothing' of volume 'data'")?;
     clone(
-        &["data@nothing", "x"],
-        "there is no snapshot 'nothing' of volume 'data'",
-    )?;
-    clone(
-        &["data@kept", "x", "--size", "32MiB"],
+        "data@kept x --size 32MiB",
         "a clone of 'data@kept' has at least its size, 64 MiB",
     )?;
-    clone(&["data", "larger", "--keep-existing"], "exists and differs")?;
-    clone(&["data@kept", "copy", "--keep-existing"], "it is a clone of 'data'")?;
+    clone("data larger --keep-existing", "exists and differs")?;
+    clone("data@kept copy --keep-existing", "it is a clone of 'data'")?;
     clone(
-        &["data", "x", "--key-name", "main"],
+        "data x --key-name main",
         "key_name is for a clone of an encrypted volume",
     )?;
-    is_refused(
-        cluster,
-        &["volume", "create", "copy", "--size", "64MiB", "--keep-existing"],
-        "it is a clone of 'data'",
-    )
+    let create: &str = "volume create copy --size 64MiB --keep-existing";
+    is_refused(cluster, create, "it is a clone of 'data'")
 }
 
 #[test]
@@ -255,7 +241,7 @@ fn a_snapshot_is_restored_and_a_volume_made_while_a_node_is_away() -> Result<()>
         write_pieces(cluster, "fresh", 300)?;
         let mut client = Client::connect(&cluster.engines[1].nbd_tcp(), "restored")?;
         client.write(40 * MIB, &[9; 4096])?;
-        is_refused(cluster, &["volume", "delete", "restored"], "attached to node 'b'")?;
+        is_refused(cluster, "volume delete restored", "attached to node 'b'")?;
         client.disconnect()?;
         cluster.start_engines()?;
         cluster.wait_ready()?;

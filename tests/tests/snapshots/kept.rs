@@ -20,10 +20,7 @@ fn snapshots_outlive_their_volume_and_take_its_name_until_they_are_gone() -> Res
         client.disconnect()?;
         cluster.json(&["snapshot", "create", "lost", "--name", "last"])?;
         let refused = cluster.run(&["volume", "delete", "lost"])?;
-        ensure!(
-            refused.code == Some(6) && refused.stderr.contains("'last'"),
-            "{refused:?}"
-        );
+        refused.exited_with(6, &["'last'"])?;
         cluster.json(&["volume", "delete", "lost", "--keep-snapshots"])?;
         ensure!(cluster.run(&["volume", "show", "lost"])?.code == Some(3), "it is there");
         ensure!(

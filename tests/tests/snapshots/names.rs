@@ -6,13 +6,12 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
 
-use crate::typing::{TIMEOUT, fill, holds, refused, typed};
+use crate::typing::{TIMEOUT, fill, holds, refused};
 use crate::with_keys;
 
 fn conflicts(cluster: &Cluster, line: &str) -> Result<()> {
-    let ran = stalls::refused("already exists", || cluster.cairn().args(line.split(' ')))?;
-    ensure!(ran.code == Some(4) && ran.stderr.contains("--keep-existing"), "{ran:?}");
-    Ok(())
+    let ran = stalls::refused("already exists", || cluster.command(line))?;
+    ran.exited_with(4, &["--keep-existing"])
 }
 
 #[test]
@@ -28,18 +27,18 @@ fn a_name_in_use_is_a_conflict_unless_the_existing_one_is_asked_for() -> Result<
             "volume revert named --to one --preview",
         ];
         for line in creations {
-            stalls::ok(|| cluster.cairn().args(line.split(' ')))?;
+            cluster.ok(line)?;
         }
         fill(cluster, "named", 0..1, 7)?;
         for line in creations {
             conflicts(cluster, line)?;
-            typed(cluster, &format!("{line} --keep-existing"))?;
+            cluster.typed(&format!("{line} --keep-existing"))?;
         }
         refused(cluster, "volume create named --size 2MiB --keep-existing", "differs")?;
         holds(cluster, "named@one", 0..1, 0)?;
         holds(cluster, "named", 0..1, 7)?;
 
-        typed(cluster, "volume delete named-now")?;
+        cluster.typed("volume delete named-now")?;
         for name in [".cache", "-old", &"a".repeat(129)] {
             for line in [
                 format!("volume create --size 1MiB -- {name}"),
@@ -60,23 +59,20 @@ fn a_name_in_use_is_a_conflict_unless_the_existing_one_is_asked_for() -> Result<
 #[test]
 fn a_preview_that_is_refused_leaves_its_point_as_it_was() -> Result<()> {
     with_keys(|cluster| {
-        typed(cluster, "tenant set previewer --volumes 1")?;
-        typed(
-            cluster,
-            "volume create watched --size 1MiB --tenant previewer --encrypted",
-        )?;
+        cluster.typed("tenant set previewer --volumes 1")?;
+        cluster.typed("volume create watched --size 1MiB --tenant previewer --encrypted")?;
         fill(cluster, "watched", 0..1, 3)?;
-        typed(cluster, "volume protect watched --points on")?;
+        cluster.typed("volume protect watched --points on")?;
         let point: String = wait::until("there is a point", TIMEOUT, || {
-            let listed: Value = typed(cluster, "volume points watched")?;
+            let listed: Value = cluster.typed("volume points watched")?;
             Ok(listed["points"][0]["name"].as_str().context("none yet")?.to_owned())
         })?;
         let preview: String = format!("volume revert watched --to {point} --preview");
         refused(cluster, &preview, "quota")?;
-        typed(cluster, "tenant set previewer --volumes 2")?;
+        cluster.typed("tenant set previewer --volumes 2")?;
         refused(cluster, &format!("{preview} .hidden"), "begin with a letter or digit")?;
-        ensure!(typed(cluster, "snapshot list watched")?["snapshots"][0].is_null());
-        typed(cluster, &preview)?;
+        ensure!(cluster.typed("snapshot list watched")?["snapshots"][0].is_null());
+        cluster.typed(&preview)?;
         holds(cluster, "watched-preview", 0..1, 3)
     })
 }
@@ -89,17 +85,17 @@ fn space_and_usage_are_those_of_their_time() -> Result<()> {
         ..ClusterOptions::default()
     };
     with_fresh(&options, |cluster| {
-        typed(cluster, "volume create v --size 8MiB --replicas 1 --label team=shop")?;
+        cluster.typed("volume create v --size 8MiB --replicas 1 --label team=shop")?;
         let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
         // A clone is admitted by this figure.
         for mib in 1..=4 {
             client.write(mib << 20, &vec![1; 1 << 20])?;
-            let disk: Value = typed(cluster, "disk list")?["disks"][0].take();
+            let disk: Value = cluster.typed("disk list")?["disks"][0].take();
             ensure!(disk["used_bytes"].as_u64() >= Some(mib << 20), "{disk}");
         }
         let charged = |team: &str, mib: u64| {
             wait::until("the writes are metered", TIMEOUT, || {
-                let usage: Value = typed(cluster, "usage --by label:team")?;
+                let usage: Value = cluster.typed("usage --by label:team")?;
                 let mut rows = usage["rows"].as_array().into_iter().flatten();
                 ensure!(
                     rows.any(|row| row["name"] == team && row["transferred_bytes"] == mib << 20),
@@ -109,7 +105,7 @@ fn space_and_usage_are_those_of_their_time() -> Result<()> {
             })
         };
         charged("shop", 4)?;
-        typed(cluster, "volume set v --label team=blog")?;
+        cluster.typed("volume set v --label team=blog")?;
         client.write(0, &vec![2; 1 << 20])?;
         charged("blog", 1).and_then(|()| charged("shop", 4))
     })

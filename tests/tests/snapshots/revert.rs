@@ -6,7 +6,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{ClusterOptions, keys, wait};
 use serde_json::Value;
 
-use crate::typing::{TIMEOUT, fill, holds, refused, typed};
+use crate::typing::{TIMEOUT, fill, holds, refused};
 use crate::with_keys;
 
 #[test]
@@ -14,10 +14,10 @@ fn an_encrypted_volume_that_has_grown_is_reverted_once_and_that_is_undone() -> R
     with_keys(|cluster| {
         keys::create_encrypted(cluster, "back", 4 << 20)?;
         fill(cluster, "back", 0..4, 1)?;
-        typed(cluster, "snapshot create back --name s")?;
-        typed(cluster, "volume resize back --size 6MiB")?;
+        cluster.typed("snapshot create back --name s")?;
+        cluster.typed("volume resize back --size 6MiB")?;
         fill(cluster, "back", 3..6, 2)?;
-        let plan: Value = typed(cluster, "volume revert back --to s --dry-run")?;
+        let plan: Value = cluster.typed("volume revert back --to s --dry-run")?;
         ensure!(
             plan["write_bytes"] == 1 << 20 && plan["trim_bytes"] == 2 << 20,
             "{plan}"
@@ -35,9 +35,9 @@ fn an_encrypted_volume_that_has_grown_is_reverted_once_and_that_is_undone() -> R
         refused(cluster, "volume revert back --to s", "is attached to")?;
         let mut reader: Client = Client::connect(&cluster.engines[2].nbd_tcp(), "back")?;
         reader.read(0, 4096)?;
-        typed(cluster, "volume detach back --force")?;
-        typed(cluster, "volume revert back --to s --undo-snapshot u")?;
-        typed(cluster, "volume revert back --to s --undo-snapshot u")?;
+        cluster.typed("volume detach back --force")?;
+        cluster.typed("volume revert back --to s --undo-snapshot u")?;
+        cluster.typed("volume revert back --to s --undo-snapshot u")?;
         ensure!(writer.write(0, &[9; 4096]).is_err(), "a former writer goes on");
         ensure!(reader.read(0, 4096).is_err(), "a former reader goes on");
         holds(cluster, "back", 0..4, 1)?;
@@ -49,7 +49,7 @@ fn an_encrypted_volume_that_has_grown_is_reverted_once_and_that_is_undone() -> R
             "an earlier revert",
         )?;
         holds(cluster, "back", 0..1, 3)?;
-        typed(cluster, "volume revert back --to u")?;
+        cluster.typed("volume revert back --to u")?;
         holds(cluster, "back", 0..3, 1)?;
         holds(cluster, "back", 3..6, 2)
     })
@@ -60,9 +60,9 @@ fn a_point_survives_a_restart_and_is_previewed_and_reverted_to_by_its_time() -> 
     with_fresh(&ClusterOptions::default(), |cluster| {
         cluster.create_volume("db", 2 << 20)?;
         fill(cluster, "db", 0..2, 1)?;
-        typed(cluster, "volume protect db --points on")?;
+        cluster.typed("volume protect db --points on")?;
         let first = || {
-            Ok(typed(cluster, "volume points db")?["points"][0]["time"]
+            Ok(cluster.typed("volume points db")?["points"][0]["time"]
                 .as_str()
                 .context("none yet")?
                 .to_owned())
@@ -74,10 +74,10 @@ fn a_point_survives_a_restart_and_is_previewed_and_reverted_to_by_its_time() -> 
             .iter_mut()
             .try_for_each(|engine| engine.kill().and_then(|()| engine.start()))?;
         cluster.wait_ready()?;
-        typed(cluster, "snapshot create db --name later")?;
-        typed(cluster, &format!("volume revert db --to {time} --preview"))?;
+        cluster.typed("snapshot create db --name later")?;
+        cluster.typed(&format!("volume revert db --to {time} --preview"))?;
         holds(cluster, "db-preview", 0..2, 1)?;
-        typed(cluster, &format!("volume revert db --to {time}"))?;
+        cluster.typed(&format!("volume revert db --to {time}"))?;
         holds(cluster, "db", 0..2, 1)?;
         holds(cluster, "db@later", 1..2, 2)
     })

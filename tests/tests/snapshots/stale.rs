@@ -5,35 +5,22 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, wait};
+use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
 
-use crate::typing::{TIMEOUT, fill, holds, typed};
+use crate::typing::{TIMEOUT, fill, holds};
 
 /// The engine that misses the changes. The first two are the rest of the meta group.
 const STALE: usize = 2;
 
-fn run(cluster: &Cluster, lines: &[&str]) -> Result<()> {
-    lines
-        .iter()
-        .try_for_each(|line| stalls::ok(|| cluster.cairn().args(line.split(' '))).map(drop))
-}
-
 /// With its only replica on the node outside the meta group.
 fn create(cluster: &Cluster, name: &str, byte: u8) -> Result<()> {
-    run(
-        cluster,
-        &[&format!("volume create {name} --size 1MiB --replicas 1 --near d")],
-    )?;
+    cluster.ok(&format!("volume create {name} --size 1MiB --replicas 1 --near d"))?;
     fill(cluster, name, 0..1, byte)
 }
 
 fn says(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
     wait::until(line, TIMEOUT, || {
-        let ran = cluster
-            .cairn_to(&[STALE])
-            .args(line.split(' '))
-            .arg("--timeout=2s")
-            .run()?;
+        let ran = cluster.command_to(&[STALE], line).arg("--timeout=2s").run()?;
         assert_ne!(ran.code, Some(0), "{line} is done by a stale catalogue");
         ensure!(ran.stderr.contains(words), "{ran:?}");
         Ok(())
@@ -46,28 +33,20 @@ fn names_and_sizes_are_right_without_the_meta_group() -> Result<()> {
         cluster.add_engine(&ClusterOptions::default())?;
         for name in ["renewed", "grown", "binned", "dropped"] {
             create(cluster, name, 1)?;
-            run(cluster, &[&format!("snapshot create {name} --name s")])?;
+            cluster.ok(&format!("snapshot create {name} --name s"))?;
         }
         wait::until("the engine knows them all", TIMEOUT, || {
-            cluster
-                .cairn_to(&[STALE])
-                .args(["snapshot", "show", "dropped", "s"])
-                .ok()
+            cluster.command_to(&[STALE], "snapshot show dropped s").ok()
         })?;
         create(cluster, "last", 1)?;
         cluster.engines[STALE].terminate(TIMEOUT)?;
-        run(
-            cluster,
-            &[
-                "volume delete renewed --snapshots",
-                "volume resize grown --size 2MiB",
-                "snapshot delete binned@s",
-                "snapshot delete dropped@s --now",
-            ],
-        )?;
+        cluster.ok("volume delete renewed --snapshots")?;
+        cluster.ok("volume resize grown --size 2MiB")?;
+        cluster.ok("snapshot delete binned@s")?;
+        cluster.ok("snapshot delete dropped@s --now")?;
         create(cluster, "renewed", 2)?;
         fill(cluster, "binned", 0..1, 2)?;
-        typed(cluster, "snapshot create binned --name s")?;
+        cluster.typed("snapshot create binned --name s")?;
         cluster.engines[..STALE].iter_mut().try_for_each(Engine::kill)?;
         cluster.engines[STALE].start()?;
         cluster.engines[STALE].wait_healthy(TIMEOUT)?;
@@ -77,16 +56,9 @@ fn names_and_sizes_are_right_without_the_meta_group() -> Result<()> {
         ensure!(grown.size == 2 << 20, "{} bytes are exported", grown.size);
         grown.write(1 << 20, &[3; 4096])?;
         ensure!(Client::connect(&address, "grown@s")?.read(0, 4096)? == [1; 4096]);
-        says(
-            cluster,
-            "volume attach renewed --client db",
-            "missed the deletion of volume",
-        )?;
-        says(
-            cluster,
-            "volume detach renewed --force",
-            "missed the deletion of volume",
-        )?;
+        let missed: &str = "missed the deletion of volume";
+        says(cluster, "volume attach renewed --client db", missed)?;
+        says(cluster, "volume detach renewed --force", missed)?;
         says(cluster, "snapshot diff binned s", "missed the deletion of a snapshot")?;
         says(cluster, "snapshot diff dropped s", "missed the deletion of a snapshot")?;
         ensure!(Client::connect(&address, "binned@s,catalogue=local")?.read(0, 4096)? == [1; 4096]);
@@ -94,16 +66,12 @@ fn names_and_sizes_are_right_without_the_meta_group() -> Result<()> {
         let again = address.clone();
         let reader = thread::spawn(move || Client::connect(&again, "binned@s")?.read(0, 4096));
         let writer = thread::spawn(move || Client::connect(&address, "renewed")?.write(0, &vec![4; 1 << 20]));
-        says(
-            cluster,
-            "volume attach renewed --client db",
-            "missed the deletion of volume",
-        )?;
+        says(cluster, "volume attach renewed --client db", missed)?;
         cluster.start_engines()?;
         ensure!(reader.join().ok().context("the reader panicked")?? == [2; 4096]);
         writer.join().ok().context("the writer panicked")??;
         holds(cluster, "renewed", 0..1, 4)?;
-        run(cluster, &["volume undelete renewed --as former"])?;
+        cluster.ok("volume undelete renewed --as former")?;
         holds(cluster, "former", 0..1, 1)
     })
 }
@@ -116,7 +84,7 @@ fn a_deletion_without_a_quorum_says_so_and_is_recorded_later() -> Result<()> {
         create(cluster, "later", 1)?;
         cluster.engines[STALE].terminate(TIMEOUT)?;
         cluster.engines[holder].terminate(TIMEOUT)?;
-        let said: String = stalls::ok(|| cluster.cairn().args(["volume", "delete", "v", "--force"]))?.text();
+        let said: String = cluster.ok("volume delete v --force")?.text();
         ensure!(said.contains("have not recorded its deletion"), "{said}");
         cluster.engines[holder].start()?;
         wait::until("the replica's engine has recorded it", TIMEOUT, || {

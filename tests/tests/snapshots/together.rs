@@ -127,13 +127,8 @@ fn a_write_is_never_shown_without_one_that_was_acknowledged_before_it() -> Resul
             last = shown;
             writer.wait_for_rounds(3)?;
         }
-        let again = cluster
-            .cairn()
-            .args(create(&volumes, "s3"))
-            .arg("--keep-existing")
-            .args(["-o", "json"])
-            .ok()?
-            .json()?;
+        let repetition = cluster.cairn().args(create(&volumes, "s3"));
+        let again = repetition.args(["--keep-existing", "-o", "json"]).ok()?.json()?;
         ensure!(
             again["snapshots"].as_array().is_some_and(|parts| parts.len() == 3),
             "{again}"
@@ -151,7 +146,7 @@ fn refusals(cluster: &Cluster, volumes: &[&str]) -> Result<()> {
         (&volumes[..1], "s3", 4, "belongs to a group snapshot"),
     ] {
         let ran = cluster.cairn().args(create(of, name)).arg("--keep-existing").run()?;
-        ensure!(ran.code == Some(code) && ran.stderr.contains(words), "{ran:?}");
+        ran.exited_with(code, &[words])?;
     }
     // A part is a snapshot like any other.
     cluster.json(&["snapshot", "delete", "chain-b", "s3"])?;

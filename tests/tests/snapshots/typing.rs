@@ -6,18 +6,12 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, stalls, wait};
-use serde_json::Value;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
-pub(crate) fn typed(cluster: &Cluster, line: &str) -> Result<Value> {
-    cluster.json(&Vec::from_iter(line.split(' ')))
-}
-
 pub(crate) fn refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
-    let ran = stalls::refused(words, || cluster.cairn().args(line.split(' ')))?;
-    ensure!(ran.code != Some(0) && ran.stderr.contains(words), "{ran:?}");
-    Ok(())
+    let ran = stalls::refused(words, || cluster.command(line))?;
+    ran.refused_with(words)
 }
 
 pub(crate) fn fill(cluster: &Cluster, volume: &str, mut mibs: Range<u64>, byte: u8) -> Result<()> {
@@ -25,7 +19,7 @@ pub(crate) fn fill(cluster: &Cluster, volume: &str, mut mibs: Range<u64>, byte: 
     mibs.try_for_each(|mib| client.write(mib << 20, &vec![byte; 1 << 20]))?;
     client.disconnect()?;
     wait::until("it is detached", TIMEOUT, || {
-        typed(cluster, &format!("volume detach {volume}"))
+        cluster.typed(&format!("volume detach {volume}"))
     })
     .map(drop)
 }

@@ -47,11 +47,7 @@ fn replicas_that_ignore_writes_since_a_reused_term_are_found_and_the_right_one_i
             .find(|own| !learners.contains(own))
             .context("no node is spare")?;
         let spare: &str = &cluster.engines[spare].config.name;
-        fails_with(
-            cluster,
-            &format!("volume move v --from d --to {spare}"),
-            "ReplicasDiffer",
-        )?;
+        cluster.fails_with(&format!("volume move v --from d --to {spare}"), "ReplicasDiffer")?;
         ensure!(voters(cluster)?.contains(&VOTER), "the right replica is removed");
 
         cairn(cluster, "volume salvage v --from d --yes")?;
@@ -170,12 +166,8 @@ fn expect_difference(cluster: &Cluster) -> Result<()> {
         ensure!(!ran.text().contains("Not all replicas"), "{}", ran.text());
         Ok(ran)
     })?;
-    ensure!(
-        scrubbed.code != Some(0) && scrubbed.text().contains("'v' differs on"),
-        "{}",
-        scrubbed.text()
-    );
-    fails_with(cluster, "status", "ReplicasDiffer")?;
+    scrubbed.failed_with("'v' differs on")?;
+    cluster.fails_with("status", "ReplicasDiffer")?;
     wait::until("verify tells the voter from both learners", TIMEOUT, || {
         let ran: Ran = cluster.run(&["volume", "verify", "v", "-o", "json"])?;
         let found: Value = ran.json()?;
@@ -190,16 +182,6 @@ fn expect_difference(cluster: &Cluster) -> Result<()> {
         );
         Ok(())
     })
-}
-
-fn fails_with(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
-    let ran: Ran = cluster.cairn().args(line.split(' ')).run()?;
-    ensure!(
-        ran.code != Some(0) && ran.text().contains(words),
-        "{line}: {}",
-        ran.text()
-    );
-    Ok(())
 }
 
 /// The engines whose replicas of the volume vote.

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::prometheus::Prometheus;
 use cairn_tests::small::SmallFilesystem;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, forge, keys, stalls, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, forge, keys, wait};
 
 use crate::scene::{TIMEOUT, create_claimed, named_file, problems};
 use crate::vault::Vault;
@@ -105,11 +105,8 @@ impl Trial {
 
     /// The only copy of a block rots.
     fn rot(&mut self) -> Result<()> {
-        stalls::ok(|| {
-            self.cluster
-                .cairn()
-                .args("volume create alone --size 1MiB --replicas 1 --near a".split(' '))
-        })?;
+        self.cluster
+            .ok("volume create alone --size 1MiB --replicas 1 --near a")?;
         let block: Vec<u8> = b"the only copy 16".repeat(256);
         let mut client = Client::connect(&self.cluster.engines[0].nbd_tcp(), "alone")?;
         client.write(0, &block)?;
@@ -182,17 +179,9 @@ impl Trial {
         self.cluster.json(&["cluster", "rebuilds", "--resume"])?;
         self.await_tokens()?;
         vault.renew_no_more();
-        let issue = self.cluster.cairn().args([
-            "authority",
-            "issue",
-            "engine/a",
-            "--days",
-            "3",
-            "--authority",
-            "tls/authority",
-            "--to",
-            "tls/a",
-        ]);
+        let issue = self
+            .cluster
+            .command("authority issue engine/a --days 3 --authority tls/authority --to tls/a");
         issue.dir(self.cluster.dir()).ok()?;
         self.rot()?;
         fs::remove_file(keys::path(self.cluster.dir()))?;
@@ -225,11 +214,7 @@ impl Trial {
 
     /// A replica is offline, and more is written than the small disk's witness can hold.
     fn fill_witness(&mut self) -> Result<()> {
-        stalls::ok(|| {
-            self.cluster
-                .cairn()
-                .args("volume create w --size 400MiB --replicas 2".split(' '))
-        })?;
+        self.cluster.ok("volume create w --size 400MiB --replicas 2")?;
         let mut client: Client = Client::connect(&self.cluster.engines[0].nbd_tcp(), "w")?;
         client.write(0, &[1; 4096])?;
         self.has_never_fired(&OF_WITNESSES)?;

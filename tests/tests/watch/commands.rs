@@ -39,23 +39,9 @@ fn audit_has_them_in_order(cluster: &Cluster) -> Result<()> {
 
 fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
     create_claimed(cluster, "pvc-1", "shop/data", 16 << 20)?;
-    let grow = [
-        "--on-behalf-of",
-        "alice",
-        "volume",
-        "resize",
-        "data",
-        "--claims-in",
-        "shop",
-        "--size",
-        "32MiB",
-    ];
-    stalls::ok(|| cluster.cairn_to(&[1]).args(grow))?;
-    stalls::ok(|| {
-        cluster
-            .cairn_to(&[2])
-            .args(["snapshot", "create", "shop/data", "--name", "s"])
-    })?;
+    let grow = "--on-behalf-of alice volume resize data --claims-in shop --size 32MiB";
+    stalls::ok(|| cluster.command_to(&[1], grow))?;
+    stalls::ok(|| cluster.command_to(&[2], "snapshot create shop/data --name s"))?;
     ensure!(cluster.json(&["snapshot", "show", "shop/data@s"])?["volume"] == "pvc-1");
     for (line, count) in [
         ("snapshot list", 1),
@@ -64,7 +50,7 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
         ("volume list --claims-in ci", 0),
     ] {
         wait::until(line, TIMEOUT, || {
-            let said: String = cluster.cairn().args(line.split(' ')).ok()?.stdout;
+            let said: String = cluster.command(line).ok()?.stdout;
             ensure!(said.matches("shop/data").count() == count, "{line}: {said}");
             Ok(())
         })?;
@@ -72,10 +58,7 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
     ensure!(cluster.run(&["volume", "delete", "other/data"])?.code == Some(3));
     audit_has_them_in_order(cluster)?;
     let bound = cluster.run(&["volume", "delete", "pvc-1"])?;
-    ensure!(
-        bound.code != Some(0) && bound.stderr.contains("bound to the PVC shop/data"),
-        "{bound:?}"
-    );
+    bound.refused_with("bound to the PVC shop/data")?;
     wait::until("all is well", TIMEOUT, || cluster.cairn().arg("status").ok())?;
 
     cluster.engines[1].kill().and_then(|()| cluster.engines[2].kill())?;
@@ -104,9 +87,7 @@ fn a_report_has_what_can_be_had_and_no_key(cluster: &Cluster) -> Result<()> {
         all.contains("VolumesUnavailable") && all.contains("CreateVolume") && all.contains("\"no_leader\""),
         "{all}"
     );
-    let of_dead_engine = cluster
-        .cairn_to(&[1])
-        .args(["report", "--file", "dead.tar.gz", "-o", "json"]);
+    let of_dead_engine = cluster.command_to(&[1], "report --file dead.tar.gz -o json");
     let said: String = of_dead_engine.dir(cluster.dir()).ok()?.stdout;
     ensure!(said.contains("nodes.json: error"), "{said}");
     ensure!(!all.contains(&keys::digits(1)) && !all.contains("PRIVATE KEY"));

@@ -50,7 +50,7 @@ impl Visitor {
         ]
         .iter()
         .try_for_each(|text| browser.sees(text))?;
-        stalls::ok(|| cluster.cairn().args(["volume", "delete", "copy", "--now"]))?;
+        cluster.ok("volume delete copy --now")?;
         browser.click("Overview")?;
         browser.sees("1 volume has a failed backup: shop/search-index")?;
         self.see_protection(cluster)?;
@@ -137,7 +137,7 @@ impl Visitor {
         self.visit(&["Volumes", "<script>"], "pvc-odd", "odd-volume")?;
         // The page of a deleted volume would log a 404 when it refreshes.
         browser.click("Overview")?;
-        stalls::ok(|| cluster.cairn().args(["volume", "delete", "pvc-odd", "--force"])).map(drop)
+        cluster.ok("volume delete pvc-odd --force").map(drop)
     }
 
     /// The page does not refresh itself, and rightly warns if another engine has just missed a probe.
@@ -209,15 +209,7 @@ fn furnish(cluster: &mut Cluster) -> Result<Vec<Load>> {
             64 << 20,
         )?;
     }
-    cluster.json(&[
-        "--on-behalf-of",
-        "alice",
-        "volume",
-        "limit",
-        "shop/orders-db",
-        "--iops",
-        "50",
-    ])?;
+    cluster.typed("--on-behalf-of alice volume limit shop/orders-db --iops 50")?;
     let loads = [
         (0, "pvc-1f2e3d4c", 0),
         (1, "pvc-3e5c7a98", 20),

@@ -16,7 +16,7 @@ struct User<'a> {
 impl User<'_> {
     /// In another terminal.
     fn cairn(&self, line: &str) -> Result<()> {
-        stalls::ok(|| self.cluster.cairn().args(line.split(' '))).map(drop)
+        self.cluster.ok(line).map(drop)
     }
 
     fn sees(&self, texts: &[&str]) -> Result<()> {
