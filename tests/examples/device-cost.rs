@@ -92,11 +92,7 @@ fn measure(cluster: &Cluster, guest: &Machine) -> Result<Rates> {
 }
 
 fn main() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        disk_bytes: 4 << 30,
-        ..ClusterOptions::for_measuring()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&ClusterOptions::for_measuring().with_disks(4 << 30), |cluster| {
         cluster.create_volume(VOLUME, 64 << 20)?;
         let extras: Extras<'_> = Extras {
             modules: &["fuse"],

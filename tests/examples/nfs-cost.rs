@@ -63,10 +63,7 @@ fn measure(site: &Site<'_>, mode: Mode) -> Result<[f64; 6]> {
 }
 
 fn main() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        disk_bytes: 2 << 30,
-        ..ClusterOptions::for_measuring()
-    };
+    let options = ClusterOptions::for_measuring().with_disks(2 << 30);
     with_site(options, Kernel::Newer, &[], |site| {
         site.cluster.create_volume(VOLUME, 512 << 20)?;
         site.guest.run("mkdir -p /run/cairn")?;

@@ -19,6 +19,8 @@ use crate::nbd::Client;
 use crate::net::Fabric;
 use crate::{ports, procfs, wait};
 
+/// The bytes of a mebibyte.
+pub const MIB: u64 = 1 << 20;
 /// How long a cluster may take to come up. Generous: a loaded machine in CI formats and recovers slowly.
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// How long the meta group may be without a leader.
@@ -99,7 +101,37 @@ impl Default for ClusterOptions {
     }
 }
 
+/// The options for a cluster of one engine.
+pub fn alone() -> ClusterOptions {
+    ClusterOptions::default().with_engines(1)
+}
+
 impl ClusterOptions {
+    /// Sets the number of engines.
+    #[must_use]
+    pub fn with_engines(self, engines: usize) -> Self {
+        Self { engines, ..self }
+    }
+
+    /// Sets the size of each disk.
+    #[must_use]
+    pub fn with_disks(self, disk_bytes: u64) -> Self {
+        Self { disk_bytes, ..self }
+    }
+
+    /// Sets the further lines of each engine's configuration.
+    #[must_use]
+    pub fn with_settings(self, settings: &'static str) -> Self {
+        Self { settings, ..self }
+    }
+
+    /// Gives each engine a certificate.
+    #[must_use]
+    pub fn certified(mut self) -> Self {
+        self.is_certified = true;
+        self
+    }
+
     /// The defaults for a measurement of speed or of bytes written.
     pub fn for_measuring() -> Self {
         Self {
@@ -230,6 +262,23 @@ impl Cluster {
         self.engines
             .iter_mut()
             .try_for_each(|engine| engine.wait_healthy(START_LIMIT))
+    }
+
+    /// Starts all engines that do not run, and waits until all serve.
+    pub fn start_ready(&mut self) -> Result<()> {
+        self.start_engines()?;
+        self.wait_ready()
+    }
+
+    /// Kills all engines.
+    pub fn kill_all(&mut self) -> Result<()> {
+        self.engines.iter_mut().try_for_each(Engine::kill)
+    }
+
+    /// Kills all engines, starts them again, and waits until they serve.
+    pub fn restart_all(&mut self) -> Result<()> {
+        self.kill_all()?;
+        self.start_ready()
     }
 
     /// Joins the engines into one cluster.
@@ -491,13 +540,7 @@ pub fn with(mut cluster: Cluster, work: impl FnOnce(&mut Cluster) -> Result<()>)
 /// Runs a test on the cluster that all tests of this process share. It ends with the process.
 pub fn with_shared(work: impl FnOnce(&Cluster) -> Result<()>) -> Result<()> {
     static SHARED: OnceLock<Result<Cluster, String>> = OnceLock::new();
-    let start = || {
-        let options = ClusterOptions {
-            disk_bytes: 1 << 30,
-            ..ClusterOptions::default()
-        };
-        Cluster::start(&Binaries::for_tests()?, &options)
-    };
+    let start = || Cluster::start(&Binaries::for_tests()?, &ClusterOptions::default().with_disks(1 << 30));
     let shared = SHARED.get_or_init(|| start().map_err(|error| format!("{error:#}")));
     let cluster = shared
         .as_ref()

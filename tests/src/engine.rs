@@ -64,6 +64,12 @@ impl Engine {
         Ok(())
     }
 
+    /// Starts the process, and waits until it serves.
+    pub fn start_ready(&mut self, limit: Duration) -> Result<()> {
+        self.start()?;
+        self.wait_ready(limit)
+    }
+
     /// Starts a relay beside it, and returns once that takes connections.
     pub fn start_relay(&self) -> Result<Self> {
         let dir: &Path = self.config_path.parent().context("the configuration has no folder")?;

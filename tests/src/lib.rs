@@ -47,7 +47,7 @@ pub mod vm;
 pub mod wait;
 
 pub use binaries::Binaries;
-pub use cluster::{Cluster, ClusterOptions};
+pub use cluster::{Cluster, ClusterOptions, MIB};
 pub use command::Tool;
 pub use controller::Controller;
 pub use engine::Engine;

@@ -1,13 +1,13 @@
 //! A procedure is refused before its first step or not at all, and a success means that its result holds.
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
-use cairn_tests::{ClusterOptions, wait};
+use cairn_tests::{ClusterOptions, MIB, wait};
 use serde_json::Value;
 
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{MIB, add_vault, alone, cairn, noisy, typed};
+use crate::user::{add_vault, cairn, noisy, typed};
 
 #[test]
 fn a_standbys_own_label_does_not_stop_a_failover() -> Result<()> {

@@ -4,13 +4,13 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::ClusterOptions;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::s3::Server;
+use cairn_tests::{ClusterOptions, MIB};
 
 use crate::gate::{Gate, succeeds};
-use crate::user::{MIB, backup, files, json, noisy, read};
+use crate::user::{backup, files, json, noisy, read};
 
 #[test]
 fn clients_do_not_wait_for_the_copy() -> Result<()> {

@@ -3,14 +3,15 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
+use cairn_tests::cluster::alone;
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
-use cairn_tests::{ClusterOptions, Tool, wait};
+use cairn_tests::{ClusterOptions, MIB, Tool, wait};
 use serde_json::Value;
 
 use crate::sites::{Load, OUTAGE, Site, TIMEOUT, Worker, with_sites};
-use crate::user::{MIB, alone, files, json, listed, noisy, read};
+use crate::user::{files, json, listed, noisy, read};
 
 fn now_s() -> Result<u64> {
     Ok(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())
@@ -180,7 +181,7 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
         )?;
         drop(Worker(halfway.context("it has downloaded only one pack")?));
         west.gate.release(false);
-        west.crash()?;
+        west.cluster.restart_all()?;
         let mut client: Client = Client::connect(&west.cluster.engines[0].nbd_unix(), "data")?;
         ensure!(client.read(0, 4096).is_err() && client.write(0, &[1; 4096]).is_err());
         drop(client);
@@ -230,8 +231,7 @@ pub(crate) fn export(standby: &mut Site<'_>, words: &str) -> Result<Ran> {
         std::fs::remove_file(&image)?;
     }
     let ran: Ran = export.arg(&image).run()?;
-    standby.cluster.start_engines()?;
-    standby.cluster.wait_ready().map(|()| ran)
+    standby.cluster.start_ready().map(|()| ran)
 }
 
 #[test]
@@ -264,11 +264,7 @@ fn a_fenced_primary_is_exported_from_its_disk_with_the_writes_after_its_last_rou
 
 #[test]
 fn a_standby_is_exported_from_its_disk_only_as_a_complete_round() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        disk_bytes: 256 * MIB,
-        ..alone()
-    };
-    with_sites(&options, |[east, mut west], _| {
+    with_sites(&alone().with_disks(256 * MIB), |[east, mut west], _| {
         east.load(10)?.stop();
         east.round().and_then(|_| west.round())?;
         let idle: Ran = export(&mut west, "data")?;
@@ -300,29 +296,23 @@ fn a_standby_is_exported_from_its_disk_only_as_a_complete_round() -> Result<()> 
 
 #[test]
 fn a_standby_that_fills_up_is_promoted_to_the_round_before() -> Result<()> {
-    with_sites(
-        &ClusterOptions {
-            disk_bytes: 256 * MIB,
-            ..alone()
-        },
-        |[east, west], _| {
-            let complete: u64 = east.load(2000)?.stop();
-            east.round().and_then(|_| west.round())?;
-            noisy(west.cluster, "spare", 4 * MIB)?;
-            ensure!(
-                noisy(west.cluster, "ballast", 256 * MIB).is_err(),
-                "the disk is not full"
-            );
-            west.cluster.json(&["volume", "delete", "spare", "--now", "--force"])?;
-            east.load(2000)?.stop();
-            east.round()?;
-            let promoted = west.copy("promote s3/shop --force --yes").ok()?;
-            ensure!(
-                promoted.stderr.contains("No space") && west.last()? == complete,
-                "{}",
-                promoted.text()
-            );
-            Ok(())
-        },
-    )
+    with_sites(&alone().with_disks(256 * MIB), |[east, west], _| {
+        let complete: u64 = east.load(2000)?.stop();
+        east.round().and_then(|_| west.round())?;
+        noisy(west.cluster, "spare", 4 * MIB)?;
+        ensure!(
+            noisy(west.cluster, "ballast", 256 * MIB).is_err(),
+            "the disk is not full"
+        );
+        west.cluster.json(&["volume", "delete", "spare", "--now", "--force"])?;
+        east.load(2000)?.stop();
+        east.round()?;
+        let promoted = west.copy("promote s3/shop --force --yes").ok()?;
+        ensure!(
+            promoted.stderr.contains("No space") && west.last()? == complete,
+            "{}",
+            promoted.text()
+        );
+        Ok(())
+    })
 }

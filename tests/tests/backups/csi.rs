@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Controller, keys, rot, wait};
+use cairn_tests::{Cluster, ClusterOptions, Controller, MIB, keys, rot, wait};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 use tonic::Code;
@@ -18,7 +18,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
-use crate::user::{MIB, alone, await_volume, cairn, files, json, listed, noisy, read, typed, write};
+use crate::user::{await_volume, cairn, files, json, listed, noisy, read, typed, write};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, Controller, wait};
+use cairn_tests::cluster::{alone, with_fresh};
+use cairn_tests::{Cluster, Controller, MIB, wait};
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -16,7 +16,7 @@ use crate::csi::{create_with_lost_block, start, volume_of_backup};
 use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::group_controller_client::GroupControllerClient;
-use crate::user::{MIB, alone, json, listed, noisy, read, write};
+use crate::user::{json, listed, noisy, read, write};
 
 const ADD: &str = "target add nas dir nas --recovery-key-file key";
 const GROUP: &str = "nas@both";

@@ -2,11 +2,10 @@
 //! copy, which then reaches the bucket or not. `CAIRN_EVERY_STEP=1` uses three engines, and also kills at each object of a backup.
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::ClusterOptions;
+use cairn_tests::cluster::alone;
 use serde_json::Value;
 
 use crate::sites::{Load, Site, Worker, with_sites};
-use crate::user::alone;
 
 fn is_thorough() -> bool {
     std::env::var_os("CAIRN_EVERY_STEP").is_some()
@@ -29,29 +28,23 @@ fn interrupt(site: &mut Site<'_>, words: &str, step: usize) -> Result<usize> {
     };
     drop(Worker(worker));
     site.gate.release(step.is_multiple_of(2));
-    site.crash()?;
+    site.cluster.restart_all()?;
     site.ok(words).map(|_| 1).with_context(|| format!("after step {step}"))
 }
 
 /// Repeats a failover until it has no more steps. The sites swap each time, so every second one is a failback.
 fn at_every_step(what: &str, failover: fn(&mut [Site<'_>; 2], usize) -> Result<usize>) -> Result<()> {
-    with_sites(
-        &if is_thorough() {
-            ClusterOptions::default()
-        } else {
-            alone()
-        },
-        |mut sites, _| {
-            let (mut steps, mut kills): (usize, usize) = (0, 0);
-            while let more @ 1.. = failover(&mut sites, steps)? {
-                (steps, kills) = (steps + 1, kills + more);
-                sites.reverse();
-            }
-            eprintln!("{} {what} failovers, {kills} kills", steps + 1);
-            ensure!(steps >= 6, "a failover has only {steps} steps");
-            Ok(())
-        },
-    )
+    let options = alone().with_engines(if is_thorough() { 3 } else { 1 });
+    with_sites(&options, |mut sites, _| {
+        let (mut steps, mut kills): (usize, usize) = (0, 0);
+        while let more @ 1.. = failover(&mut sites, steps)? {
+            (steps, kills) = (steps + 1, kills + more);
+            sites.reverse();
+        }
+        eprintln!("{} {what} failovers, {kills} kills", steps + 1);
+        ensure!(steps >= 6, "a failover has only {steps} steps");
+        Ok(())
+    })
 }
 
 #[test]

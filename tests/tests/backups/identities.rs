@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use anyhow::{Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::s3::{KEY_ID, SECRET, Server};
-use cairn_tests::{Cluster, Tool};
+use cairn_tests::{Cluster, MIB, Tool};
 
-use crate::user::{MIB, alone, backup, noisy};
+use crate::user::{backup, noisy};
 
 /// What the platform has put into the pod's token file.
 const PROOF: &str = "proof-of-the-pod";

@@ -5,16 +5,16 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome, Plan};
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
-use cairn_tests::{Cluster, ClusterOptions, verify, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, verify, wait};
 use serde_json::Value;
 
 use crate::gate::{Gate, succeeds};
-use crate::user::{MIB, backup, files, json, listed, noisy, read, restores};
+use crate::user::{backup, files, json, listed, noisy, read, restores};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -70,14 +70,14 @@ impl<'a> Scene<'a> {
         self.kills += 1;
         match victim {
             Victim::Worker => worker.kill()?,
-            Victim::Engines => self.cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?,
+            Victim::Engines => self.cluster.kill_all()?,
             Victim::Server => self.server.kill(),
             Victim::Reply => {}
         }
         self.gate.release(victim == Victim::Reply);
         match victim {
             Victim::Worker => return Ok(worker.wait().map(|_| true)?),
-            Victim::Engines => self.cluster.start_engines().and_then(|()| self.cluster.wait_ready())?,
+            Victim::Engines => self.cluster.start_ready()?,
             Victim::Server => self.server.start()?,
             Victim::Reply => {}
         }
@@ -185,26 +185,20 @@ fn every_committed_backup_restores_here_and_in_a_new_cluster() -> Result<()> {
         [Victim::Worker, Victim::Server]
             .into_iter()
             .try_for_each(|victim| scene.collect(victim))?;
-        with_fresh(
-            &ClusterOptions {
-                engines: 1,
-                ..ClusterOptions::default()
-            },
-            |new| {
-                std::fs::copy(scene.cluster.dir().join("key"), new.dir().join("key"))?;
-                json(
-                    new,
-                    &format!(
-                        "target add s3 s3 {} --recovery-key-file key",
-                        scene.server.url("bucket/prod")
-                    ),
-                )?;
-                scene.restore_all(new)?;
-                json(scene.cluster, "create data --to s3")?;
-                json(new, "restore s3/data last --replicas 1")?;
-                verify::expect_clean(&verify::region(&new.engines[0].nbd_unix(), "last", &mut ledger)?.mismatches)
-            },
-        )?;
+        with_fresh(&alone(), |new| {
+            std::fs::copy(scene.cluster.dir().join("key"), new.dir().join("key"))?;
+            json(
+                new,
+                &format!(
+                    "target add s3 s3 {} --recovery-key-file key",
+                    scene.server.url("bucket/prod")
+                ),
+            )?;
+            scene.restore_all(new)?;
+            json(scene.cluster, "create data --to s3")?;
+            json(new, "restore s3/data last --replicas 1")?;
+            verify::expect_clean(&verify::region(&new.engines[0].nbd_unix(), "last", &mut ledger)?.mismatches)
+        })?;
         println!(
             "{} kills; {made} backups restored, {} of them after collections in a new cluster",
             scene.kills,
@@ -225,41 +219,35 @@ fn every_committed_backup_restores_here_and_in_a_new_cluster() -> Result<()> {
 
 #[test]
 fn long_jobs_go_on_and_half_a_volume_is_not_copied() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            disk_bytes: 1 << 30,
-            ..ClusterOptions::default()
-        },
-        |cluster| {
-            let mut data: Vec<u8> = noisy(cluster, "data", 64 * MIB)?;
-            let mut scene = Scene::new(cluster)?;
-            let create: &str = "create data --to s3 --name long";
-            ensure!(scene.kill_at(
-                create,
-                Victim::Worker,
-                |request| changes(request) && request.contains("/packs/") && request.contains("/2 HTTP/"),
-                0
-            )?);
-            let made: Value = json(scene.cluster, create)?;
-            ensure!(made["backups"][0]["resumed_bytes"].as_u64() >= Some(30 * MIB), "{made}");
+    with_fresh(&ClusterOptions::default().with_disks(1 << 30), |cluster| {
+        let mut data: Vec<u8> = noisy(cluster, "data", 64 * MIB)?;
+        let mut scene = Scene::new(cluster)?;
+        let create: &str = "create data --to s3 --name long";
+        ensure!(scene.kill_at(
+            create,
+            Victim::Worker,
+            |request| changes(request) && request.contains("/packs/") && request.contains("/2 HTTP/"),
+            0
+        )?);
+        let made: Value = json(scene.cluster, create)?;
+        ensure!(made["backups"][0]["resumed_bytes"].as_u64() >= Some(30 * MIB), "{made}");
 
-            let (restore, fetches): (&str, fn(&str) -> bool) =
-                ("restore s3/data@long new", |request| request.contains("/packs/"));
-            ensure!(scene.kill_at(restore, Victim::Worker, fetches, 12)?);
-            Client::connect(&scene.cluster.engines[0].nbd_unix(), "new")?.write(63 * MIB, &[7; 8192])?;
-            data[63 << 20..][..8192].fill(7);
-            for line in ["volume clone new copy", "snapshot create new --name half"] {
-                scene.cluster.command(line).exits_with(1, &["being restored"])?;
-            }
-            ensure!(scene.kill_at(restore, Victim::Engines, fetches, 12)?);
-            ensure!(
-                read(scene.cluster, "new")? == data,
-                "the restored volume holds something else"
-            );
-            backup(scene.cluster, restore).exits_with(4, &["'new' exists"])?;
-            json(scene.cluster, "verify s3/data --restore")?;
-            ensure!(json(scene.cluster, "show s3/data")?["verified_unix_s"].is_u64());
-            Ok(())
-        },
-    )
+        let (restore, fetches): (&str, fn(&str) -> bool) =
+            ("restore s3/data@long new", |request| request.contains("/packs/"));
+        ensure!(scene.kill_at(restore, Victim::Worker, fetches, 12)?);
+        Client::connect(&scene.cluster.engines[0].nbd_unix(), "new")?.write(63 * MIB, &[7; 8192])?;
+        data[63 << 20..][..8192].fill(7);
+        for line in ["volume clone new copy", "snapshot create new --name half"] {
+            scene.cluster.command(line).exits_with(1, &["being restored"])?;
+        }
+        ensure!(scene.kill_at(restore, Victim::Engines, fetches, 12)?);
+        ensure!(
+            read(scene.cluster, "new")? == data,
+            "the restored volume holds something else"
+        );
+        backup(scene.cluster, restore).exits_with(4, &["'new' exists"])?;
+        json(scene.cluster, "verify s3/data --restore")?;
+        ensure!(json(scene.cluster, "show s3/data")?["verified_unix_s"].is_u64());
+        Ok(())
+    })
 }

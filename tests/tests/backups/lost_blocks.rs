@@ -1,20 +1,17 @@
 //! Backups, restores and copies carry lost blocks, and say so.
 
 use anyhow::{Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::{Value, json};
 
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{add_vault, alone, await_volume, backup, cairn, json, typed, write};
+use crate::user::{add_vault, await_volume, backup, cairn, json, typed, write};
 
 fn options() -> ClusterOptions {
-    ClusterOptions {
-        disk_bytes: 128 << 20,
-        ..alone()
-    }
+    alone().with_disks(128 << 20)
 }
 
 /// Writes each of these blocks with the content that is marked by its number.

@@ -3,14 +3,14 @@
 use std::process::{Child, Output};
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::Cluster;
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
+use cairn_tests::{Cluster, MIB};
 use serde_json::Value;
 
 use crate::gate::Gate;
-use crate::user::{MIB, alone, backup, json, listed, noisy, restores};
+use crate::user::{backup, json, listed, noisy, restores};
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct CreateSnapshotRequest {

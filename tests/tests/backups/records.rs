@@ -5,13 +5,13 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use cairn_tests::Cluster;
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, MIB};
 use serde_json::Value;
 
 use crate::label;
-use crate::user::{MIB, alone, backup, json, noisy};
+use crate::user::{backup, json, noisy};
 
 const LAST: &str = "cairn.storage/last-backup";
 const FAILED: &str = "cairn.storage/failed-";

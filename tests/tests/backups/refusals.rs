@@ -6,14 +6,14 @@ use std::process::Child;
 
 use anyhow::{Result, ensure};
 use cairn_history::bulk;
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::s3::{self, Server};
-use cairn_tests::{Cluster, Tool, wait};
+use cairn_tests::{Cluster, MIB, Tool, wait};
 
 use crate::gate::Gate;
 use crate::sites::TIMEOUT;
-use crate::user::{MIB, add_vault, alone, backup, files, json, noisy, read, restores, typed, write};
+use crate::user::{add_vault, backup, files, json, noisy, read, restores, typed, write};
 
 fn wrong_names(cluster: &Cluster) -> Result<()> {
     cluster.create_volume("empty", MIB)?;

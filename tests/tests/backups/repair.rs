@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use cairn_tests::cluster::with;
+use cairn_tests::cluster::{alone, with};
 use cairn_tests::command::Ran;
-use cairn_tests::{Cluster, ClusterOptions, keys, rot};
+use cairn_tests::{Cluster, keys, rot};
 use serde_json::Value;
 
-use crate::user::{add_vault, alone, await_volume, cairn, json, read, typed, write};
+use crate::user::{add_vault, await_volume, cairn, json, read, typed, write};
 
 /// The blocks that rot, in two chunks of a backup.
 const BLOCKS: [u64; 2] = [3, 200];
@@ -31,10 +31,7 @@ fn write_and_find(cluster: &Cluster, block: u64, data: &[u8]) -> Result<Vec<u8>>
 
 #[test]
 fn an_encrypted_volume_and_its_snapshot_take_only_the_blocks_that_match() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        disk_bytes: 128 << 20,
-        ..alone()
-    };
+    let options = alone().with_disks(128 << 20);
     with(keys::cluster(&options, |_| Ok(()))?, |cluster| {
         add_vault(cluster)?;
         typed(cluster, "volume create v --size 1MiB --replicas 1 --encrypted")?;

@@ -3,16 +3,16 @@
 use std::process::Child;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::{self, Server};
-use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, Tool, wait};
 use serde_json::Value;
 
 use crate::gate::{Gate, succeeds};
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{MIB, add_vault, alone, await_volume, json, noisy, read, typed};
+use crate::user::{add_vault, await_volume, json, noisy, read, typed};
 
 #[test]
 fn a_restore_starts_over_after_a_salvage() -> Result<()> {

@@ -1,13 +1,13 @@
 //! A volume's settings go with it into clones, backups, sleep and copies, and its limits never stop a copy.
 
 use anyhow::{Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::{Cluster, ClusterOptions, metrics};
 use serde_json::Value;
 
 use crate::label;
 use crate::sites::with_sites;
-use crate::user::{add_vault, alone, cairn, json, typed, write};
+use crate::user::{add_vault, cairn, json, typed, write};
 
 /// Those that every restore and standby inherits.
 const ALWAYS: &str =
@@ -31,10 +31,7 @@ const FIELDS: [&str; 12] = [
 const SECTOR_SIZE: &str = "cairn.storage/sector-size";
 
 fn metered() -> ClusterOptions {
-    ClusterOptions {
-        settings: "usage_interval_s = 3600\n",
-        ..alone()
-    }
+    alone().with_settings("usage_interval_s = 3600\n")
 }
 
 fn settings(cluster: &Cluster, name: &str) -> Result<Value> {

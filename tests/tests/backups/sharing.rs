@@ -4,15 +4,15 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::s3::Server;
-use cairn_tests::{Cluster, ClusterOptions, Tool};
+use cairn_tests::{Cluster, ClusterOptions, MIB, Tool};
 use serde_json::{Value, json};
 
 use crate::gate::Gate;
 use crate::label;
 use crate::sites::Worker;
-use crate::user::{MIB, add_vault, alone, backup, cairn, files, json, listed, noisy, read, typed};
+use crate::user::{add_vault, backup, cairn, files, json, listed, noisy, read, typed};
 
 const SECTORS: &str = "cairn.storage/sector-size";
 
@@ -34,7 +34,7 @@ fn back_up_claim(cluster: &Cluster, volume: &str, name: &str) -> Result<String> 
 
 #[test]
 fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
-    let options: ClusterOptions = alone();
+    let options = alone();
     with_fresh(&options, |cluster| {
         let data: Vec<u8> = noisy(cluster, "data", MIB)?;
         let add: String = format!(

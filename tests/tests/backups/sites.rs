@@ -151,11 +151,6 @@ impl Site<'_> {
         ensure!(!load.has_failed(), "the load has failed: {:?}", load.thread.join());
         Ok(load)
     }
-
-    pub(crate) fn crash(&mut self) -> Result<()> {
-        self.cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
-        self.cluster.start_engines().and_then(|()| self.cluster.wait_ready())
-    }
 }
 
 pub(crate) struct Load {

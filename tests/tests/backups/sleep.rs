@@ -6,17 +6,15 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
-use cairn_tests::{Cluster, ClusterOptions, keys, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, keys, wait};
 use serde_json::Value;
 
 use crate::gate::Gate;
 use crate::sites::{TIMEOUT, Worker};
-use crate::user::{
-    MIB, add_vault, alone, await_volume, cairn, files, json, listed, noisy, read, restores, typed, write,
-};
+use crate::user::{add_vault, await_volume, cairn, files, json, listed, noisy, read, restores, typed, write};
 
 const SLEEP: &str = "volume sleep v --to s3";
 const COLLECT: &str = "backup collect s3 --keep-woken 0";
@@ -72,15 +70,13 @@ impl Trial<'_> {
     }
 
     fn crash(&mut self, worker: Worker, passes: bool) -> Result<()> {
-        self.cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
+        self.cluster.kill_all()?;
         drop(worker);
         self.gate.release(passes);
         self.server.kill();
         self.kills += 1;
-        self.server
-            .start()
-            .and_then(|()| self.cluster.start_engines())
-            .and_then(|()| self.cluster.wait_ready())
+        self.server.start()?;
+        self.cluster.start_ready()
     }
 
     /// Kills everything at a request to the store. `step` then names the next one, or the first if there was no such request.
@@ -197,10 +193,7 @@ fn a_write_or_a_damaged_backup_keeps_a_volume_awake() -> Result<()> {
 #[test]
 fn an_unused_volume_sleeps_by_its_policy_survives_the_bin_and_wakes_for_a_client() -> Result<()> {
     let cluster: &Cluster = &keys::cluster(
-        &ClusterOptions {
-            settings: "usage_interval_s = 1\n",
-            ..ClusterOptions::default()
-        },
+        &ClusterOptions::default().with_settings("usage_interval_s = 1\n"),
         |_| Ok(()),
     )?;
     add_vault(cluster)?;
@@ -427,11 +420,7 @@ fn each_step_of_falling_asleep_survives_a_kill() -> Result<()> {
 
 #[test]
 fn a_point_whose_blocks_a_backup_keeps_holds_a_volume_awake() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        settings: "usage_interval_s = 1\n",
-        ..alone()
-    };
-    with_trial(&options, |trial| {
+    with_trial(&alone().with_settings("usage_interval_s = 1\n"), |trial| {
         typed(trial.cluster, "volume protect v --points on")?;
         wait::until("it has a point", TIMEOUT, || {
             ensure!(typed(trial.cluster, "volume points v")?["points"][0].is_object());

@@ -4,13 +4,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::command::Ran;
-use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
+use cairn_tests::{Cluster, MIB, Tool, wait};
 use serde_json::Value;
 
 use crate::sites::{TIMEOUT, Worker, with_sites};
-use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, typed};
+use crate::user::{add_vault, await_volume, cairn, noisy, read, typed};
 
 fn snapshots(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
     let listed: Value = typed(cluster, &format!("snapshot list {volume}"))?;
@@ -170,11 +170,9 @@ fn recovery_points_do_not_cover_the_time_as_a_standby() -> Result<()> {
 
 #[test]
 fn no_overcommit_limit_stops_a_failover() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        disk_bytes: 256 * MIB,
-        settings: "overcommit_percent = 500\n",
-        ..alone()
-    };
+    let options = alone()
+        .with_disks(256 * MIB)
+        .with_settings("overcommit_percent = 500\n");
     with_sites(&options, |[east, west], _| {
         east.round().and_then(|_| west.round())?;
         west.cluster.create_volume("other", 700 * MIB)?;
@@ -212,11 +210,7 @@ fn a_clone_that_has_slept_is_still_the_same_clone() -> Result<()> {
 #[test]
 fn the_time_asleep_does_not_count_towards_the_next_sleep() -> Result<()> {
     const IDLE: Duration = Duration::from_secs(15);
-    let options: ClusterOptions = ClusterOptions {
-        settings: "usage_interval_s = 1\n",
-        ..alone()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&alone().with_settings("usage_interval_s = 1\n"), |cluster| {
         add_vault(cluster)?;
         typed(
             cluster,

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::cluster::{alone, with_fresh};
+use cairn_tests::{Cluster, ClusterOptions, MIB, wait};
 use serde_json::Value;
 
 use crate::label;
 use crate::records::fail;
 use crate::sites::{TIMEOUT, Worker, with_sites};
-use crate::user::{MIB, add_vault, alone, backup, json, noisy, typed};
+use crate::user::{add_vault, backup, json, noisy, typed};
 
 const REPORT: &str = "cairn.storage/copy-report";
 

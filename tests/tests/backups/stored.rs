@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use cairn_tests::cluster::with_fresh;
-use cairn_tests::{ClusterOptions, Tool};
+use cairn_tests::Tool;
+use cairn_tests::cluster::{alone, with_fresh};
 
 use crate::user::{json, listed, read, restores};
 
@@ -20,37 +20,31 @@ const WRITES: [(&str, &[Write]); 3] = [
 
 #[test]
 fn format_1_restores_and_goes_on() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            engines: 1,
-            ..ClusterOptions::default()
-        },
-        |cluster| {
-            let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backups/format-1.tar.xz");
-            Tool::new("tar")
-                .args(["--extract", "--file"])
-                .arg(archive)
-                .dir(cluster.dir())
-                .ok()?;
-            json(cluster, "target add old dir repository --recovery-key-file key")?;
-            ensure!(listed(cluster, "old")? == WRITES.map(|(name, _)| format!("data@{name}")));
-            let mut expected: Vec<u8> = vec![0; 4 << 20];
-            for (name, writes) in WRITES {
-                writes
-                    .iter()
-                    .for_each(|(first, end, byte)| expected[first << 10..end << 10].fill(*byte));
-                restores(cluster, &format!("old/data@{name}"), &expected)?;
-            }
-            json(cluster, "restore old/data copy --replicas 1")?;
-            ensure!(
-                json(cluster, "create copy --to old")?["backups"][0]["digest"]
-                    == json(cluster, "verify old/data")?["digest"]
-            );
-            json(cluster, "delete old/data --force")?;
-            cluster.json(&["volume", "delete", "copy"])?;
-            json(cluster, "restore old/copy copy")?;
-            ensure!(read(cluster, "copy")? == expected);
-            Ok(())
-        },
-    )
+    with_fresh(&alone(), |cluster| {
+        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backups/format-1.tar.xz");
+        Tool::new("tar")
+            .args(["--extract", "--file"])
+            .arg(archive)
+            .dir(cluster.dir())
+            .ok()?;
+        json(cluster, "target add old dir repository --recovery-key-file key")?;
+        ensure!(listed(cluster, "old")? == WRITES.map(|(name, _)| format!("data@{name}")));
+        let mut expected: Vec<u8> = vec![0; 4 << 20];
+        for (name, writes) in WRITES {
+            writes
+                .iter()
+                .for_each(|(first, end, byte)| expected[first << 10..end << 10].fill(*byte));
+            restores(cluster, &format!("old/data@{name}"), &expected)?;
+        }
+        json(cluster, "restore old/data copy --replicas 1")?;
+        ensure!(
+            json(cluster, "create copy --to old")?["backups"][0]["digest"]
+                == json(cluster, "verify old/data")?["digest"]
+        );
+        json(cluster, "delete old/data --force")?;
+        cluster.json(&["volume", "delete", "copy"])?;
+        json(cluster, "restore old/copy copy")?;
+        ensure!(read(cluster, "copy")? == expected);
+        Ok(())
+    })
 }

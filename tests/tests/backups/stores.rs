@@ -5,11 +5,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::s3::{self, KEY_ID, SECRET};
-use cairn_tests::{Cluster, Tool, ports, wait};
+use cairn_tests::{Cluster, MIB, Tool, ports, wait};
 
-use crate::user::{MIB, alone, backup, json, noisy, read};
+use crate::user::{backup, json, noisy, read};
 
 const START_TIME_MAX: Duration = Duration::from_secs(180);
 /// [`SECRET`] in Base64.

@@ -4,16 +4,16 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::command::Ran;
 use cairn_tests::engine::Engine;
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, keys, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, keys, wait};
 use serde_json::Value;
 
 use crate::sites::TIMEOUT;
-use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, typed, write};
+use crate::user::{add_vault, await_volume, cairn, noisy, read, typed, write};
 
 #[test]
 fn of_a_hundred_creations_at_once_exactly_ten_fit_a_quota_for_ten() -> Result<()> {
@@ -106,61 +106,55 @@ fn the_space_of_snapshots_and_backups_refuses_new_ones_but_no_write() -> Result<
 
 #[test]
 fn a_tenant_pays_neither_for_deleted_snapshots_nor_for_the_backups_of_a_namesake() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            settings: "usage_interval_s = 1\n",
-            ..alone()
-        },
-        |cluster| {
-            let data: Vec<u8> = noisy(cluster, "v", MIB)?;
-            add_vault(cluster)?;
-            let all = |lines: &[&str]| lines.iter().try_for_each(|words| typed(cluster, words).map(drop));
-            all(&[
-                "volume set v --tenant shop --label team=till",
-                "backup create v --to vault --name a",
-                "volume delete v --now --snapshots",
-                "volume create v --size 1MiB --replicas 1 --tenant other",
-                "tenant set other --snapshot-space 512KiB --backup-space 512KiB",
-                "backup collect vault",
-                "snapshot create v --name first",
-            ])?;
-            write(cluster, 0, "v", 0, &data)?;
-            all(&["snapshot create v --name b", "snapshot create v --name c"])?;
-            write(cluster, 0, "v", 0, &data)?;
-            all(&[
-                "snapshot delete v b",
-                "snapshot delete v c",
-                "snapshot create v --name d",
-                "backup create v --to vault --name b",
-            ])?;
-            let shop: Value = typed(cluster, "tenant list shop")?;
+    with_fresh(&alone().with_settings("usage_interval_s = 1\n"), |cluster| {
+        let data: Vec<u8> = noisy(cluster, "v", MIB)?;
+        add_vault(cluster)?;
+        let all = |lines: &[&str]| lines.iter().try_for_each(|words| typed(cluster, words).map(drop));
+        all(&[
+            "volume set v --tenant shop --label team=till",
+            "backup create v --to vault --name a",
+            "volume delete v --now --snapshots",
+            "volume create v --size 1MiB --replicas 1 --tenant other",
+            "tenant set other --snapshot-space 512KiB --backup-space 512KiB",
+            "backup collect vault",
+            "snapshot create v --name first",
+        ])?;
+        write(cluster, 0, "v", 0, &data)?;
+        all(&["snapshot create v --name b", "snapshot create v --name c"])?;
+        write(cluster, 0, "v", 0, &data)?;
+        all(&[
+            "snapshot delete v b",
+            "snapshot delete v c",
+            "snapshot create v --name d",
+            "backup create v --to vault --name b",
+        ])?;
+        let shop: Value = typed(cluster, "tenant list shop")?;
+        ensure!(
+            shop["tenants"][0]["used"]["backup-space"]
+                .as_u64()
+                .is_some_and(|bytes| bytes / MIB == 1),
+            "{shop}"
+        );
+        wait::until("the deleted volume's team is charged", TIMEOUT, || {
+            let report: Value = typed(cluster, "usage --by label:team")?;
+            let row: &Value = &report["rows"][1];
             ensure!(
-                shop["tenants"][0]["used"]["backup-space"]
-                    .as_u64()
-                    .is_some_and(|bytes| bytes / MIB == 1),
-                "{shop}"
+                row["name"] == "till" && row["backups_gib_months"].as_f64() > Some(0.0),
+                "{report}"
             );
-            wait::until("the deleted volume's team is charged", TIMEOUT, || {
-                let report: Value = typed(cluster, "usage --by label:team")?;
-                let row: &Value = &report["rows"][1];
-                ensure!(
-                    row["name"] == "till" && row["backups_gib_months"].as_f64() > Some(0.0),
-                    "{report}"
-                );
-                Ok(())
-            })?;
-            for (words, warning) in [
-                ("tenant set shop --capacity defualt=1MiB", "'defualt' has no effect"),
-                ("usage --by label:taem", "check its spelling"),
-            ] {
-                ensure!(
-                    cairn(cluster, words).ok()?.stderr.contains(warning),
-                    "`{words}` does not warn"
-                );
-            }
             Ok(())
-        },
-    )
+        })?;
+        for (words, warning) in [
+            ("tenant set shop --capacity defualt=1MiB", "'defualt' has no effect"),
+            ("usage --by label:taem", "check its spelling"),
+        ] {
+            ensure!(
+                cairn(cluster, words).ok()?.stderr.contains(warning),
+                "`{words}` does not warn"
+            );
+        }
+        Ok(())
+    })
 }
 
 #[test]
@@ -215,45 +209,33 @@ fn a_restore_and_a_test_restore_keep_zones_and_master_key() -> Result<()> {
 
 #[test]
 fn with_metering_a_backup_is_measured_without_a_quota_or_a_collection() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            settings: "usage_interval_s = 3600\n",
-            ..alone()
-        },
-        |cluster| {
-            noisy(cluster, "v", MIB)?;
-            add_vault(cluster)?;
-            typed(cluster, "volume set v --tenant shop")?;
-            typed(cluster, "backup create v --to vault")?;
-            let shop: Value = typed(cluster, "tenant list shop")?;
-            ensure!(
-                shop["tenants"][0]["used"]["backup-space"].as_u64() >= Some(MIB),
-                "{shop}"
-            );
-            Ok(())
-        },
-    )
+    with_fresh(&alone().with_settings("usage_interval_s = 3600\n"), |cluster| {
+        noisy(cluster, "v", MIB)?;
+        add_vault(cluster)?;
+        typed(cluster, "volume set v --tenant shop")?;
+        typed(cluster, "backup create v --to vault")?;
+        let shop: Value = typed(cluster, "tenant list shop")?;
+        ensure!(
+            shop["tenants"][0]["used"]["backup-space"].as_u64() >= Some(MIB),
+            "{shop}"
+        );
+        Ok(())
+    })
 }
 
 #[test]
 fn requests_that_were_not_sampled_survive_a_restart() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            settings: "usage_interval_s = 3600\n",
-            ..alone()
-        },
-        |cluster| {
-            typed(cluster, "volume create v --size 1MiB --replicas 1")?;
-            for requests in [10.0, 20.0] {
-                (0..10).try_for_each(|block| write(cluster, 0, "v", block, &[1; 4096]))?;
-                cluster.engines[0].terminate(TIMEOUT)?;
-                "usage_interval_s = 1\n".clone_into(&mut cluster.engines[0].config.settings);
-                cluster.start_engines().and_then(|()| cluster.wait_ready())?;
-                usage_with(cluster, requests)?;
-            }
-            Ok(())
-        },
-    )
+    with_fresh(&alone().with_settings("usage_interval_s = 3600\n"), |cluster| {
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        for requests in [10.0, 20.0] {
+            (0..10).try_for_each(|block| write(cluster, 0, "v", block, &[1; 4096]))?;
+            cluster.engines[0].terminate(TIMEOUT)?;
+            "usage_interval_s = 1\n".clone_into(&mut cluster.engines[0].config.settings);
+            cluster.start_ready()?;
+            usage_with(cluster, requests)?;
+        }
+        Ok(())
+    })
 }
 
 fn usage_with(cluster: &Cluster, requests: f64) -> Result<Value> {
@@ -270,10 +252,7 @@ fn usage_with(cluster: &Cluster, requests: f64) -> Result<Value> {
 #[test]
 fn the_report_has_the_engines_counts_across_changes_of_leader() -> Result<()> {
     with_fresh(
-        &ClusterOptions {
-            settings: "usage_interval_s = 1\n",
-            ..ClusterOptions::default()
-        },
+        &ClusterOptions::default().with_settings("usage_interval_s = 1\n"),
         |cluster| {
             noisy(cluster, "v", 4 * MIB)?;
             typed(cluster, "volume set v --tenant shop --label team==1+1")?;
@@ -292,7 +271,7 @@ fn the_report_has_the_engines_counts_across_changes_of_leader() -> Result<()> {
                 let mut client: Client =
                     Client::connect(&cluster.engines[(index + 1) % 3].nbd_unix(), "v,access=read")?;
                 (0..100).try_for_each(|block| client.read(block * 4096, 4096).map(drop))?;
-                cluster.start_engines().and_then(|()| cluster.wait_ready())?;
+                cluster.start_ready()?;
                 last = usage_with(
                     cluster,
                     of_killed + (0..3).map(|index| counted(cluster, index)).sum::<Result<f64>>()?,

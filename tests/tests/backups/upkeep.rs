@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::Cluster;
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, MIB};
 use serde_json::Value;
 
-use crate::user::{MIB, alone, backup, files, json, noisy, restores};
+use crate::user::{backup, files, json, noisy, restores};
 
 fn snapshots(cluster: &Cluster) -> Result<usize> {
     let all: Value = cluster.json(&["snapshot", "list", "data"])?;

@@ -6,18 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use cairn_history::bulk;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Tool, s3};
+use cairn_tests::{Cluster, MIB, Tool, s3};
 use serde_json::Value;
-
-pub(crate) const MIB: u64 = 1 << 20;
-
-/// A cluster of one engine.
-pub(crate) fn alone() -> ClusterOptions {
-    ClusterOptions {
-        engines: 1,
-        ..ClusterOptions::default()
-    }
-}
 
 /// `cairn backup WORDS`, in the cluster's folder.
 pub(crate) fn backup(cluster: &Cluster, words: &str) -> Tool {

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
-use cairn_tests::wait;
+use cairn_tests::cluster::{alone, with_fresh};
+use cairn_tests::{MIB, wait};
 
 use crate::sites::{TIMEOUT, Worker};
-use crate::user::{MIB, add_vault, alone, cairn, files, noisy, read, typed};
+use crate::user::{add_vault, cairn, files, noisy, read, typed};
 
 #[test]
 fn a_volume_stays_asleep_without_its_target_and_wakes_from_one_for_all_clusters() -> Result<()> {

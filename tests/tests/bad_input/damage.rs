@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::{scratch_dir, with_fresh};
+use cairn_tests::cluster::{alone, scratch_dir, with_fresh};
 use cairn_tests::command::{Ran, system};
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
@@ -73,12 +73,7 @@ fn write_and_checkpoint(cluster: &Cluster, engine: &Engine) -> Result<()> {
 
 #[test]
 fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 3,
-        disk_bytes: 64 << 20,
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&ClusterOptions::default().with_disks(64 << 20), |cluster| {
         cluster.create_volume("v", 4 << 20)?;
         cluster.create_volume("w", 4 << 20)?;
         let harmed: usize = 1;
@@ -115,12 +110,7 @@ fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> 
 
 #[test]
 fn a_damaged_frame_header_that_a_scrub_finds_does_not_stop_the_next_start() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 1,
-        disk_bytes: 64 << 20,
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&alone().with_disks(64 << 20), |cluster| {
         cluster.create_volume("v", 4 << 20)?;
         let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
         (1..=9).try_for_each(|at: u8| client.write(u64::from(at) * BLOCK as u64, &[at; BLOCK]))?;
@@ -133,8 +123,7 @@ fn a_damaged_frame_header_that_a_scrub_finds_does_not_stop_the_next_start() -> R
         cluster.json(&["disk", "scrub", &cluster.disk_id(0)?, "--wait"])?;
         await_log(&cluster.engines[0], "the log is cut past")?;
         cluster.engines[0].kill()?;
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
+        cluster.start_ready()?;
         let read = || Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.read(3 * BLOCK as u64, 4096);
         ensure!(wait::until("the volume serves", TIMEOUT, read)? == [3; BLOCK]);
         Ok(())
@@ -164,11 +153,7 @@ impl Drop for Mounted {
 
 #[test]
 fn a_disk_waits_while_the_filesystem_beneath_it_is_full() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 1,
-        ..ClusterOptions::default()
-    };
-    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &alone())?;
     let beneath: Mounted = Mounted::new(cluster.dir(), "ext4", 96 << 20)?;
     let disk: PathBuf = beneath.0.join("disk");
     cluster.engines[0].config.disks = vec![disk.clone()];

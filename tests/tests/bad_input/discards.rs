@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
+use cairn_tests::{Cluster, Engine, wait};
 
 use crate::disks::Loop;
 
@@ -32,18 +32,9 @@ fn write(cluster: &Cluster, bytes: u32, round: u8) -> Result<()> {
     })
 }
 
-fn restart(cluster: &mut Cluster) -> Result<()> {
-    cluster.engines[0].kill()?;
-    cluster.start_engines().and_then(|()| cluster.wait_ready())
-}
-
 #[test]
 fn a_loop_device_is_discarded_only_on_request_and_keeps_its_data() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 1,
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&alone(), |cluster| {
         let file: PathBuf = cluster.dir().join("behind");
         File::create(&file)?.set_len(256 << 20)?;
         let device: Loop = Loop::over(&file)?;
@@ -64,14 +55,14 @@ fn a_loop_device_is_discarded_only_on_request_and_keeps_its_data() -> Result<()>
             .config
             .settings
             .push_str("disk_defaults.discard = true\n");
-        restart(cluster)?;
+        cluster.restart_all()?;
         (0..6).try_for_each(|_| write(cluster, VOLUME_BYTES / 2, 30))?;
         wait::until("a third of the file is holes", TIMEOUT, || {
             ensure!(metric(cluster, "cairn_disk_discarded_bytes_total")? > 0.0);
             ensure!(fs::metadata(&file)?.blocks() < allocated * 2 / 3);
             Ok(())
         })?;
-        restart(cluster)?;
+        cluster.restart_all()?;
         for number in 0..VOLUMES {
             let found: Vec<u8> =
                 Client::connect(&cluster.engines[0].nbd_unix(), &format!("v{number}"))?.read(0, VOLUME_BYTES)?;

@@ -7,22 +7,17 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_history::bulk;
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::command::{Tool, system};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Engine, ports, wait};
+use cairn_tests::{Cluster, Engine, ports, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const BLOCK: usize = 4096;
 
 /// One engine with a volume of one replica that holds a known block.
 fn one_engine(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    let options = ClusterOptions {
-        engines: 1,
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&alone().with_disks(256 << 20), |cluster| {
         cluster.create_volume("v", 16 << 20)?;
         let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
         client.write(8192, &[0x42; BLOCK])?;
@@ -32,8 +27,7 @@ fn one_engine(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
 }
 
 fn still_there(cluster: &mut Cluster) -> Result<()> {
-    cluster.start_engines()?;
-    cluster.wait_ready()?;
+    cluster.start_ready()?;
     let read = wait::until("the volume serves", TIMEOUT, || {
         let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
         client.read(8192, u32::try_from(BLOCK)?)
@@ -391,10 +385,7 @@ fn two_engines_on_one_disk_are_kept_apart_by_a_lock() -> Result<()> {
 
 #[test]
 fn a_disk_that_was_never_formatted_is_refused() -> Result<()> {
-    let options = ClusterOptions {
-        engines: 1,
-        ..ClusterOptions::default()
-    };
+    let options = alone();
     let binaries = cairn_tests::Binaries::for_tests()?;
     let mut cluster = Cluster::prepare(&binaries, &options)?;
     let disk = disk_of(&cluster);

@@ -10,10 +10,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn engines_and_people_join_with_a_token_and_nothing_else() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_disks(256 << 20);
     let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
     for index in 0..cluster.engines.len() {
         cluster.format(index, options.disk_bytes)?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::{scratch_dir, with_fresh};
+use cairn_tests::cluster::{alone, scratch_dir, with_fresh};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, keys, wait};
@@ -46,11 +46,7 @@ fn put(client: &mut Client, content: &mut [u8], offset: usize, letter: u8) -> Re
 
 #[test]
 fn volumes_snapshots_and_clones_are_exported_from_a_disk_with_regions() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 1,
-        ..ClusterOptions::default()
-    };
-    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &alone())?;
     let home: PathBuf = cluster.dir().to_owned();
     let dir: &Path = &home;
     keys::write(dir, 1)?;
@@ -117,11 +113,7 @@ fn volumes_snapshots_and_clones_are_exported_from_a_disk_with_regions() -> Resul
 
 #[test]
 fn a_damaged_disk_without_the_catalogue_gives_all_that_it_has() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 1,
-        disk_bytes: 40 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = alone().with_disks(40 << 20);
     let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
     let home: PathBuf = cluster.dir().to_owned();
     let dir: &Path = &home;
@@ -180,12 +172,7 @@ fn a_damaged_disk_without_the_catalogue_gives_all_that_it_has() -> Result<()> {
 
 #[test]
 fn neither_ciphertext_nor_a_sleeping_volume_becomes_an_image() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 1,
-        disk_bytes: 64 << 20,
-        ..ClusterOptions::default()
-    };
-    let mut cluster: Cluster = keys::cluster(&options, |_| Ok(()))?;
+    let mut cluster: Cluster = keys::cluster(&alone().with_disks(64 << 20), |_| Ok(()))?;
     let home: PathBuf = cluster.dir().to_owned();
     let dir: &Path = &home;
     let run = |words: &str| {
@@ -219,39 +206,33 @@ fn neither_ciphertext_nor_a_sleeping_volume_becomes_an_image() -> Result<()> {
 
 #[test]
 fn a_salvaged_volume_is_exported_with_its_later_writes() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            disk_bytes: 64 << 20,
-            ..ClusterOptions::default()
-        },
-        |cluster| {
-            cluster.create_volume("v", MIB as u64)?;
-            let (address, mut content) = (cluster.engines[0].nbd_tcp(), vec![0; MIB]);
-            // From here on a has all that is acknowledged.
-            cluster.engines[2].kill()?;
-            put(&mut Client::connect(&address, "v")?, &mut content, 0, b'a')?;
-            cluster.engines[1].kill()?;
-            let patience: Duration = Duration::from_secs(120);
-            for words in [
-                "cluster salvage --yes",
-                "volume salvage v --yes",
-                "snapshot create v --name s --keep-existing",
-            ] {
-                wait::until(words, patience, || cluster.command_to(&[0], words).ok())?;
-            }
-            let snapshot: Vec<u8> = content.clone();
-            wait::until("it serves", patience, || {
-                put(&mut Client::connect(&address, "v")?, &mut content, BLOCK, b'b')
-            })?;
-            cluster.engines[0].kill()?;
-            // The names are to come from the disk alone.
-            ["a", "b", "c"]
-                .iter()
-                .try_for_each(|name| fs::remove_file(cluster.dir().join(format!("{name}.toml"))))?;
-            expect_image(cluster.dir(), "a.disk v", &content)?;
-            expect_image(cluster.dir(), "a.disk v@s", &snapshot)
-        },
-    )
+    with_fresh(&ClusterOptions::default().with_disks(64 << 20), |cluster| {
+        cluster.create_volume("v", MIB as u64)?;
+        let (address, mut content) = (cluster.engines[0].nbd_tcp(), vec![0; MIB]);
+        // From here on a has all that is acknowledged.
+        cluster.engines[2].kill()?;
+        put(&mut Client::connect(&address, "v")?, &mut content, 0, b'a')?;
+        cluster.engines[1].kill()?;
+        let patience: Duration = Duration::from_secs(120);
+        for words in [
+            "cluster salvage --yes",
+            "volume salvage v --yes",
+            "snapshot create v --name s --keep-existing",
+        ] {
+            wait::until(words, patience, || cluster.command_to(&[0], words).ok())?;
+        }
+        let snapshot: Vec<u8> = content.clone();
+        wait::until("it serves", patience, || {
+            put(&mut Client::connect(&address, "v")?, &mut content, BLOCK, b'b')
+        })?;
+        cluster.engines[0].kill()?;
+        // The names are to come from the disk alone.
+        ["a", "b", "c"]
+            .iter()
+            .try_for_each(|name| fs::remove_file(cluster.dir().join(format!("{name}.toml"))))?;
+        expect_image(cluster.dir(), "a.disk v", &content)?;
+        expect_image(cluster.dir(), "a.disk v@s", &snapshot)
+    })
 }
 
 #[test]

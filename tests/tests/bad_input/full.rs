@@ -18,11 +18,7 @@ const VOLUME_BLOCKS: u64 = 128 << 10;
 
 #[test]
 fn a_full_disk_answers_enospc_and_loses_nothing() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: DISK_BYTES,
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&ClusterOptions::default().with_disks(DISK_BYTES), |cluster| {
         cluster.create_volume("v", VOLUME_BLOCKS * 4096)?;
         let plan = Plan {
             depth: 8,
@@ -54,11 +50,7 @@ fn a_full_disk_answers_enospc_and_loses_nothing() -> Result<()> {
         );
         let mut ledger = again.ledger;
         // Recovery from a full log needs no space either.
-        for engine in &mut cluster.engines {
-            engine.kill()?;
-        }
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
+        cluster.restart_all()?;
         cluster.leader("v")?;
         let verified = verify::region(&cluster.engines[1].nbd_tcp(), "v", &mut ledger)?;
         verify::expect_clean(&verified.mismatches)
@@ -129,8 +121,7 @@ fn serve_without_room(cluster: &mut Cluster, small: &[SmallFilesystem]) -> Resul
     wait_for_catalogue(cluster, true)?;
     // Nor does it keep an engine from starting.
     cluster.engines[2].kill()?;
-    cluster.start_engines()?;
-    cluster.wait_ready()?;
+    cluster.start_ready()?;
     let mut other = Client::connect(&cluster.engines[2].nbd_tcp(), "v@s0")?;
     ensure!(other.read(0, 4096)? == [0; 4096], "the snapshot shows another content");
     client.write(0, &[2; 4096])?;

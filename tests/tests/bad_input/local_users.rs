@@ -5,15 +5,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener;
 
 use anyhow::{Result, ensure};
+use cairn_tests::cluster::alone;
 use cairn_tests::config::Credentials;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool};
+use cairn_tests::{Binaries, Cluster, Tool};
 
 fn refuses_other_users(has_certificate: bool) -> Result<()> {
-    let options = ClusterOptions {
-        engines: 1,
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = alone().with_disks(256 << 20);
     let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
     if has_certificate {
         let (authority, folder) = (cluster.dir().join("authority"), cluster.dir().join("tls"));

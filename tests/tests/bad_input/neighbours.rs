@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Tool};
+use cairn_tests::cluster::{alone, with_fresh};
+use cairn_tests::{Cluster, Tool};
 use nix::sys::signal::Signal;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -125,8 +125,7 @@ fn a_host_name_renames_nothing(cluster: &mut Cluster) -> Result<()> {
         .config
         .variables
         .push(("CAIRN_NODE_NAME".to_owned(), "DHCP-17".to_owned()));
-    engine.start()?;
-    engine.wait_ready(LIMIT)?;
+    engine.start_ready(LIMIT)?;
     ensure!(engine.log().contains("this node keeps its name a"));
     let nodes = cluster.typed("node list")?.to_string();
     ensure!(!nodes.contains("dhcp"), "{nodes}");
@@ -135,12 +134,7 @@ fn a_host_name_renames_nothing(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn another_user_gets_nothing_and_a_careless_administrator_breaks_nothing() -> Result<()> {
-    let options = ClusterOptions {
-        engines: 1,
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&alone().with_disks(256 << 20), |cluster| {
         cluster.typed("volume create data --size 4MiB --replicas 1 --tenant acme")?;
         nbd_refuses(cluster)?;
         metrics_need_authority_for_names(cluster)?;

@@ -6,17 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_history::rng::mix;
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
 use cairn_tests::{ClusterOptions, metrics};
 
 #[test]
 fn garbage_on_the_data_port_harms_nobody() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&ClusterOptions::default().with_disks(256 << 20), |cluster| {
         cluster.create_volume("v", 16 << 20)?;
         let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
         client.write(0, &[1; 4096])?;
@@ -47,12 +43,7 @@ fn garbage_on_the_data_port_harms_nobody() -> Result<()> {
 
 #[test]
 fn garbage_on_the_control_and_metrics_ports_harms_nobody() -> Result<()> {
-    let options = ClusterOptions {
-        engines: 1,
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&alone().with_disks(256 << 20), |cluster| {
         for port in [cluster.engines[0].config.control, cluster.engines[0].config.metrics] {
             for round in 0..20u64 {
                 let mut stream = TcpStream::connect(("127.0.0.1", port))?;

@@ -26,10 +26,7 @@ struct Guarded {
 impl Guarded {
     /// Three engines that ask everybody, and an administrator who has made them one cluster.
     fn start() -> Result<Self> {
-        let options = ClusterOptions {
-            disk_bytes: 256 << 20,
-            ..ClusterOptions::default()
-        };
+        let options = ClusterOptions::default().with_disks(256 << 20);
         let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
         let dir = cluster.dir().to_owned();
         for index in 0..cluster.engines.len() {

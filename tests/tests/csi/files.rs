@@ -4,10 +4,9 @@ use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::MIB;
 
 use crate::pod::{Pod, with_node, write};
-
-const MIB: u64 = 1 << 20;
 
 #[test]
 fn a_pod_finds_again_what_the_last_one_wrote_and_nothing_is_left_behind() -> Result<()> {

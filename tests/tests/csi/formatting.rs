@@ -6,12 +6,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, Node};
+use cairn_tests::{Cluster, MIB, Node};
 use nix::sys::stat::{major, minor};
 
 use crate::pod::{Pod, with_node, write};
-
-const MIB: u64 = 1 << 20;
 
 fn overwrite(cluster: &Cluster, volume: &str, offset: u64, data: &[u8]) -> Result<()> {
     let mut client = Client::connect(&cluster.engines[0].nbd_unix(), volume)?;

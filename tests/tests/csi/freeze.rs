@@ -121,8 +121,7 @@ fn kill_one(cluster: &mut Cluster, node: &mut Node, rng: &mut Rng) -> Result<()>
         return node.start_driver(&DRIVER);
     };
     engine.kill()?;
-    engine.start()?;
-    engine.wait_ready(TIMEOUT).map(drop)
+    engine.start_ready(TIMEOUT)
 }
 
 fn snapshots_with_kills(cluster: &mut Cluster, node: &mut Node, wanted: u64) -> Result<String> {

@@ -5,11 +5,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use cairn_tests::{Node, Stopwatch};
+use cairn_tests::{MIB, Node, Stopwatch};
 
 use crate::pod::{Pod, with_node, write};
-
-const MIB: u64 = 1 << 20;
 
 #[test]
 fn a_node_waits_until_the_last_one_has_let_go() -> Result<()> {

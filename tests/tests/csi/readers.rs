@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{ClusterOptions, Controller, Node, stalls};
+use cairn_tests::{ClusterOptions, Controller, MIB, Node, stalls};
 use tokio::runtime::Builder;
 use tonic::transport::Endpoint;
 
@@ -16,8 +16,6 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume};
-
-const MIB: u64 = 1 << 20;
 
 #[test]
 fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() -> Result<()> {

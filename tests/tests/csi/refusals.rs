@@ -7,13 +7,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::{Cluster, Node, wait};
+use cairn_tests::{Cluster, MIB, Node, wait};
 
 use crate::kubelet::Kubelet;
 use crate::pod::{Pod, with_node, write};
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 
-const MIB: u64 = 1 << 20;
 const DRIVER: [&str; 2] = ["--device", "fuse"];
 /// In two looks, half a minute apart, a driver finds what was forgotten.
 const FOUND_WITHIN: Duration = Duration::from_secs(100);

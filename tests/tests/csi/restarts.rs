@@ -7,11 +7,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use cairn_tests::wait;
+use cairn_tests::{MIB, wait};
 
 use crate::pod::{Pod, with_node, write};
-
-const MIB: u64 = 1 << 20;
 
 /// What a writer has seen.
 struct Written {
@@ -66,8 +64,7 @@ fn neither_the_end_of_the_engine_nor_of_the_driver_is_an_error() -> Result<()> {
                 for _ in 0..2 {
                     cluster.engines[0].kill()?;
                     thread::sleep(Duration::from_secs(1));
-                    cluster.engines[0].start()?;
-                    cluster.engines[0].wait_ready(Duration::from_secs(30))?;
+                    cluster.engines[0].start_ready(Duration::from_secs(30))?;
                     thread::sleep(Duration::from_secs(2));
                 }
                 pod.node.start_driver(&["--device", "fuse"])?;

@@ -57,11 +57,7 @@ pub(crate) fn create(controller: &Controller, pod: &Pod<'_>, name: &str, class: 
 
 #[test]
 fn no_log_has_a_key_or_a_secret() -> Result<()> {
-    let options = ClusterOptions {
-        is_certified: true,
-        ..ClusterOptions::default()
-    };
-    let cluster = keys::cluster(&options, |cluster| {
+    let cluster = keys::cluster(&ClusterOptions::default().certified(), |cluster| {
         for engine in &mut cluster.engines {
             engine.config.log_level = "trace";
         }

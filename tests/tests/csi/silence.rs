@@ -1,12 +1,11 @@
 //! An unresponsive keeper still owns its device.
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::MIB;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::pod::{Pod, with_node, write};
-
-const MIB: u64 = 1 << 20;
 
 #[test]
 fn a_pod_keeps_its_volume_while_the_keeper_is_silent() -> Result<()> {

@@ -72,8 +72,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
         keys::write(cluster.dir(), version)?;
         cluster.engines[killed].kill()?;
         rewrap_all(&cluster)?;
-        cluster.engines[killed].start()?;
-        cluster.engines[killed].wait_ready(TIMEOUT)?;
+        cluster.engines[killed].start_ready(TIMEOUT)?;
         let expected = [(u64::from(version), 2)];
         ensure!(versions(&cluster)? == expected, "{:?}", versions(&cluster)?);
         progresses(&load)?;
@@ -129,11 +128,7 @@ fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     rewrap_all(&cluster)?;
     ensure!(versions(&cluster)? == [(2, 1)], "{:?}", versions(&cluster)?);
     fs::write(keys::path(cluster.dir()), format!("main 2 {}\n", keys::digits(2)))?;
-    for engine in &mut cluster.engines {
-        engine.kill()?;
-    }
-    cluster.start_engines()?;
-    cluster.wait_ready()?;
+    cluster.restart_all()?;
     let mut reader = Client::connect(&cluster.engines[1].nbd_tcp(), "gone@last")?;
     ensure!(reader.read(0, 4096)? == [5; 4096], "the snapshot shows another content");
     // Clones need no key of what they were made of: nothing is left under it when nobody can open that any more.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_history::bulk::{count, is_zero};
+use cairn_tests::cluster::alone;
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::net::Relay;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
@@ -87,10 +88,7 @@ fn use_volume(cluster: &Cluster, volume: &str) -> Result<()> {
 
 #[test]
 fn what_is_written_to_an_encrypted_volume_is_on_no_disk_and_on_no_wire() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_disks(256 << 20);
     let mut relays = Vec::new();
     let mut cluster = keys::cluster(&options, |cluster| {
         for engine in &mut cluster.engines {
@@ -149,18 +147,13 @@ fn what_is_written_to_an_encrypted_volume_is_on_no_disk_and_on_no_wire() -> Resu
 /// The same disks with other master keys: the volume stays closed, and says why.
 #[test]
 fn without_its_master_key_a_volume_stays_closed() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
-    let mut cluster = keys::cluster(&options, |_| Ok(()))?;
+    let mut cluster = keys::cluster(&ClusterOptions::default().with_disks(256 << 20), |_| Ok(()))?;
     keys::create_encrypted(&cluster, "v", VOLUME_BYTES)?;
     Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.disconnect()?;
     // An engine that was started without the section keeps its replica, and refuses to open the volume.
     cluster.engines[1].terminate(TIMEOUT)?;
     cluster.engines[1].config.master_keys = None;
-    cluster.engines[1].start()?;
-    cluster.engines[1].wait_ready(TIMEOUT)?;
+    cluster.engines[1].start_ready(TIMEOUT)?;
     let refusal = |engine: usize| match Client::connect(&cluster.engines[engine].nbd_tcp(), "v") {
         Ok(_) => Ok(String::new()),
         Err(error) => Ok::<_, anyhow::Error>(format!("{error:#}")),
@@ -195,11 +188,7 @@ fn process_field(pid: u32, file: &str, key: &str) -> Result<String> {
 #[test]
 fn an_engine_with_a_key_service_locks_its_memory_unless_a_limit_applies() -> Result<()> {
     const CAP_IPC_LOCK: u64 = 1 << 14;
-    let options = ClusterOptions {
-        engines: 1,
-        ..ClusterOptions::default()
-    };
-    let mut cluster = keys::cluster(&options, |_| Ok(()))?;
+    let mut cluster = keys::cluster(&alone(), |_| Ok(()))?;
     let pid: u32 = cluster.engines[0].pid()?;
     let capabilities: u64 = u64::from_str_radix(&process_field(pid, "status", "CapEff:")?, 16)?;
     let users: String = fs::read_to_string(format!("/proc/{pid}/uid_map"))?;
@@ -229,8 +218,7 @@ fn an_engine_with_a_key_service_locks_its_memory_unless_a_limit_applies() -> Res
     );
 
     cluster.engines[0].config.master_keys = None;
-    cluster.engines[0].start()?;
-    cluster.engines[0].wait_ready(TIMEOUT)?;
+    cluster.engines[0].start_ready(TIMEOUT)?;
     let locked: String = process_field(cluster.engines[0].pid()?, "status", "VmLck:")?;
     ensure!(locked == "0", "{locked} kB are locked without a key service");
     Ok(())

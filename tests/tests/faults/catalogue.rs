@@ -48,7 +48,7 @@ fn has_restored(cluster: &Cluster, engine: usize) -> Result<()> {
 
 #[test]
 fn the_log_is_cut_and_members_that_are_behind_wiped_or_new_get_the_state() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions::default();
+    let options = ClusterOptions::default();
     with_fresh(&options, |cluster| {
         cluster.create_volume(VOLUME, 8 << 20)?;
         cluster.json(&["volume", "limit", VOLUME, "--iops", "1000"])?;

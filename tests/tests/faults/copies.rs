@@ -7,18 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{ClusterOptions, with_fresh};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, Engine, ports, wait};
+use cairn_tests::{Cluster, Engine, MIB, ports, wait};
 
 use crate::life::{cairn, until_said};
 
-const MIB: u64 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn options() -> ClusterOptions {
-    ClusterOptions {
-        disk_bytes: 64 * MIB,
-        ..ClusterOptions::default()
-    }
+    ClusterOptions::default().with_disks(64 * MIB)
 }
 
 fn fill(cluster: &Cluster, through: usize, byte: u8) -> Result<()> {
@@ -78,8 +74,7 @@ fn a_copied_machine_is_refused_beside_its_original_and_what_was_acknowledged_sta
         cluster.engines[2].terminate(TIMEOUT)?;
         fill(cluster, 0, 2)?;
         cluster.engines[0].kill()?;
-        cluster.engines[2].start()?;
-        cluster.engines[2].wait_ready(TIMEOUT)?;
+        cluster.engines[2].start_ready(TIMEOUT)?;
         let mut client = Client::connect(&cluster.engines[1].nbd_tcp(), "v")?;
         for block in 0..64 {
             ensure!(
@@ -100,8 +95,7 @@ fn a_disk_that_was_put_back_to_an_older_copy_is_refused_by_name_at_each_start() 
         let older = cluster.dir().join("older");
         cluster.engines[2].terminate(TIMEOUT)?;
         copy(&disk, &older)?;
-        cluster.engines[2].start()?;
-        cluster.engines[2].wait_ready(TIMEOUT)?;
+        cluster.engines[2].start_ready(TIMEOUT)?;
         fill(cluster, 0, 2)?;
         cluster.engines[2].terminate(TIMEOUT)?;
         fs::rename(&older, &disk)?;
@@ -134,8 +128,7 @@ fn an_engine_whose_only_added_disk_is_refused_serves_clients_and_takes_another()
         })?;
         cluster.engines[2].terminate(TIMEOUT)?;
         copy(&disk, &older)?;
-        cluster.engines[2].start()?;
-        cluster.engines[2].wait_ready(TIMEOUT)?;
+        cluster.engines[2].start_ready(TIMEOUT)?;
         fill(cluster, 2, 1)?;
         cluster.engines[2].terminate(TIMEOUT)?;
         fs::rename(&older, &disk)?;

@@ -19,10 +19,7 @@ const BLOCKS: usize = 32;
 const GPT_BYTES: usize = 20 << 10;
 
 fn options() -> ClusterOptions {
-    ClusterOptions {
-        disk_bytes: DISK_BYTES,
-        ..scene::options()
-    }
+    scene::options().with_disks(DISK_BYTES)
 }
 
 fn block(number: usize) -> Vec<u8> {

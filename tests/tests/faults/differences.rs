@@ -12,10 +12,7 @@ const FORGED: usize = 2;
 
 /// A volume on the first three engines, whose third replica differs.
 fn with_difference(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 128 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_disks(128 << 20);
     with_fresh(&options, |cluster| {
         cluster.create_volume(VOLUME, 8 << 20)?;
         cluster.add_engine(&options)?;
@@ -41,7 +38,7 @@ fn a_scrub_names_the_replica_and_clients_keep_their_version_until_it_is_chosen()
         cluster.fails_with("status", "ReplicasDiffer")?;
 
         // The catalogue remembers it. A writer on that node would otherwise attract the leadership.
-        cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
+        cluster.kill_all()?;
         cluster.start_engines()?;
         let mut client = wait::until("the volume opens", TIMEOUT, || {
             Client::connect(&cluster.engines[FORGED].nbd_tcp(), VOLUME)

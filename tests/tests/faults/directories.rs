@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_skip::skip;
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::freezer::Freezer;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions};
@@ -16,13 +16,6 @@ use crate::life::{cairn, until_said};
 
 const MIB: u32 = 1 << 20;
 static ZEROS: [u8; MIB as usize] = [0; MIB as usize];
-
-fn engines(engines: usize) -> ClusterOptions {
-    ClusterOptions {
-        engines,
-        ..ClusterOptions::default()
-    }
-}
 
 fn add(directory: &Path, sizes: &str) -> String {
     format!("disk add a:{} --pool files {sizes}", directory.display())
@@ -48,7 +41,7 @@ fn check(cluster: &Cluster, pieces: u8) -> Result<()> {
 
 #[test]
 fn a_disk_keeps_the_reserve_grows_online_and_outlasts_a_full_filesystem() -> Result<()> {
-    with_fresh(&engines(1), |cluster| {
+    with_fresh(&alone(), |cluster| {
         let directory: PathBuf = cluster.dir().join("pool");
         let mount: PathBuf = cluster.dir().join("filesystem");
         std::os::unix::fs::symlink(&mount, &directory)?;
@@ -95,7 +88,7 @@ fn a_disk_keeps_the_reserve_grows_online_and_outlasts_a_full_filesystem() -> Res
 
 #[test]
 fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole() -> Result<()> {
-    with_fresh(&engines(1), |cluster| {
+    with_fresh(&alone(), |cluster| {
         let [directory, away]: [PathBuf; 2] = ["pool", "away"].map(|name| cluster.dir().join(name));
         let command: String = add(&directory, "--size 100MiB --reserve 0%");
         cluster.refused(&command, "does not exist")?;
@@ -152,7 +145,7 @@ fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole
 
 #[test]
 fn memory_other_files_and_other_nodes_disks_are_refused() -> Result<()> {
-    with_fresh(&engines(3), |cluster| {
+    with_fresh(&ClusterOptions::default(), |cluster| {
         let directory: PathBuf = cluster.dir().join("pool");
         let (command, file): (String, PathBuf) = (
             add(&directory, "--size 100MiB --reserve 0%"),

@@ -42,10 +42,7 @@ pub(crate) fn during(cluster: &mut Cluster, commands: &[String]) -> Result<usize
 
 #[test]
 fn changes_wait_for_the_next_meta_leader() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 4,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_engines(4);
     with_fresh(&options, |cluster| {
         // All that the commands need is on d, which is not in the meta group.
         for name in [

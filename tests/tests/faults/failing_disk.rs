@@ -16,10 +16,7 @@ const BLOCK: usize = 4096;
 const BLOCKS: usize = 128;
 
 fn options() -> ClusterOptions {
-    ClusterOptions {
-        disk_bytes: 128 << 20,
-        ..scene::options()
-    }
+    scene::options().with_disks(128 << 20)
 }
 
 fn block() -> Vec<u8> {

@@ -134,8 +134,7 @@ fn a_data_directory_that_hangs_is_reported_and_stops_nothing() -> Result<()> {
             stalls::ok(|| cluster.command_to(&[0], &format!("snapshot create {VOLUME} --name {name}")))?;
         }
         cluster.engines[1].kill()?;
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
+        cluster.start_ready()?;
         scene::in_service(cluster)?;
         stalls::ok(|| cluster.cairn_to(&[0]).args(["volume", "create", "w", "--size", "4MiB"]))?;
         health_is(cluster, "w", "healthy")?;

@@ -64,8 +64,7 @@ fn all_die_at_once_and_every_acknowledged_block_is_there() -> Result<()> {
                 outcome.failure
             );
             cairn_tests::verify::expect_clean(&outcome.mismatches)?;
-            cluster.start_engines()?;
-            cluster.wait_ready()?;
+            cluster.start_ready()?;
             scene::healthy(cluster)?;
             let mut ledger = outcome.ledger;
             // Through each engine in turn: all replicas must tell the same.

@@ -68,11 +68,7 @@ fn links(cluster: &Cluster) -> Result<usize> {
 
 #[test]
 fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 9,
-        disk_bytes: 256 << 20,
-        ..scene::options()
-    };
+    let options = scene::options().with_engines(9).with_disks(256 << 20);
     let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
     let previous: Option<Binaries> = std::env::var_os(cairn_tests::previous::DIR_VARIABLE)
         .map(|dir| Binaries::in_dir(Path::new(&dir)))
@@ -105,11 +101,7 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
 
 #[test]
 fn the_last_report_of_a_node_does_not_undo_its_removal() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 8,
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_engines(8).with_disks(256 << 20);
     cluster::with_fresh(&options, |cluster| {
         (0..3).try_for_each(|number| cluster.create_volume(&format!("idle-{number}"), 16 << 20))?;
         scene::settled(cluster, &[])?;
@@ -126,11 +118,7 @@ fn the_last_report_of_a_node_does_not_undo_its_removal() -> Result<()> {
 
 #[test]
 fn a_node_that_shares_no_group_dials_on_demand_and_follows_a_failover() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 9,
-        disk_bytes: 256 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_engines(9).with_disks(256 << 20);
     let mut cluster: Cluster = Cluster::start(&Binaries::for_tests()?, &options)?;
     cluster.create_volume(VOLUME, BLOCKS * 4096)?;
     scene::settled(&cluster, &[])?;

@@ -145,10 +145,7 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
 #[test]
 fn full_disks_grow_in_place_online_and_at_a_start() -> Result<()> {
     const MIB: u32 = 1 << 20;
-    let small = ClusterOptions {
-        disk_bytes: 130 << 20,
-        ..options(1, None)
-    };
+    let small = options(1, None).with_disks(130 << 20);
     with_fresh(&small, |cluster| {
         cairn(cluster, "volume create v --size 200MiB --replicas 1")?;
         let connect = |cluster: &Cluster| Client::connect(&cluster.engines[0].nbd_tcp(), "v");
@@ -165,8 +162,7 @@ fn full_disks_grow_in_place_online_and_at_a_start() -> Result<()> {
             }
             File::options().write(true).open(&path)?.set_len(size_mib << 20)?;
             if !is_online {
-                cluster.start_engines()?;
-                cluster.wait_ready()?;
+                cluster.start_ready()?;
             }
             until_said(cluster, "disk list", |said| {
                 said.contains(&format!("{size_mib} MiB")) && said.contains(&disk) && !said.contains("grown")

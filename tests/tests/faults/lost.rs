@@ -17,10 +17,8 @@ const OTHERS_BYTES: u64 = 8 << 20;
 fn options(engines: usize, lost_after_s: Option<u64>) -> ClusterOptions {
     ClusterOptions {
         engines,
-        disk_bytes: 1 << 30,
-        keep_leadership: vec![GATEWAY],
         lost_after_s,
-        ..ClusterOptions::default()
+        ..scene::options()
     }
 }
 
@@ -98,8 +96,7 @@ fn what_a_dead_node_held_is_spread_over_the_others_by_itself() -> Result<()> {
         let mut ledger = scene::stop_clean(load)?.ledger;
         scene::read_back(cluster, GATEWAY, &mut ledger)?;
         // It was only switched off: it comes back, drops what is not its own any more, and is used again.
-        cluster.engines[lost].start()?;
-        cluster.engines[lost].wait_ready(scene::TIMEOUT)?;
+        cluster.engines[lost].start_ready(scene::TIMEOUT)?;
         wait::until("its disk is used again", scene::TIMEOUT, || {
             let disks = cluster.json(&["disk", "list"])?;
             let disks = disks["disks"].as_array().context("no disks")?;

@@ -17,10 +17,7 @@ use crate::scene::{self, TIMEOUT, VOLUME};
 pub(crate) const OFFSET: u64 = 1 << 20;
 
 pub(crate) fn options() -> ClusterOptions {
-    ClusterOptions {
-        disk_bytes: 128 << 20,
-        ..ClusterOptions::default()
-    }
+    ClusterOptions::default().with_disks(128 << 20)
 }
 
 fn disk(cluster: &Cluster, engine: usize) -> PathBuf {
@@ -111,8 +108,7 @@ pub(crate) fn shows_loss_until_it_is_gone(cluster: &mut Cluster, lose: impl FnOn
         ensure!(ran.code == Some(1) && is_named, "{}", ran.text());
     }
     cluster.engines[0].terminate(TIMEOUT)?;
-    cluster.start_engines()?;
-    cluster.wait_ready()?;
+    cluster.start_ready()?;
     lists(cluster, &range(true, &["s"]))?;
     scene::healthy(cluster)?;
     ensure!(cluster.volume(VOLUME)?["health"] == "corrupt");
@@ -158,11 +154,7 @@ fn fenced_replicas_stay_until_they_have_supplied_what_nobody_knew_to_be_corrupt(
 
 #[test]
 fn a_replica_that_was_replaced_while_it_was_away_supplies_a_lost_block() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 4,
-        ..options()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&options().with_engines(4), |cluster| {
         cluster.create_volume(VOLUME, 4 << 20)?;
         let holders: Vec<usize> = holders(cluster)?;
         write_block(cluster, &holders)?;

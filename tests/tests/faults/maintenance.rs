@@ -209,8 +209,7 @@ fn a_paused_move_outlasts_restarts_and_ends_once_it_is_resumed() -> Result<()> {
         client.write(0, &vec![7; 6 << 20]).and_then(|()| client.disconnect())?;
         refused(cluster, "cluster rebuilds --rate 50kB/s", "at least 1 MiB")?;
         cairn(cluster, "cluster rebuilds --pause --rate 2MiB")?;
-        cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
-        cluster.start_engines().and_then(|()| cluster.wait_ready())?;
+        cluster.restart_all()?;
         until(cluster, "cluster status", |status| {
             status["problems"][0]["id"] == "RebuildsPaused" && status["volumes"][0]["health"] == "healthy"
         })?;

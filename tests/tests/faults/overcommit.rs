@@ -11,12 +11,9 @@ use crate::life::cairn;
 #[test]
 fn no_request_takes_a_pool_past_its_limit() -> Result<()> {
     // Each disk holds about 200 MiB, so there is room for two volumes of 400 MiB with three replicas.
-    let options: ClusterOptions = ClusterOptions {
-        engines: 3,
-        disk_bytes: 256 << 20,
-        settings: "overcommit_percent = 500\n",
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default()
+        .with_disks(256 << 20)
+        .with_settings("overcommit_percent = 500\n");
     with_fresh(&options, |cluster| {
         let cluster: &Cluster = cluster;
         let create = |number: usize| cairn(cluster, &format!("volume create v{number} --size 400MiB")).map(|_| number);

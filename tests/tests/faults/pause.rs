@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{Cluster, with_fresh};
 use cairn_tests::load::Plan;
 use cairn_tests::metrics::Page;
-use cairn_tests::{ClusterOptions, Stopwatch, wait};
+use cairn_tests::{Stopwatch, wait};
 
 use crate::scene::{self, GATEWAY, VOLUME};
 
@@ -101,11 +101,7 @@ fn a_stopped_leader_comes_back_and_undoes_nothing() -> Result<()> {
 /// slow down the others, nor take long.
 #[test]
 fn catching_up_holds_nobody_up_either() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 2 << 30,
-        ..scene::options()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&scene::options().with_disks(2 << 30), |cluster| {
         let stopwatch: Stopwatch = Stopwatch::cpu_only();
         let plan = Plan {
             depth: 16,

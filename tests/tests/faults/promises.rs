@@ -125,10 +125,7 @@ fn work_that_lacks_the_space_is_refused_and_a_pool_move_is_taken_back() -> Resul
         filled(cluster, 40)?;
         cairn(cluster, "snapshot create v --name s")?;
         for disk_bytes in [96 << 20, 96 << 20, 64 << 20] {
-            cluster.add_engine(&ClusterOptions {
-                disk_bytes,
-                ..options.clone()
-            })?;
+            cluster.add_engine(&options.clone().with_disks(disk_bytes))?;
         }
         // Disks report their use at intervals.
         until(cluster, "disk list", |listed| {
@@ -207,8 +204,7 @@ fn work_is_cancelled_while_its_destination_is_dead() -> Result<()> {
             Ok(())
         })?;
         until_healthy_on(cluster, "one", "c")?;
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
+        cluster.start_ready()?;
 
         let content: Vec<u8> = filled(cluster, 24)?;
         cluster.add_engine(&options)?;

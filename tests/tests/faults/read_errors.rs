@@ -45,9 +45,7 @@ fn with_faulty_disk(work: impl FnOnce(&mut Cluster, &Faulty) -> Result<()>) -> R
         return Ok(());
     };
     let faulty: Faulty = Faulty { disk, backing };
-    cluster.start_engines()?;
-    cluster.init()?;
-    cluster.wait_ready()?;
+    cluster.found_formatted()?;
     with(cluster, |cluster| {
         cluster.ok("volume create v --size 4MiB --replicas 1 --near a")?;
         let mut writer: Client = client(cluster, 0)?;
@@ -163,8 +161,7 @@ fn a_start_after_a_surface_scan_and_a_crash_meets_no_bad_sector() -> Result<()> 
         let mut writer: Client = client(cluster, 0)?;
         (0..12).try_for_each(|_| writer.write(3 << 20, &vec![7; 1 << 20]))?;
         cluster.engines[0].kill()?;
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
+        cluster.start_ready()?;
         is_intact(cluster, 0)
     })
 }
@@ -179,8 +176,7 @@ fn an_engine_that_stops_rewrites_what_its_next_start_could_not_read() -> Result<
             skip("the machine is too slow for the pass before a stop");
             return Ok(());
         }
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
+        cluster.start_ready()?;
         is_intact(cluster, 0)
     })
 }

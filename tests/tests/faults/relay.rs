@@ -5,7 +5,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome, Plan};
 use cairn_tests::nbd::{Client, Command, Dialect};
-use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
+use cairn_tests::{Cluster, Engine, wait};
 
 use crate::scene::{self, BLOCKS, TIMEOUT, VOLUME};
 
@@ -31,46 +31,40 @@ fn come_back(cluster: &mut Cluster, relay: &Engine, connections: usize) -> Resul
 
 #[test]
 fn clients_are_served_while_their_engine_is_away() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            is_certified: true,
-            ..scene::options()
-        },
-        |cluster| {
-            let export: String = attached(cluster)?;
-            let mut relay: Engine = cluster.engines[0].start_relay()?;
-            let start = |half: u64, blocks_max: u64| {
-                let ledger = Ledger::new(half, half * BLOCKS / 2, BLOCKS / 2);
-                Load::start(
-                    &cluster.engines[0].nbd_unix(),
-                    &export,
-                    ledger,
-                    Plan {
-                        blocks_max,
-                        ..scene::plan()
-                    },
-                )
-            };
-            let loads: [Load; 2] = [start(0, 1)?, start(1, 16)?];
-            for round in 1..=3 {
-                loads.iter().try_for_each(scene::progresses)?;
-                cluster.engines[0].terminate(TIMEOUT)?;
-                loads
-                    .iter()
-                    .try_for_each(scene::progresses)
-                    .with_context(|| relay.log())?;
-                come_back(cluster, &relay, round * loads.len())?;
-            }
-            ensure!(relay.terminate(TIMEOUT)?.0.success(), "{}", relay.log());
-            for load in loads {
-                scene::progresses(&load)?;
-                let mut outcome: Outcome = scene::stop_clean(load)?;
-                println!("the longest request took {:?}", outcome.samples.percentile(100));
-                scene::read_back(cluster, 1, &mut outcome.ledger)?;
-            }
-            Ok(())
-        },
-    )
+    with_fresh(&scene::options().certified(), |cluster| {
+        let export: String = attached(cluster)?;
+        let mut relay: Engine = cluster.engines[0].start_relay()?;
+        let start = |half: u64, blocks_max: u64| {
+            let ledger = Ledger::new(half, half * BLOCKS / 2, BLOCKS / 2);
+            Load::start(
+                &cluster.engines[0].nbd_unix(),
+                &export,
+                ledger,
+                Plan {
+                    blocks_max,
+                    ..scene::plan()
+                },
+            )
+        };
+        let loads: [Load; 2] = [start(0, 1)?, start(1, 16)?];
+        for round in 1..=3 {
+            loads.iter().try_for_each(scene::progresses)?;
+            cluster.engines[0].terminate(TIMEOUT)?;
+            loads
+                .iter()
+                .try_for_each(scene::progresses)
+                .with_context(|| relay.log())?;
+            come_back(cluster, &relay, round * loads.len())?;
+        }
+        ensure!(relay.terminate(TIMEOUT)?.0.success(), "{}", relay.log());
+        for load in loads {
+            scene::progresses(&load)?;
+            let mut outcome: Outcome = scene::stop_clean(load)?;
+            println!("the longest request took {:?}", outcome.samples.percentile(100));
+            scene::read_back(cluster, 1, &mut outcome.ledger)?;
+        }
+        Ok(())
+    })
 }
 
 #[test]

@@ -25,8 +25,7 @@ fn engines_restart_in_turn_and_the_client_sees_no_error() -> Result<()> {
             ensure!(status.success(), "SIGTERM ended the engine with {status}");
             eprintln!("engine {}: ended in {took:?}", cluster.engines[index].config.name);
             scene::progresses(&load)?;
-            cluster.engines[index].start()?;
-            cluster.engines[index].wait_ready(scene::TIMEOUT)?;
+            cluster.engines[index].start_ready(scene::TIMEOUT)?;
             scene::healthy(cluster)?;
             eprintln!("and was back and caught up after {:?}", at.elapsed());
         }
@@ -53,8 +52,7 @@ fn the_clients_own_engine_ends_in_order() -> Result<()> {
         cairn_tests::verify::expect_clean(&outcome.mismatches)?;
         let mut ledger = outcome.ledger;
         scene::read_back(cluster, 0, &mut ledger)?;
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
+        cluster.start_ready()?;
         scene::healthy(cluster)?;
         scene::read_back(cluster, GATEWAY, &mut ledger)
     })
@@ -81,8 +79,7 @@ fn what_an_engine_held_is_free_when_it_has_ended_in_order() -> Result<()> {
             );
             ensure!(second.read(0, 4096)? == [byte; 4096], "what was acknowledged is gone");
             second.disconnect()?;
-            cluster.start_engines()?;
-            cluster.wait_ready()?;
+            cluster.start_ready()?;
         }
         Ok(())
     })

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, wait};
+use cairn_tests::{Cluster, Engine, stalls, wait};
 
 use crate::scene::{self, TIMEOUT};
 
@@ -13,10 +13,7 @@ fn cairn(cluster: &Cluster, engines: &[usize], words: &str) -> Result<String> {
 
 #[test]
 fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catalogue() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 256 << 20,
-        ..scene::options()
-    };
+    let options = scene::options().with_disks(256 << 20);
     with_fresh(&options, |cluster| {
         let (old, survivor): ([usize; 3], usize) = ([0, 1, 2], cluster.add_engine(&options)?);
         cairn(cluster, &old, "volume create v --size 4MiB --replicas 1 --near a")?;

@@ -8,7 +8,7 @@ use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome};
 use cairn_tests::manual::DISASTER_RECOVERY;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, verify, wait};
+use cairn_tests::{Cluster, Engine, stalls, verify, wait};
 use serde_json::Value;
 
 use crate::scene::{self, GATEWAY, TIMEOUT, VOLUME};
@@ -193,10 +193,7 @@ fn the_disk_of_a_retained_replica_is_not_removed_without_force() -> Result<()> {
 
 #[test]
 fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 256 << 20,
-        ..scene::options()
-    };
+    let options = scene::options().with_disks(256 << 20);
     with_fresh(&options, |cluster| {
         let outsider: usize = cluster.add_engine(&options)?;
         cluster.ok("volume create v --size 4MiB --replicas 1 --near d")?;
@@ -209,8 +206,7 @@ fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> R
         // The new log alone has the catalogue.
         cluster.engines[outsider].kill()?;
         std::fs::remove_dir_all(cluster.engines[outsider].config.data_dir.join("catalogue"))?;
-        cluster.engines[outsider].start()?;
-        cluster.engines[outsider].wait_ready(TIMEOUT)?;
+        cluster.engines[outsider].start_ready(TIMEOUT)?;
         ensure!(Client::connect(&cluster.engines[outsider].nbd_tcp(), "v@s")?.read(0, 4096)?[0] == 7);
         Ok(())
     })

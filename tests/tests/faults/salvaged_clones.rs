@@ -21,10 +21,7 @@ fn flattening_slowly(options: &ClusterOptions) -> Result<Cluster> {
 
 #[test]
 fn a_salvage_names_a_lost_snapshot_and_its_clone_and_neither_holds_up_the_rebuild() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 5,
-        ..options()
-    };
+    let options = options().with_engines(5);
     with(flattening_slowly(&options)?, |cluster| {
         salvage::meta_members(cluster, 5)?;
         scene::settled(cluster, &[0, 1, 2, 3, 4])?;

@@ -81,7 +81,7 @@ fn exercise(cluster: &mut Cluster, guest: &Machine) -> Result<()> {
         );
         writer::start(guest, DEVICE)?;
     }
-    cluster.engines.iter_mut().try_for_each(cairn_tests::Engine::kill)?;
+    cluster.kill_all()?;
     cluster.start_engines()?;
     writer::goes_on(guest)?;
     eprintln!(

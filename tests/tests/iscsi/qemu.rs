@@ -51,8 +51,7 @@ fn load(url: &str, rounds: &AtomicU64, stop: &AtomicBool) -> Result<Duration> {
 
 fn restart(cluster: &mut Cluster, engines: &[usize]) -> Result<()> {
     engines.iter().try_for_each(|engine| cluster.engines[*engine].kill())?;
-    cluster.start_engines()?;
-    cluster.wait_ready()
+    cluster.start_ready()
 }
 
 #[test]

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::vm::{HOST, Kernel, Machine};
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, wait};
 use guest::{DRIVER, KUBELET_DIR, forward, log, serve_driver, start_driver};
 use kubelet::{Kubelet, told};
 use protocol::csi::node_client::NodeClient;
@@ -28,7 +28,6 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-const MIB: u64 = 1 << 20;
 /// The environment variable that says with how many volumes at a time the driver is tried.
 const VOLUMES: &str = "CAIRN_TEST_VOLUMES";
 
@@ -147,8 +146,7 @@ fn outlives(cluster: &mut Cluster, guest: &Machine, way: Way) -> Result<()> {
     wait_for_more(guest, Duration::from_secs(40)).context("after an engine that hung")?;
     cluster.engines[0].kill()?;
     sleep(Duration::from_secs(1));
-    cluster.engines[0].start()?;
-    cluster.engines[0].wait_ready(Duration::from_secs(60))?;
+    cluster.engines[0].start_ready(Duration::from_secs(60))?;
     wait_for_more(guest, Duration::from_secs(40))?;
     guest.run("kill -9 $(cat /tmp/driver.pid)")?;
     start_driver(guest, &first_engine(cluster), way.name())?;
@@ -273,8 +271,7 @@ fn many(cluster: &mut Cluster, guest: &Machine, way: Way) -> Result<String> {
     // All lose their connections at once, twice: a device that has not got over the first time is gone.
     for _ in 0..2 {
         cluster.engines[0].kill()?;
-        cluster.engines[0].start()?;
-        cluster.engines[0].wait_ready(Duration::from_secs(60))?;
+        cluster.engines[0].start_ready(Duration::from_secs(60))?;
         guest.run(READ).context("after a restart of the engine")?;
     }
     let memory = guest.run("grep -h Pss: /proc/[0-9]*/smaps_rollup 2>/dev/null | awk '{s += $2} END {print s}'")?;

@@ -5,9 +5,9 @@
 //! frees. As on a Kubernetes node, the OOM killer may then end another pod, here the *neighbour*. It must end nothing else.
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::MIB;
 use cairn_tests::vm::Machine;
 
-use crate::MIB;
 use crate::guest::{background, patiently};
 
 /// The memory that is left to the guest.

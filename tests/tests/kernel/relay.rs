@@ -6,12 +6,12 @@
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::vm::{HOST, Machine};
-use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, MIB, wait};
 
 use crate::guest::{DRIVER, TIMEOUT, background, forward, log, patiently, serve_driver, start_driver};
 use crate::kubelet::Kubelet;
 use crate::pressure::Pressure;
-use crate::{MIB, Way, start_writer, stop_writer, wait_for_more};
+use crate::{Way, start_writer, stop_writer, wait_for_more};
 
 /// The guest's ports that lead to its engine's control API and peer listener.
 const PORTS: [u16; 2] = [2002, 2003];

@@ -4,11 +4,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::Cluster;
 use cairn_tests::cluster::{ClusterOptions, with_fresh, with_shared};
 use cairn_tests::nbd::{Client, Command};
+use cairn_tests::{Cluster, MIB};
 
-const MIB: u64 = 1 << 20;
 /// Requests that one connection may have under way: what comes behind them stays in the socket.
 const IN_FLIGHT_MAX: u64 = 128;
 

@@ -1,10 +1,9 @@
 //! fio's `nbd` engine, which verifies what it wrote.
 
 use anyhow::{Result, ensure};
+use cairn_tests::MIB;
 use cairn_tests::cluster::with_shared;
 use cairn_tests::fio::{Job, Target};
-
-const MIB: u64 = 1 << 20;
 
 #[test]
 fn random_writes_verify() -> Result<()> {

@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_shared;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, Tool, wait};
-
-const MIB: u64 = 1 << 20;
+use cairn_tests::{Cluster, MIB, Tool, wait};
 
 fn resize(cluster: &Cluster, name: &str, bytes: u64) -> Tool {
     cluster.command(&format!("volume resize {name} --size {bytes}"))

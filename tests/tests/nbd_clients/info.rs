@@ -1,11 +1,9 @@
 //! `nbdinfo`: what the server says about itself.
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::Tool;
 use cairn_tests::cluster::with_shared;
 use cairn_tests::nbd::Client;
-
-const MIB: u64 = 1 << 20;
+use cairn_tests::{MIB, Tool};
 
 #[test]
 fn lists_every_volume_at_every_engine() -> Result<()> {

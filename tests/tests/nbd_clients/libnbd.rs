@@ -4,9 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use cairn_tests::cluster::with_shared;
-use cairn_tests::{Cluster, Tool};
-
-const MIB: u64 = 1 << 20;
+use cairn_tests::{Cluster, MIB, Tool};
 
 /// Runs one of the scripts in `tests/python` with the URIs of the volume at the first two engines.
 fn script(cluster: &Cluster, name: &str, volume: &str) -> Result<()> {

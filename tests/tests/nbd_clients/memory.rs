@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::fio::{Job, Target};
 use cairn_tests::metrics::Page;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
@@ -56,11 +56,7 @@ fn the_budget_is_divided_again_when_a_disk_is_added_or_removed() -> Result<()> {
 
 #[test]
 fn a_setting_wins_and_is_reported_once_the_data_outgrows_it() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 1,
-        ..ClusterOptions::default()
-    };
-    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &alone())?;
     cluster.engines[0].config.map_memory = Some(256 << 10);
     cluster.found(3 << 30)?;
     await_metric(&cluster, "cairn_map_memory_shortfall_bytes", &[0])?;

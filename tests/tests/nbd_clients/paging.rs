@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with;
 use cairn_tests::fio::{Job, Target};
 use cairn_tests::metrics::Page;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
@@ -13,20 +14,13 @@ const MAP_MEMORY: u64 = 256 << 10;
 
 #[test]
 fn a_map_that_does_not_fit_is_read_back() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 1 << 30,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_disks(1 << 30);
     let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
     for engine in &mut cluster.engines {
         engine.config.map_memory = Some(MAP_MEMORY);
     }
     cluster.found(options.disk_bytes)?;
-    let result = write_and_verify(&mut cluster);
-    if result.is_err() {
-        cluster.keep_files();
-    }
-    result.with_context(|| cluster.story())
+    with(cluster, write_and_verify)
 }
 
 fn write_and_verify(cluster: &mut Cluster) -> Result<()> {
@@ -41,11 +35,7 @@ fn write_and_verify(cluster: &mut Cluster) -> Result<()> {
     let written = job(cluster.engines[0].unix_uri("large")).run()?;
     ensure!(written.errors == 0 && written.bytes == VOLUME_MIB << 20, "{written:?}");
     frugal(cluster)?;
-    for engine in &mut cluster.engines {
-        engine.kill()?;
-    }
-    cluster.start_engines()?;
-    cluster.wait_ready()?;
+    cluster.restart_all()?;
     let read = job(cluster.engines[1].unix_uri("large")).with("verify_only=1").run()?;
     ensure!(read.errors == 0, "{read:?}");
     frugal(cluster)

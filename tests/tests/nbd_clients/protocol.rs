@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_history::rng::mix;
-use cairn_tests::Engine;
 use cairn_tests::cluster::with_shared;
 use cairn_tests::nbd::{Client, Command, Stream, wire};
-
-const MIB: u64 = 1 << 20;
+use cairn_tests::{Engine, MIB};
 
 /// The engine still serves: a fresh connection writes and reads.
 fn still_serves(engine: &Engine, volume: &str) -> Result<()> {

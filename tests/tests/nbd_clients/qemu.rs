@@ -2,9 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::{scratch_dir, with_shared};
-use cairn_tests::{Cluster, Tool};
-
-const MIB: u64 = 1 << 20;
+use cairn_tests::{Cluster, MIB, Tool};
 
 /// Runs `qemu-io` commands on the volume and checks that every pattern matched.
 fn qemu_io(cluster: &Cluster, engine: usize, volume: &str, commands: &[&str]) -> Result<()> {

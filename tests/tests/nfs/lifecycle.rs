@@ -134,10 +134,7 @@ fn copy_volume(site: &Site<'_>) -> Result<()> {
 #[test]
 fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
     let cli: PathBuf = Binaries::for_tests()?.cli;
-    let options: ClusterOptions = ClusterOptions {
-        disk_bytes: 2 << 30,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_disks(2 << 30);
     with_site(
         options,
         Kernel::Stock,

@@ -40,43 +40,38 @@ pub(crate) fn with_site(
 ) -> Result<()> {
     let (ganesha, fabric): (PathBuf, Arc<Fabric>) = (debian::ganesha()?, Arc::new(Fabric::new(3)?));
     fabric.enter()?;
-    with_fresh(
-        &ClusterOptions {
-            fabric: Some(Arc::clone(&fabric)),
-            ..options
-        },
-        |cluster| {
-            let files: PathBuf = cluster.dir().join("files");
-            certify(
-                cluster,
-                &["a", "b", "c", "client0", "client1"],
-                &files.join("certificates"),
-            )?;
-            let extras: Extras<'_> = Extras {
-                modules: &["nfsv4"],
-                files: Some(&files),
-                kernel,
-                ports: &[KUBELET_PORTS, SHARE_PORTS].concat(),
-                ..Extras::default()
-            };
-            let guest: Machine =
-                Machine::start_with(cluster.dir(), &[programs, &[&cluster.binaries().csi]].concat(), &extras)?;
-            let server_flags: Vec<String> = vec![
-                "--shared-filesystems".to_owned(),
-                "--device=fuse".to_owned(),
-                format!("--ganesha={}", ganesha.display()),
-                format!("--certificates={}/certificates", files.display()),
-            ];
-            let mut site: Site<'_> = Site {
-                guest,
-                nodes: Vec::new(),
-                cluster,
-                fabric,
-                server_flags,
-            };
-            site.start().and_then(|()| work(&mut site)).with_context(|| site.logs())
-        },
-    )
+    let options: ClusterOptions = ClusterOptions {
+        fabric: Some(Arc::clone(&fabric)),
+        ..options
+    };
+    with_fresh(&options, |cluster| {
+        let files: PathBuf = cluster.dir().join("files");
+        let certificates: PathBuf = files.join("certificates");
+        certify(cluster, &["a", "b", "c", "client0", "client1"], &certificates)?;
+        let extras: Extras<'_> = Extras {
+            modules: &["nfsv4"],
+            files: Some(&files),
+            kernel,
+            ports: &[KUBELET_PORTS, SHARE_PORTS].concat(),
+            ..Extras::default()
+        };
+        let guest: Machine =
+            Machine::start_with(cluster.dir(), &[programs, &[&cluster.binaries().csi]].concat(), &extras)?;
+        let server_flags: Vec<String> = vec![
+            "--shared-filesystems".to_owned(),
+            "--device=fuse".to_owned(),
+            format!("--ganesha={}", ganesha.display()),
+            format!("--certificates={}", certificates.display()),
+        ];
+        let mut site: Site<'_> = Site {
+            guest,
+            nodes: Vec::new(),
+            cluster,
+            fabric,
+            server_flags,
+        };
+        site.start().and_then(|()| work(&mut site)).with_context(|| site.logs())
+    })
 }
 
 /// Adds or deletes the address at which servers reach a client.

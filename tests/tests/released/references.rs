@@ -28,10 +28,7 @@ fn references_are_fresh() -> Result<()> {
     let resources: String = chart::resources(&source.join("crds"))?;
     pages.push(("docs/reference/custom-resources.md", format!("{MADE}{resources}")));
     // Engines with certificates have metrics of those, too.
-    let options = ClusterOptions {
-        is_certified: true,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().certified();
     with_fresh(&options, |cluster| {
         let mut text = format!("{MADE}# Commands\n");
         commands(&cluster.binaries().cli, &[], &mut text)?;

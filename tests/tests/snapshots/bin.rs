@@ -1,7 +1,7 @@
 //! Deleted volumes and snapshots come back from the bin, and give way only to what waits for their space.
 
 use anyhow::{Context as _, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use serde_json::Value;
@@ -49,13 +49,7 @@ fn volumes_of_one_name_and_their_snapshots_come_back() -> Result<()> {
 
 #[test]
 fn an_encrypted_volume_keeps_its_key_in_the_bin_and_is_rewrapped_there() -> Result<()> {
-    let cluster: &Cluster = &keys::cluster(
-        &ClusterOptions {
-            engines: 1,
-            ..ClusterOptions::default()
-        },
-        |_| Ok(()),
-    )?;
+    let cluster: &Cluster = &keys::cluster(&alone(), |_| Ok(()))?;
     for (name, flag) in [("erased", "--now"), ("kept", "--force")] {
         cluster.typed(&format!("volume create {name} --size 1MiB --replicas 1 --encrypted"))?;
         fill(cluster, name, 0..1, 7)?;
@@ -283,60 +277,54 @@ fn a_refused_deletion_names_a_client_that_only_its_own_engine_knows() -> Result<
 
 #[test]
 fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<()> {
-    with_fresh(
-        &ClusterOptions {
-            disk_bytes: 256 << 20,
-            ..small(1)
-        },
-        |cluster| {
-            let all = |lines: &[&str]| lines.iter().try_for_each(|line| cluster.typed(line).map(drop));
-            let part: u64 = (cluster.typed("disk list")?["disks"][0]["capacity_bytes"]
-                .as_u64()
-                .context("no size")?
-                * 9
-                / 20)
-                >> 20;
-            all(&[
-                "volume create busy --size 1GiB --replicas 1",
-                "volume create precious --size 1GiB --replicas 1",
-                "snapshot create busy --name base",
-            ])?;
-            fill(cluster, "busy", 0..part, 1)?;
-            all(&[
-                "snapshot create busy --name a",
-                "snapshot create busy --name b",
-                "snapshot delete busy a",
-                "snapshot delete busy b",
-                "volume delete precious",
-            ])?;
-            fill(cluster, "busy", 0..part, 2)?;
-            ensure!(
-                cluster.typed("bin list")?["entries"][2].is_object(),
-                "nothing has waited"
-            );
-            fill(cluster, "busy", part..part * 3 / 2, 2)?;
-            wait::until("the snapshots are purged", TIMEOUT, || {
-                cluster.typed("bin list")?["entries"][1]
-                    .is_null()
-                    .then_some(())
-                    .context("they are there")
-            })?;
-            cluster.typed("volume protect busy --points on")?;
-            let point: String = wait::until("there is a point", TIMEOUT, || {
-                Ok(cluster.typed("volume points busy")?["points"][0]["name"]
-                    .as_str()
-                    .context("none")?
-                    .to_owned())
-            })?;
-            fill(cluster, "busy", 0..part / 2, 3)?;
-            ensure!(
-                cluster.run(&["volume", "revert", "busy", "--to", &point])?.code != Some(0),
-                "a revert without space begins"
-            );
-            fill(cluster, "busy", part * 3 / 2..part * 2, 3)?;
-            all(&["volume undelete precious"])
-        },
-    )
+    with_fresh(&small(1).with_disks(256 << 20), |cluster| {
+        let all = |lines: &[&str]| lines.iter().try_for_each(|line| cluster.typed(line).map(drop));
+        let part: u64 = (cluster.typed("disk list")?["disks"][0]["capacity_bytes"]
+            .as_u64()
+            .context("no size")?
+            * 9
+            / 20)
+            >> 20;
+        all(&[
+            "volume create busy --size 1GiB --replicas 1",
+            "volume create precious --size 1GiB --replicas 1",
+            "snapshot create busy --name base",
+        ])?;
+        fill(cluster, "busy", 0..part, 1)?;
+        all(&[
+            "snapshot create busy --name a",
+            "snapshot create busy --name b",
+            "snapshot delete busy a",
+            "snapshot delete busy b",
+            "volume delete precious",
+        ])?;
+        fill(cluster, "busy", 0..part, 2)?;
+        ensure!(
+            cluster.typed("bin list")?["entries"][2].is_object(),
+            "nothing has waited"
+        );
+        fill(cluster, "busy", part..part * 3 / 2, 2)?;
+        wait::until("the snapshots are purged", TIMEOUT, || {
+            cluster.typed("bin list")?["entries"][1]
+                .is_null()
+                .then_some(())
+                .context("they are there")
+        })?;
+        cluster.typed("volume protect busy --points on")?;
+        let point: String = wait::until("there is a point", TIMEOUT, || {
+            Ok(cluster.typed("volume points busy")?["points"][0]["name"]
+                .as_str()
+                .context("none")?
+                .to_owned())
+        })?;
+        fill(cluster, "busy", 0..part / 2, 3)?;
+        ensure!(
+            cluster.run(&["volume", "revert", "busy", "--to", &point])?.code != Some(0),
+            "a revert without space begins"
+        );
+        fill(cluster, "busy", part * 3 / 2..part * 2, 3)?;
+        all(&["volume undelete precious"])
+    })
 }
 
 #[test]

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use cairn_history::bulk;
+use cairn_tests::cluster::with;
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, keys, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, keys, wait};
 
-const MIB: u64 = 1 << 20;
 /// What is written to each mebibyte of a source, from its beginning on.
 const PIECE: usize = 256 << 10;
 const PIECES: u64 = 24;
@@ -22,18 +22,13 @@ fn piece(seed: u64) -> Vec<u8> {
 }
 
 fn with_slow_clones(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 1 << 30,
-        ..ClusterOptions::default()
-    };
-    let mut cluster = keys::cluster(&options, |cluster| {
+    let cluster = keys::cluster(&ClusterOptions::default().with_disks(1 << 30), |cluster| {
         for engine in &mut cluster.engines {
             engine.config.flatten_rate = Some(SLOWLY);
         }
         Ok(())
     })?;
-    let result = work(&mut cluster);
-    result.map_err(|error| error.context(cluster.story()))
+    with(cluster, work)
 }
 
 fn write_pieces(cluster: &Cluster, volume: &str, seed: u64) -> Result<()> {
@@ -80,20 +75,12 @@ fn await_whole(cluster: &Cluster, volume: &str) -> Result<()> {
     )
 }
 
-fn restart_all(cluster: &mut Cluster) -> Result<()> {
-    for engine in &mut cluster.engines {
-        engine.kill()?;
-    }
-    cluster.start_engines()?;
-    cluster.wait_ready()
-}
-
 /// Cuts the power once more, and lets clones become whole afterwards.
 fn hasten(cluster: &mut Cluster) -> Result<()> {
     for engine in &mut cluster.engines {
         engine.config.flatten_rate = Some(BRISKLY);
     }
-    restart_all(cluster)
+    cluster.restart_all()
 }
 
 /// Volumes and snapshots that the catalogue knows, those included that nobody is shown.
@@ -150,7 +137,7 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
             ensure!(volumes == 4.0, "the catalogue knows {volumes} volumes");
             Ok(())
         })?;
-        restart_all(cluster)?;
+        cluster.restart_all()?;
         ensure!(!is_whole(cluster, "copy")?, "nothing would be tested");
         check_pieces(cluster, &[1], "copy", 100)?;
         check_pieces(cluster, &[2], "larger", 900)?;
@@ -163,7 +150,7 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
                 known => bail!("the catalogue knows {known:?} volumes and snapshots"),
             }
         })?;
-        restart_all(cluster)?;
+        cluster.restart_all()?;
         check_pieces(cluster, &[0, 1, 2], "copy", 100)?;
         check_pieces(cluster, &[0, 1, 2], "larger", 900)
     })
@@ -203,14 +190,14 @@ fn a_clone_of_an_encrypted_volume_keeps_its_key_when_that_of_its_source_is_erase
         let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "copy")?;
         client.write(30 * MIB + 1000, b"a part of a block")?;
         client.disconnect()?;
-        restart_all(cluster)?;
+        cluster.restart_all()?;
         for volume in ["copy", "again"] {
             check_pieces(cluster, &[0, 1, 2], volume, 3000)?;
         }
         hasten(cluster)?;
         await_whole(cluster, "again")?;
         await_whole(cluster, "copy")?;
-        restart_all(cluster)?;
+        cluster.restart_all()?;
         for volume in ["copy", "again"] {
             check_pieces(cluster, &[0, 2], volume, 3000)?;
         }
@@ -243,8 +230,7 @@ fn a_snapshot_is_restored_and_a_volume_made_while_a_node_is_away() -> Result<()>
         client.write(40 * MIB, &[9; 4096])?;
         is_refused(cluster, "volume delete restored", "attached to node 'b'")?;
         client.disconnect()?;
-        cluster.start_engines()?;
-        cluster.wait_ready()?;
+        cluster.start_ready()?;
         for volume in ["restored", "fresh"] {
             wait::until("all replicas are there", Duration::from_secs(120), || {
                 let health = &cluster.volume(volume)?["health"];

@@ -5,11 +5,9 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, Tool, keys};
+use cairn_tests::{Cluster, MIB, Tool, keys};
 
 use crate::with_keys;
-
-const MIB: u64 = 1 << 20;
 
 fn block(value: u8) -> Vec<u8> {
     vec![value; 4096]

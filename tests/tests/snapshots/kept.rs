@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_tests::nbd::Client;
-use cairn_tests::wait;
+use cairn_tests::{MIB, wait};
 
 use crate::with_keys;
-
-const MIB: u64 = 1 << 20;
 
 #[test]
 fn snapshots_outlive_their_volume_and_take_its_name_until_they_are_gone() -> Result<()> {

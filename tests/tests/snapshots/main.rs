@@ -22,10 +22,7 @@ use cairn_tests::{Cluster, ClusterOptions, keys};
 fn with_keys(work: impl FnOnce(&Cluster) -> Result<()>) -> Result<()> {
     static SHARED: OnceLock<Result<Cluster, String>> = OnceLock::new();
     let shared = SHARED.get_or_init(|| {
-        let options = ClusterOptions {
-            disk_bytes: 1 << 30,
-            ..ClusterOptions::default()
-        };
+        let options = ClusterOptions::default().with_disks(1 << 30);
         keys::cluster(&options, |_| Ok(())).map_err(|error| format!("{error:#}"))
     });
     let cluster = shared

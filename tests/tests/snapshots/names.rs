@@ -1,9 +1,9 @@
 //! A command that succeeds has created what it names, and one that is refused has changed nothing.
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::with_fresh;
+use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
+use cairn_tests::{Cluster, stalls, wait};
 use serde_json::Value;
 
 use crate::typing::{TIMEOUT, fill, holds, refused};
@@ -79,12 +79,7 @@ fn a_preview_that_is_refused_leaves_its_point_as_it_was() -> Result<()> {
 
 #[test]
 fn space_and_usage_are_those_of_their_time() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        engines: 1,
-        settings: "usage_interval_s = 1\n",
-        ..ClusterOptions::default()
-    };
-    with_fresh(&options, |cluster| {
+    with_fresh(&alone().with_settings("usage_interval_s = 1\n"), |cluster| {
         cluster.typed("volume create v --size 8MiB --replicas 1 --label team=shop")?;
         let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
         // A clone is admitted by this figure.

@@ -6,6 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with;
 use cairn_tests::nbd::{Address, Client};
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use serde_json::Value;
@@ -172,13 +173,10 @@ fn settle(cluster: &Cluster, volumes: &[&str], name: &str) -> Result<bool> {
 
 #[test]
 fn engines_are_killed_in_the_middle_of_it_and_there_is_all_or_nothing() -> Result<()> {
-    let options = ClusterOptions::default();
-    let mut cluster = keys::cluster(&options, |_| Ok(()))?;
-    let result = kill_in_the_middle(&mut cluster);
-    if result.is_err() {
-        cluster.keep_files();
-    }
-    result.with_context(|| cluster.story())
+    with(
+        keys::cluster(&ClusterOptions::default(), |_| Ok(()))?,
+        kill_in_the_middle,
+    )
 }
 
 fn kill_in_the_middle(cluster: &mut Cluster) -> Result<()> {
@@ -200,8 +198,7 @@ fn kill_in_the_middle(cluster: &mut Cluster) -> Result<()> {
         thread::sleep(Duration::from_millis(10 + round * 9));
         cluster.engines[killed].kill()?;
         thread::sleep(Duration::from_millis(300));
-        cluster.engines[killed].start()?;
-        cluster.engines[killed].wait_ready(TIMEOUT)?;
+        cluster.engines[killed].start_ready(TIMEOUT)?;
         let ran = asking.join().ok().context("the command panicked")??;
         let is_there = settle(cluster, &volumes, &name)?;
         ensure!(is_there || ran.code != Some(0), "it was made, and is gone: {ran:?}");

@@ -20,7 +20,7 @@ pub(crate) fn lead_at(cluster: &mut Cluster, engines: &[usize]) -> Result<()> {
         }
         cluster.engines[leader].kill()?;
         cluster.meta_leader()?;
-        fleet::start(cluster, leader)?;
+        cluster.engines[leader].start_ready(TIMEOUT)?;
         fleet::await_healthy(cluster)?;
     }
     bail!("none of the engines {engines:?} is ever elected")

@@ -27,10 +27,7 @@ const ACKNOWLEDGED: u64 = 32;
 
 #[test]
 fn replicas_that_ignore_writes_since_a_reused_term_are_found_and_the_right_one_is_kept() -> Result<()> {
-    let options: ClusterOptions = ClusterOptions {
-        disk_bytes: 128 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_disks(128 << 20);
     cluster::with(Cluster::start(&Old.binaries()?, &options)?, |cluster| {
         cluster.add_engine(&options)?;
         let learners: Vec<usize> = add_learners(cluster)?;
@@ -71,7 +68,7 @@ fn add_learners(cluster: &mut Cluster) -> Result<Vec<usize>> {
     let port: u16 = voter.config.data;
     voter.kill()?;
     (voter.config.data, voter.config.data_advertised) = (ports::free()?, Some(voter.config.at(port)));
-    fleet::start(cluster, VOTER)?;
+    cluster.engines[VOTER].start_ready(TIMEOUT)?;
 
     wait::until("the volume is created", TIMEOUT, || {
         cairn(cluster, "volume create v --size 1MiB --replicas 1 --near d")
@@ -88,7 +85,7 @@ fn add_learners(cluster: &mut Cluster) -> Result<Vec<usize>> {
         .filter(|own| replica(cluster, &volume, *own).is_some())
         .collect();
 
-    cluster.engines.iter_mut().try_for_each(Engine::kill)?;
+    cluster.kill_all()?;
     let voter: &mut Engine = &mut cluster.engines[VOTER];
     (voter.config.data, voter.config.data_advertised) = (port, None);
     Ok(learners)

@@ -119,13 +119,8 @@ pub(crate) fn restart(
     );
     meanwhile()?;
     cluster.engines[engine].install(&release.binaries()?);
-    start(cluster, engine)?;
+    cluster.engines[engine].start_ready(TIMEOUT)?;
     cairn(cluster, &format!("node return {name}")).map(drop)
-}
-
-pub(crate) fn start(cluster: &mut Cluster, engine: usize) -> Result<()> {
-    cluster.engines[engine].start()?;
-    cluster.engines[engine].wait_ready(TIMEOUT)
 }
 
 /// Loses an engine for good, and waits until its replicas are rebuilt on an empty one of a release. Returns the index of that one.

@@ -97,7 +97,7 @@ impl Upgrade<'_> {
                 eprintln!("engine {} is killed", cluster.engines[leader].config.name);
                 cluster.engines[leader].kill()?;
                 loads.go_on()?;
-                fleet::start(cluster, leader)?;
+                cluster.engines[leader].start_ready(fleet::TIMEOUT)?;
                 fleet::await_healthy(cluster)
             })
         })

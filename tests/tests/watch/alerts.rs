@@ -279,11 +279,7 @@ impl Trial {
 
 #[test]
 fn each_alert_fires_for_its_fault() -> Result<()> {
-    let options = ClusterOptions {
-        is_certified: true,
-        ..ClusterOptions::default()
-    };
-    let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &ClusterOptions::default().certified())?;
     let data_dir = SmallFilesystem::mount(&cluster.engines[0].config.data_dir)?;
     keys::write(cluster.dir(), 1)?;
     let vault = Vault::serve(cluster.dir())?;
@@ -292,10 +288,7 @@ fn each_alert_fires_for_its_fault() -> Result<()> {
         cluster.engines[index].config.master_keys = Some(keys::path(cluster.dir()));
         cluster.format(index, if index == SMALL { 256 << 20 } else { 768 << 20 })?;
     }
-    cluster
-        .start_engines()
-        .and_then(|()| cluster.init())
-        .and_then(|()| cluster.wait_ready())?;
+    cluster.found_formatted()?;
     let mut trial = Trial {
         prometheus: Prometheus::start(&named_file("CAIRN_PROMETHEUS")?, &cluster, true)?,
         cluster,
@@ -342,10 +335,7 @@ fn a_witness_that_fills_raises_alerts_and_does_what_its_setting_says() -> Result
 
 #[test]
 fn replicas_that_differ_raise_an_alert() -> Result<()> {
-    let options = ClusterOptions {
-        disk_bytes: 128 << 20,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::default().with_disks(128 << 20);
     let mut cluster: Cluster = Cluster::start(&Binaries::for_tests()?, &options)?;
     create_claimed(&cluster, "v", "shop/data", 8 << 20)?;
     forge::replica(&mut cluster, "v", 2)?;

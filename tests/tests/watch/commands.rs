@@ -96,11 +96,7 @@ fn a_report_has_what_can_be_had_and_no_key(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn a_cluster_tells_who_changed_it_and_what_is_wrong_even_without_a_majority() -> Result<()> {
-    let options = ClusterOptions {
-        is_certified: true,
-        ..ClusterOptions::default()
-    };
-    let mut cluster: Cluster = keys::cluster(&options, |_| Ok(()))?;
+    let mut cluster: Cluster = keys::cluster(&ClusterOptions::default().certified(), |_| Ok(()))?;
     keys::create_encrypted(&cluster, "secret", 1 << 20)?;
     changes_are_told_with_their_askers(&mut cluster)
         .and_then(|()| a_report_has_what_can_be_had_and_no_key(&cluster))

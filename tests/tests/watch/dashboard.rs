@@ -192,7 +192,7 @@ fn furnish(cluster: &mut Cluster) -> Result<Vec<Load>> {
             String::from_iter((0..=720).map(line)),
         )?;
     }
-    cluster.start_engines().and_then(|()| cluster.wait_ready())?;
+    cluster.start_ready()?;
     for (number, claim) in [
         "shop/orders-db",
         "shop/search-index",

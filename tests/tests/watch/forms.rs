@@ -206,11 +206,7 @@ impl User<'_> {
 
 #[test]
 fn a_form_does_once_what_it_showed_and_only_for_a_role_that_may() -> Result<()> {
-    let options = ClusterOptions {
-        is_certified: true,
-        ..ClusterOptions::default()
-    };
-    let cluster: Cluster = keys::cluster(&options, |_| Ok(()))?;
+    let cluster: Cluster = keys::cluster(&ClusterOptions::default().certified(), |_| Ok(()))?;
     let visitor: Visitor = Visitor::start(&cluster)?;
     let server: Server = Server::start(roles::log_in(&cluster, "administrator/alice")?.arg("dashboard"))?;
     visitor.enter(&server)?;

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use cairn_tests::cluster::alone;
 use cairn_tests::prometheus::Prometheus;
-use cairn_tests::{Binaries, Cluster, ClusterOptions};
+use cairn_tests::{Binaries, Cluster};
 use serde_json::{Value, json};
 
 use crate::scene::named_file;
@@ -13,15 +14,8 @@ const NAME: &str = "cairn-metrics";
 
 #[test]
 fn prometheus_scrapes_an_engine_with_and_without_tls() -> Result<()> {
-    let options = ClusterOptions {
-        engines: 1,
-        is_certified: true,
-        ..ClusterOptions::default()
-    };
-    let binaries: Binaries = Binaries::for_tests()?;
-    let mut cluster: Cluster = Cluster::prepare(&binaries, &options)?;
+    let cluster: Cluster = Cluster::start(&Binaries::for_tests()?, &alone().certified())?;
     let folder: PathBuf = cluster.dir().join("tls/a");
-    cluster.found(options.disk_bytes)?;
 
     let config = &cluster.engines[0].config;
     let targets: Value = json!([{"targets": [config.at(config.metrics)]}]);
