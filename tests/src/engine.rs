@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 
 use crate::binaries::Binaries;
 use crate::config::Config;
-use crate::metrics;
+use crate::metrics::{self, Page};
 use crate::nbd::Address;
 use crate::wait;
 
@@ -78,13 +78,7 @@ impl Engine {
         let mut command: Command = relay.command(File::create(&relay.log_path)?)?;
         command.arg("--relay");
         relay.child = Some(spawn(command)?);
-        wait::until("the relay runs", Duration::from_secs(60), || {
-            relay
-                .log()
-                .contains("the relay runs")
-                .then_some(())
-                .with_context(|| relay.log())
-        })?;
+        relay.await_log("the relay runs", Duration::from_secs(60))?;
         Ok(relay)
     }
 
@@ -227,6 +221,22 @@ impl Engine {
     /// Everything it has logged so far.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log_path).unwrap_or_default()
+    }
+
+    /// Waits until its log contains `words`.
+    pub fn await_log(&self, words: &str, limit: Duration) -> Result<()> {
+        let what: String = format!("engine {} logs '{words}'", self.config.name);
+        wait::until_true(&what, limit, || Ok(self.log().contains(words))).with_context(|| self.log_tail(40))
+    }
+
+    /// Fetches its metrics.
+    pub fn metrics(&self) -> Result<Page> {
+        Page::fetch(self.config.at(self.config.metrics))
+    }
+
+    /// The sum over all labels of one of its metrics, which must exist.
+    pub fn metric(&self, name: &str) -> Result<f64> {
+        self.metrics()?.sum(name).with_context(|| format!("there is no {name}"))
     }
 
     /// The last lines of its log.

@@ -1,10 +1,13 @@
-//! A cluster's `cairn` commands written as one line, with a space between arguments and none inside them.
+//! A cluster's `cairn` commands written as one line, and waits for their answers. A line has a space between arguments and none inside them.
 
-use anyhow::Result;
+use std::panic::Location;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use crate::command::Ran;
-use crate::{Cluster, Tool, stalls};
+use crate::{Cluster, Tool, stalls, wait};
 
 impl Cluster {
     /// The `cairn` command with the arguments in `line`.
@@ -35,5 +38,39 @@ impl Cluster {
     /// Runs a command once. It must fail and say `words`.
     pub fn fails_with(&self, line: &str, words: &str) -> Result<()> {
         self.command(line).run()?.failed_with(words)
+    }
+
+    /// Repeats a command until its standard output satisfies `holds`, whatever its exit code.
+    #[track_caller]
+    pub fn await_output(&self, line: &str, limit: Duration, holds: impl Fn(&str) -> bool) -> Result<()> {
+        wait::until(
+            &format!("`{line}` says what {} expects", Location::caller()),
+            limit,
+            || {
+                let said: String = self.command(line).run()?.stdout;
+                ensure!(holds(&said), "{said}");
+                Ok(())
+            },
+        )
+    }
+
+    /// Repeats a command until it succeeds with JSON that satisfies `holds`.
+    #[track_caller]
+    pub fn await_json(&self, line: &str, limit: Duration, holds: impl Fn(&Value) -> bool) -> Result<()> {
+        wait::until(
+            &format!("`{line}` says what {} expects", Location::caller()),
+            limit,
+            || {
+                let said: Value = self.typed(line)?;
+                ensure!(holds(&said), "{said}");
+                Ok(())
+            },
+        )
+    }
+
+    /// Waits until the volume, as `cairn volume show` has it, satisfies `holds`.
+    #[track_caller]
+    pub fn await_volume(&self, name: &str, limit: Duration, holds: impl Fn(&Value) -> bool) -> Result<()> {
+        self.await_json(&format!("volume show {name}"), limit, holds)
     }
 }

@@ -15,7 +15,12 @@ pub fn until<T>(what: &str, limit: Duration, probe: impl FnMut() -> Result<T>) -
     poll(what, limit, POLL_MAX, probe)
 }
 
-/// The same for a wait that is measured: the pauses do not grow.
+/// Waits until `probe` returns true.
+pub fn until_true(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<bool>) -> Result<()> {
+    until(what, limit, || if probe()? { Ok(()) } else { bail!("it is false") })
+}
+
+/// As [`until`], for a wait that is measured: the pauses do not grow.
 pub fn timed<T>(what: &str, limit: Duration, probe: impl FnMut() -> Result<T>) -> Result<T> {
     poll(what, limit, POLL, probe)
 }

@@ -14,7 +14,6 @@ use super::director::{Director, Process};
 use super::load::Load;
 use super::stage::{Stage, Volume};
 use crate::cluster::Cluster;
-use crate::metrics::Page;
 use crate::nbd::Client;
 use crate::wait;
 
@@ -75,8 +74,7 @@ pub(super) fn finish(director: &mut Director<'_>, load: Load) -> Result<()> {
     let compared = compare(director.stage, director.cluster, &running, &whole)?;
     director.figures.replicas += compared;
     for engine in &running {
-        let config = &director.cluster.engines[*engine].config;
-        let page = Page::fetch(config.at(config.metrics))?;
+        let page = director.cluster.engines[*engine].metrics()?;
         let repaired = page.sum(REPAIRED).with_context(|| format!("no metric {REPAIRED}"))?;
         director.figures.repaired += whole_number(repaired);
     }

@@ -232,9 +232,8 @@ fn no_quota_keeps_a_standby_from_following_the_replica_count() -> Result<()> {
         east.round().and_then(|_| west.round())?;
         typed(east.cluster, "volume replicas x --count 3")?;
         east.round().and_then(|_| west.round())?;
-        wait::until("the standby has three replicas", TIMEOUT, || {
-            ensure!(west.cluster.volume("x")?["replicas"][2].is_object());
-            Ok(())
+        wait::until_true("the standby has three replicas", TIMEOUT, || {
+            Ok(west.cluster.volume("x")?["replicas"][2].is_object())
         })
     })
 }

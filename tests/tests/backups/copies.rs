@@ -76,10 +76,7 @@ fn workers_keep_up_through_a_slow_and_a_lost_bucket() -> Result<()> {
         let acknowledged: u64 = load.stop();
         east.ok("demote s3/shop --force")?;
         west.ok("promote s3/shop")?;
-        wait::until("all is there", TIMEOUT, || {
-            ensure!(west.last()? == acknowledged);
-            Ok(())
-        })
+        wait::until_true("all is there", TIMEOUT, || Ok(west.last()? == acknowledged))
     })
 }
 
@@ -127,9 +124,7 @@ fn with_fence_after_the_engines_stop_a_primary_whose_worker_is_dead() -> Result<
             "the former primary was fenced before the promotion ended: {}",
             load.has_failed()
         );
-        wait::until("its client is fenced", TIMEOUT, || {
-            load.has_failed().then_some(()).context("it writes")
-        })?;
+        wait::until_true("its client is fenced", TIMEOUT, || Ok(load.has_failed()))?;
         ensure!(east.cluster.run(&["status"])?.stdout.contains(" fenced: "));
         // Without the bucket, it can go on with all its writes.
         east.ok("release data wal --yes")?;

@@ -47,11 +47,8 @@ pub(crate) fn volume_of_backup(name: &str, handle: &str) -> csi::CreateVolumeReq
 }
 
 pub(crate) fn await_no_hold(cluster: &Cluster) -> Result<()> {
-    wait::until("nothing is held", TIMEOUT, || {
-        files(&cluster.dir().join("nas/holds"))
-            .is_empty()
-            .then_some(())
-            .context("something is")
+    wait::until_true("nothing is held", TIMEOUT, || {
+        Ok(files(&cluster.dir().join("nas/holds")).is_empty())
     })
 }
 
@@ -142,9 +139,11 @@ fn a_backup_that_fails_at_once_can_be_deleted_with_its_snapshot() -> Result<()> 
             snapshot_id: told.snapshot_id,
             ..csi::DeleteSnapshotRequest::default()
         }))?;
-        wait::until("the snapshot is gone", TIMEOUT, || {
-            only_snapshot(cluster)?.is_null().then_some(()).context("it is there")
-        })
+        wait::until_true(
+            "the snapshot is gone",
+            TIMEOUT,
+            || Ok(only_snapshot(cluster)?.is_null()),
+        )
     })
 }
 
@@ -166,9 +165,8 @@ fn a_sleep_waits_for_a_backup_whose_instant_was_promised() -> Result<()> {
             })?;
         }
         fs::remove_file(obstacle)?;
-        wait::until("the backup succeeds", TIMEOUT, || {
-            ensure!(outcome(&runtime, &client)? == Code::Ok);
-            Ok(())
+        wait::until_true("the backup succeeds", TIMEOUT, || {
+            Ok(outcome(&runtime, &client)? == Code::Ok)
         })?;
         wait::until("it sleeps", TIMEOUT, || {
             typed(cluster, "volume sleep secret --to vault")
@@ -194,9 +192,8 @@ fn a_backup_deletes_a_snapshot_whose_lease_has_ended() -> Result<()> {
             name: "tuesday".to_owned(),
             ..backup_request()
         }))?;
-        wait::until("only the new snapshot is left", TIMEOUT, || {
-            ensure!(only_snapshot(cluster)?["name"] != name);
-            Ok(())
+        wait::until_true("only the new snapshot is left", TIMEOUT, || {
+            Ok(only_snapshot(cluster)?["name"] != name)
         })
     })
 }
@@ -318,10 +315,8 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     // This shows only when it is read.
     fs::write(&pack, vec![0; fs::read(&pack)?.len()])?;
     ensure!(restore("broken") == Code::Ok && read(cluster, "broken").is_err());
-    wait::until("the damage is noted", TIMEOUT, || {
-        (restore("broken") == Code::InvalidArgument)
-            .then_some(())
-            .context("it is not")
+    wait::until_true("the damage is noted", TIMEOUT, || {
+        Ok(restore("broken") == Code::InvalidArgument)
     })?;
     cluster.json(&["volume", "delete", "broken", "--force", "--now"])?;
     await_no_hold(cluster)?;

@@ -63,9 +63,8 @@ impl Gate {
     pub(crate) fn stop_at(&self, command: Tool, counts: Filter, passing: usize) -> Result<Option<Child>> {
         self.rules().trap = Some((counts, passing));
         let mut child: Child = command.start()?;
-        wait::until("the worker comes to its step", Duration::from_secs(180), || {
-            ensure!(self.rules().is_holding || child.try_wait()?.is_some(), "it runs");
-            Ok(())
+        wait::until_true("the worker comes to its step", Duration::from_secs(180), || {
+            Ok(self.rules().is_holding || child.try_wait()?.is_some())
         })?;
         if self.rules().is_holding {
             return Ok(Some(child));

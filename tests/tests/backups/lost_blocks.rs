@@ -151,10 +151,8 @@ fn the_kept_snapshots_of_a_deleted_volume_are_reported_and_repaired() -> Result<
         corrupt(cluster, 3)?;
         let read = || Client::connect(&cluster.engines[0].nbd_unix(), "v@s")?.read(3 * 4096, 4096);
         ensure!(read().is_err());
-        wait::until("the status tells of the loss", TIMEOUT, || {
-            let status: String = cluster.run(&["status"])?.stdout;
-            ensure!(status.contains("deleted volume v has lost blocks"), "{status}");
-            Ok(())
+        cluster.await_output("status", TIMEOUT, |status| {
+            status.contains("deleted volume v has lost blocks")
         })?;
         ensure!(typed(cluster, "volume repair v --from vault/v")?["repaired_bytes"] == 4096);
         ensure!(read()? == rot::marked(3));

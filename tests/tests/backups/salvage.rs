@@ -143,10 +143,7 @@ fn a_restore_keeps_its_hold_until_its_last_replica_has_caught_up() -> Result<()>
         };
         ensure!(holds(cluster)? == 1);
         cluster.start_engines()?;
-        wait::until("the hold is released", TIMEOUT, || {
-            ensure!(holds(cluster)? == 0);
-            Ok(())
-        })
+        wait::until_true("the hold is released", TIMEOUT, || Ok(holds(cluster)? == 0))
     })
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use cairn_history::bulk;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
@@ -143,10 +143,8 @@ impl Site<'_> {
             clients.into_iter().try_for_each(Client::disconnect)
         });
         let load: Load = Load { state, thread };
-        wait::until("the load runs", TIMEOUT, || {
-            (load.acknowledged() >= last + count || load.has_failed())
-                .then_some(())
-                .ok_or_else(|| anyhow!("too few"))
+        wait::until_true("the load runs", TIMEOUT, || {
+            Ok(load.acknowledged() >= last + count || load.has_failed())
         })?;
         ensure!(!load.has_failed(), "the load has failed: {:?}", load.thread.join());
         Ok(load)

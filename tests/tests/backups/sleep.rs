@@ -422,9 +422,8 @@ fn each_step_of_falling_asleep_survives_a_kill() -> Result<()> {
 fn a_point_whose_blocks_a_backup_keeps_holds_a_volume_awake() -> Result<()> {
     with_trial(&alone().with_settings("usage_interval_s = 1\n"), |trial| {
         typed(trial.cluster, "volume protect v --points on")?;
-        wait::until("it has a point", TIMEOUT, || {
-            ensure!(typed(trial.cluster, "volume points v")?["points"][0].is_object());
-            Ok(())
+        wait::until_true("it has a point", TIMEOUT, || {
+            Ok(typed(trial.cluster, "volume points v")?["points"][0].is_object())
         })?;
         json(trial.cluster, "create v --to s3")?;
         trial.change(1)?;

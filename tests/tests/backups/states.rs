@@ -147,9 +147,8 @@ fn recovery_points_do_not_cover_the_time_as_a_standby() -> Result<()> {
     with_sites(&alone(), |[east, west], _| {
         east.load(10)?.stop();
         typed(east.cluster, "volume protect data --points on")?;
-        wait::until("there is a point", TIMEOUT, || {
-            ensure!(typed(east.cluster, "volume points data")?["points"][0].is_object());
-            Ok(())
+        wait::until_true("there is a point", TIMEOUT, || {
+            Ok(typed(east.cluster, "volume points data")?["points"][0].is_object())
         })?;
         let before: String = quiet_moment()?;
         east.ok("demote s3/shop --force")?;

@@ -250,9 +250,8 @@ fn a_worker_that_starts_late_reads_the_shares_of_the_days_before() -> Result<()>
         fs::write(&crate::user::files(&cluster.dir().join("vault/packs"))[0], "x")?;
         label::set(cluster, "data", &key_with(cluster, "data", "scrubbed")?, "1")?;
         let _worker: Worker = Worker(backup(cluster, "serve").start()?);
-        wait::until("the corruption is found", TIMEOUT, || {
-            ensure!(json(cluster, "list vault")?["backups"][0]["damaged"] == true);
-            Ok(())
+        wait::until_true("the corruption is found", TIMEOUT, || {
+            Ok(json(cluster, "list vault")?["backups"][0]["damaged"] == true)
         })
     })
 }

@@ -257,9 +257,8 @@ fn the_report_has_the_engines_counts_across_changes_of_leader() -> Result<()> {
             noisy(cluster, "v", 4 * MIB)?;
             typed(cluster, "volume set v --tenant shop --label team==1+1")?;
             let counted = |cluster: &Cluster, index: usize| {
-                let config = &cluster.engines[index].config;
-                Page::fetch(config.at(config.metrics))
-                    .map(|page| page.sum("cairn_volume_requests_total").unwrap_or(0.0))
+                let page = cluster.engines[index].metrics();
+                page.map(|page| page.sum("cairn_volume_requests_total").unwrap_or(0.0))
             };
             read(cluster, "v")?;
             let first: Value = usage_with(cluster, counted(cluster, 0)?)?;
@@ -328,7 +327,7 @@ fn a_volume_cools_returns_and_follows_its_user_within_its_zones() -> Result<()> 
         write(cluster, 0, "v", 0, &[7; 4096])?;
         wait::until("its metrics name its tenant and zone", TIMEOUT, || {
             let told = |engine: &Engine| {
-                let page: Page = Page::fetch(engine.config.at(engine.config.metrics)).ok()?;
+                let page: Page = engine.metrics().ok()?;
                 page.sum_with("cairn_volume_info", r#"class="",tenant="shop",zone="x""#)
             };
             cluster

@@ -94,10 +94,7 @@ pub(crate) fn write(cluster: &Cluster, engine: usize, volume: &str, block: u64, 
     client.write(block * 4096, data).and_then(|()| client.disconnect())
 }
 
+#[track_caller]
 pub(crate) fn await_volume(cluster: &Cluster, name: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
-    cairn_tests::wait::until("the volume is as expected", std::time::Duration::from_secs(240), || {
-        let volume: Value = cluster.volume(name)?;
-        ensure!(holds(&volume), "{volume}");
-        Ok(())
-    })
+    cluster.await_volume(name, crate::sites::TIMEOUT, holds)
 }

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{alone, scratch_dir, with_fresh};
 use cairn_tests::command::{Ran, system};
-use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, wait};
 use serde_json::Value;
@@ -17,12 +16,6 @@ use serde_json::Value;
 const TIMEOUT: Duration = Duration::from_secs(180);
 const BLOCK: usize = 4096;
 const MIB: u32 = 1 << 20;
-
-fn await_log(engine: &Engine, words: &str) -> Result<()> {
-    wait::until(&format!("the log says '{words}'"), TIMEOUT, || {
-        engine.log().contains(words).then_some(()).context("not yet")
-    })
-}
 
 /// Changes a byte in each block of a disk at which `place` finds one; says how many.
 fn damage(disk: &Path, place: impl Fn(&[u8], &[u8]) -> Option<usize>) -> Result<usize> {
@@ -44,11 +37,6 @@ fn replicas_of(cluster: &Cluster, volume: &str) -> Result<Vec<u64>> {
     Ok(replicas.filter_map(|replica| replica["replica_id"].as_u64()).collect())
 }
 
-fn checkpoints(engine: &Engine) -> Result<f64> {
-    let page: Page = Page::fetch(engine.config.at(engine.config.metrics))?;
-    page.sum("cairn_checkpoints_total").context("no count of checkpoints")
-}
-
 /// Writes a block of `v`, and then to `w` until a checkpoint of this engine has it. After that only the page of `v` locates the block.
 fn write_and_checkpoint(cluster: &Cluster, engine: &Engine) -> Result<()> {
     Client::connect(&engine.nbd_tcp(), "v")?.write(0, &[1; BLOCK])?;
@@ -59,12 +47,13 @@ fn write_and_checkpoint(cluster: &Cluster, engine: &Engine) -> Result<()> {
         ensure!(replicas.iter().all(|replica| replica["lag"] == 0), "{shown}");
         Ok(())
     })?;
-    let before: f64 = checkpoints(engine)?;
+    let checkpoints = || engine.metric("cairn_checkpoints_total");
+    let before: f64 = checkpoints()?;
     let mut client: Client = Client::connect(&engine.nbd_tcp(), "w")?;
     (0..16).try_for_each(|_| client.write(0, &vec![2; MIB as usize]))?;
     // The first of them may have begun before the block was written.
     let start: Instant = Instant::now();
-    while checkpoints(engine)? < before + 2.0 {
+    while checkpoints()? < before + 2.0 {
         ensure!(start.elapsed() < TIMEOUT, "no two checkpoints were made");
         client.write(0, &vec![2; MIB as usize])?;
     }
@@ -89,7 +78,7 @@ fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> 
             "no page of `v` was written"
         );
         cluster.start_engines()?;
-        await_log(&cluster.engines[harmed], "a part of the map")?;
+        cluster.engines[harmed].await_log("a part of the map", TIMEOUT)?;
         wait::until("the replica is rebuilt, and the other one serves", TIMEOUT, || {
             let (v, w) = (cluster.volume("v")?, cluster.volume("w")?);
             let rebuilt: Vec<u64> = replicas_of(cluster, "v")?;
@@ -121,7 +110,7 @@ fn a_damaged_frame_header_that_a_scrub_finds_does_not_stop_the_next_start() -> R
             "the frame was not found"
         );
         cluster.json(&["disk", "scrub", &cluster.disk_id(0)?, "--wait"])?;
-        await_log(&cluster.engines[0], "the log is cut past")?;
+        cluster.engines[0].await_log("the log is cut past", TIMEOUT)?;
         cluster.engines[0].kill()?;
         cluster.start_ready()?;
         let read = || Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.read(3 * BLOCK as u64, 4096);
@@ -172,17 +161,15 @@ fn a_disk_waits_while_the_filesystem_beneath_it_is_full() -> Result<()> {
     other.sync_all()?;
     let writer =
         std::thread::spawn(move || (1..12).try_for_each(|at: u64| client.write(at << 20, &vec![2; MIB as usize])));
-    await_log(&cluster.engines[0], "is out of space")?;
+    cluster.engines[0].await_log("is out of space", TIMEOUT)?;
     ensure!(!writer.is_finished(), "the writes do not wait");
-    wait::until("the disk's state says why", TIMEOUT, || {
-        let disks: String = cluster.json(&["disk", "list"])?.to_string();
-        ensure!(disks.contains("beneath the disk is out of space"), "{disks}");
-        Ok(())
+    cluster.await_json("disk list", TIMEOUT, |disks| {
+        disks.to_string().contains("beneath the disk is out of space")
     })?;
     other.set_len(0)?;
     other.sync_all()?;
     writer.join().ok().context("the writer panicked")??;
-    await_log(&cluster.engines[0], "has space again")?;
+    cluster.engines[0].await_log("has space again", TIMEOUT)?;
     cluster.engines[0].kill()?;
     cluster.start_engines()?;
     let read = || Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.read(u64::from(MIB), 11 * MIB);

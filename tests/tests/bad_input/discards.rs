@@ -5,23 +5,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
-use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, Engine, wait};
+use cairn_tests::{Cluster, wait};
 
 use crate::disks::Loop;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const VOLUMES: u8 = 4;
 const VOLUME_BYTES: u32 = 16 << 20;
-
-fn metric(cluster: &Cluster, name: &str) -> Result<f64> {
-    let engine: &Engine = &cluster.engines[0];
-    let metrics: Page = Page::fetch(engine.config.at(engine.config.metrics))?;
-    metrics.sum(name).with_context(|| name.to_owned())
-}
 
 /// Writes so many bytes at the start of each volume.
 fn write(cluster: &Cluster, bytes: u32, round: u8) -> Result<()> {
@@ -48,7 +41,7 @@ fn a_loop_device_is_discarded_only_on_request_and_keeps_its_data() -> Result<()>
         write(cluster, VOLUME_BYTES, 10)?;
         // More than the device holds.
         (0..8).try_for_each(|_| write(cluster, VOLUME_BYTES / 2, 20))?;
-        ensure!(metric(cluster, "cairn_disk_discarded_bytes_total")? == 0.0);
+        ensure!(cluster.engines[0].metric("cairn_disk_discarded_bytes_total")? == 0.0);
         let allocated: u64 = fs::metadata(&file)?.blocks();
 
         cluster.engines[0]
@@ -58,7 +51,7 @@ fn a_loop_device_is_discarded_only_on_request_and_keeps_its_data() -> Result<()>
         cluster.restart_all()?;
         (0..6).try_for_each(|_| write(cluster, VOLUME_BYTES / 2, 30))?;
         wait::until("a third of the file is holes", TIMEOUT, || {
-            ensure!(metric(cluster, "cairn_disk_discarded_bytes_total")? > 0.0);
+            ensure!(cluster.engines[0].metric("cairn_disk_discarded_bytes_total")? > 0.0);
             ensure!(fs::metadata(&file)?.blocks() < allocated * 2 / 3);
             Ok(())
         })?;

@@ -204,10 +204,7 @@ fn a_late_device_returns_to_its_pool_and_none_of_two_copies_takes_its_place() ->
         resized()?;
         let refused: String = cluster.command(&format!("{add} other")).run()?.stderr;
         ensure!(refused.contains("in pool 'late'"), "{refused}");
-        wait::until("its volume serves", 2 * TIMEOUT, || {
-            ensure!(cluster.volume("w")?["health"] == "healthy");
-            Ok(())
-        })?;
+        cluster.await_volume("w", 2 * TIMEOUT, |volume| volume["health"] == "healthy")?;
         ensure!(Client::connect(&cluster.engines[0].nbd_tcp(), "w")?.read(0, 4096)? == [7; BLOCK]);
         cluster.engines[0].kill()
     })
@@ -235,12 +232,7 @@ fn a_late_device_returns_under_another_name_although_a_second_disk_has_taken_its
         File::create(&devices[1].file)?;
         devices.iter().try_for_each(|own| own.set_len(128 << 20))?;
         cluster.start_engines()?;
-        let serves = |volume: &str| {
-            wait::until("the volume serves", 4 * TIMEOUT, || {
-                ensure!(cluster.volume(volume)?["health"] == "healthy");
-                Ok(())
-            })
-        };
+        let serves = |name: &str| cluster.await_volume(name, 4 * TIMEOUT, |volume| volume["health"] == "healthy");
         serves("other")?;
         let said: String = cairn(cluster, "disk list")?.stdout;
         ensure!(said.contains("is not there any more"), "{said}");

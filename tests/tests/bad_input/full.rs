@@ -7,7 +7,6 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Failure, Load, Plan};
-use cairn_tests::metrics::Page;
 use cairn_tests::nbd::{Client, Command, wire};
 use cairn_tests::small::SmallFilesystem;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, verify, wait};
@@ -99,8 +98,7 @@ fn wait_for_catalogue(cluster: &Cluster, is_unwritten: bool) -> Result<()> {
     for engine in &cluster.engines {
         let what = format!("cairn_meta_unwritten of {} is {expected}", engine.config.name);
         wait::until(&what, Duration::from_secs(60), || {
-            let page = Page::fetch(engine.config.at(engine.config.metrics))?;
-            let found = page.sum("cairn_meta_unwritten").context("no such metric")?;
+            let found = engine.metric("cairn_meta_unwritten")?;
             ensure!(found == expected, "it is {found}");
             Ok(())
         })?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, Tool, wait};
+use cairn_tests::{Cluster, Tool};
 use serde_json::Value;
 
 use crate::freeze::with_pod;
@@ -26,13 +26,8 @@ fn it_is_nearly_full_when_only_its_metadata_is() -> Result<()> {
         let script: &str = "n=0; while fallocate -l 1M $n; do n=$((n + 1)); done; sync -f .; rm *[1-46-9]; sync -f .";
         Tool::new("sh").args(["-c", script]).dir(&pod.path()).ok()?;
         let await_label = |is_there: bool| {
-            wait::until("its label is up to date", Duration::from_secs(120), || {
-                let volume: Value = cluster.volume("data")?;
-                ensure!(
-                    volume["labels"]["cairn.storage/nearly-full"].is_string() == is_there,
-                    "{volume}"
-                );
-                Ok(())
+            cluster.await_volume("data", Duration::from_secs(120), |volume| {
+                volume["labels"]["cairn.storage/nearly-full"].is_string() == is_there
             })
         };
         await_label(false)?;

@@ -60,9 +60,7 @@ fn fsfreeze(flag: &str, path: &Path) -> Result<()> {
 fn wait_thawed(path: &Path) -> Result<()> {
     let file: PathBuf = path.join("probe");
     let writer: thread::JoinHandle<Result<()>> = thread::spawn(move || write(&file, b"thawed"));
-    wait::until("a write completes", TIMEOUT, || {
-        writer.is_finished().then_some(()).context("still frozen")
-    })?;
+    wait::until_true("a write completes", TIMEOUT, || Ok(writer.is_finished()))?;
     writer.join().map_err(|_| anyhow!("the writer panicked"))?
 }
 

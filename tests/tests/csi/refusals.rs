@@ -109,11 +109,7 @@ fn what_was_forgotten_while_it_was_staged_is_given_back() -> Result<()> {
             ensure!(pod.start().is_err(), "the driver did not end at '{place}'");
             // Nobody asks this one for anything.
             node.start_driver(&DRIVER)?;
-            wait::until("the volume is given back", FOUND_WITHIN, || {
-                let holder = &cluster.volume(place)?["attached_to"];
-                ensure!(holder.is_null(), "{place}: {holder} has it");
-                Ok(())
-            })?;
+            cluster.await_volume(place, FOUND_WITHIN, |volume| volume["attached_to"].is_null())?;
             let next = Pod::new(&mut second, place, "ext4")?;
             next.start()?;
             next.stop()?;
@@ -139,9 +135,8 @@ fn a_pod_s_own_volume_that_it_never_had_goes_with_the_pod() -> Result<()> {
         ensure!(pod.start().is_err(), "it was published");
         ensure!(cluster.volume("own").is_ok(), "there was no volume");
         fs::remove_dir_all(&folder)?;
-        wait::until("the volume is deleted", FOUND_WITHIN, || {
-            ensure!(cluster.volume("own").is_err(), "it is there still");
-            Ok(())
+        wait::until_true("the volume is deleted", FOUND_WITHIN, || {
+            Ok(cluster.volume("own").is_err())
         })
     })
 }

@@ -69,12 +69,8 @@ fn neither_the_end_of_the_engine_nor_of_the_driver_is_an_error() -> Result<()> {
                 }
                 pod.node.start_driver(&["--device", "fuse"])?;
                 let before: u32 = progress.load(Ordering::Relaxed);
-                wait::until("the writer goes on", Duration::from_secs(60), || {
-                    ensure!(
-                        progress.load(Ordering::Relaxed) > before + 10 || writer.is_finished(),
-                        "it does not"
-                    );
-                    Ok(())
+                wait::until_true("the writer goes on", Duration::from_secs(60), || {
+                    Ok(progress.load(Ordering::Relaxed) > before + 10 || writer.is_finished())
                 })
             };
             let disturbed = disturb();

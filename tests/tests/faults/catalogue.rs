@@ -3,9 +3,8 @@
 use std::fs;
 use std::ops::RangeInclusive;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::metrics::Page;
 use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
 
@@ -24,26 +23,15 @@ fn change(cluster: &Cluster, numbers: RangeInclusive<u32>, engines: &[usize]) ->
             cluster.cairn_to(engines).args(args).ok()
         })?;
     }
-    for config in engines.iter().map(|engine| &cluster.engines[*engine].config) {
+    for engine in engines.iter().map(|engine| &cluster.engines[*engine]) {
         wait::until("the log is cut", TIMEOUT, || {
-            let page: Page = Page::fetch(config.at(config.metrics))?;
-            let entries: f64 = page.sum("cairn_meta_log_entries").context("no entries")?;
-            let applied: f64 = page.sum("cairn_meta_applied_index").context("no revision")?;
+            let entries: f64 = engine.metric("cairn_meta_log_entries")?;
+            let applied: f64 = engine.metric("cairn_meta_applied_index")?;
             ensure!(entries <= ENTRIES_MAX, "{entries} of {applied} entries");
             Ok(())
         })?;
     }
     Ok(())
-}
-
-fn has_restored(cluster: &Cluster, engine: usize) -> Result<()> {
-    wait::until("the state is taken", TIMEOUT, || {
-        ensure!(
-            cluster.engines[engine].log().contains(RESTORED),
-            "not by engine {engine}"
-        );
-        Ok(())
-    })
 }
 
 #[test]
@@ -56,17 +44,17 @@ fn the_log_is_cut_and_members_that_are_behind_wiped_or_new_get_the_state() -> Re
         cluster.engines[2].kill()?;
         change(cluster, 1271..=1540, &[0, 1])?;
         cluster.engines[2].start()?;
-        has_restored(cluster, 2)?;
+        cluster.engines[2].await_log(RESTORED, TIMEOUT)?;
 
         cluster.engines[1].kill()?;
         fs::remove_dir_all(&cluster.engines[1].config.data_dir)?;
         cluster.engines[1].start()?;
-        has_restored(cluster, 1)?;
+        cluster.engines[1].await_log(RESTORED, TIMEOUT)?;
         cluster.wait_ready()?;
 
         let new: usize = cluster.add_engine(&options)?;
         cluster.json(&["disk", "replace", &cluster.disk_id(0)?, &cluster.disk_id(new)?])?;
-        has_restored(cluster, new)?;
+        cluster.engines[new].await_log(RESTORED, TIMEOUT)?;
         // Nobody is left who has applied the first commands.
         cluster.engines[0].kill()?;
         let volume = wait::until("the others answer", TIMEOUT, || {

@@ -9,7 +9,6 @@ use cairn_tests::load::{Load, Outcome};
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
 use nix::sys::signal::Signal;
-use serde_json::Value;
 
 use crate::scene::{self, GATEWAY, TIMEOUT, VOLUME};
 
@@ -44,20 +43,14 @@ fn with_freezer(frozen: Frozen, work: impl FnOnce(&mut Cluster, &mut Freezer) ->
     work(&mut cluster, &mut freezer).with_context(|| cluster.story())
 }
 
+#[track_caller]
 fn status_says(cluster: &Cluster, words: &[&str]) -> Result<()> {
-    wait::until(&format!("the status says {words:?}"), TIMEOUT, || {
-        let said: String = cluster.run(&["status"])?.stdout;
-        ensure!(words.iter().all(|word| said.contains(word)), "it says: {said}");
-        Ok(())
-    })
+    cluster.await_output("status", TIMEOUT, |said| words.iter().all(|word| said.contains(word)))
 }
 
+#[track_caller]
 fn health_is(cluster: &Cluster, volume: &str, health: &str) -> Result<()> {
-    wait::until(&format!("{volume} is {health}"), TIMEOUT, || {
-        let shown: Value = cluster.volume(volume)?;
-        ensure!(shown["health"] == health, "{shown}");
-        Ok(())
-    })
+    cluster.await_volume(volume, TIMEOUT, |shown| shown["health"] == health)
 }
 
 #[test]
@@ -68,9 +61,7 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         let load: Load = Load::start(&cluster.engines[0].nbd_tcp(), VOLUME, ledger, scene::plan())?;
         cluster.until_led_by(VOLUME, 0, || Ok(()))?;
         freezer.freeze()?;
-        wait::until("another leads", TIMEOUT, || {
-            (cluster.leader(VOLUME)? != 0).then_some(()).context("a does")
-        })?;
+        wait::until_true("another leads", TIMEOUT, || Ok(cluster.leader(VOLUME)? != 0))?;
         scene::progresses(&load)?;
         status_says(cluster, &["DiskFailed", "unresponsive", "VolumesDegraded"])?;
         // Through the engine whose member of the meta group hangs.
@@ -102,11 +93,7 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
         let writer = std::thread::spawn(move || client.write(0, &[2; 4096]));
         health_is(cluster, "one", "unavailable")?;
         // Before that the disk counts as sound, and the volume below would be made.
-        wait::until("the disk is known to hang", TIMEOUT, || {
-            let disks: String = cluster.json(&["disk", "list"])?.to_string();
-            ensure!(disks.contains("unresponsive"), "{disks}");
-            Ok(())
-        })?;
+        cluster.await_json("disk list", TIMEOUT, |disks| disks.to_string().contains("unresponsive"))?;
         for words in [
             // A node that misses a probe is given a replica on trust, unless it is the near one.
             "volume create three --size 4MiB --near a --keep-existing",

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::net::Fabric;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, wait};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -40,20 +40,14 @@ fn typed(cluster: &Cluster, words: &str) -> Result<Value> {
     wait::until(words, TIMEOUT, || cluster.typed(words))
 }
 
+#[track_caller]
 fn status_says(cluster: &Cluster, words: &str) -> Result<()> {
-    wait::until(words, TIMEOUT, || {
-        let text: String = cluster.run(&["status"])?.stdout;
-        text.contains(words).then_some(()).context(text)
-    })
+    cluster.await_output("status", TIMEOUT, |said| said.contains(words))
 }
 
 fn await_metric(cluster: &Cluster, name: &str, is_there: bool) -> Result<()> {
     wait::until(name, TIMEOUT, || {
-        let pages: Vec<Page> = cluster
-            .engines
-            .iter()
-            .map(|engine| Page::fetch(engine.config.at(engine.config.metrics)))
-            .collect::<Result<_>>()?;
+        let pages: Vec<Page> = cluster.engines.iter().map(Engine::metrics).collect::<Result<_>>()?;
         ensure!(
             pages.iter().any(|page| page.sum(name).is_some()) == is_there,
             "its presence is not {is_there}"

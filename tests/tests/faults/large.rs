@@ -9,7 +9,6 @@ use cairn_tests::cluster::{self, ClusterOptions};
 use cairn_tests::engine::Engine;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::Load;
-use cairn_tests::metrics::Page;
 use cairn_tests::{Binaries, Cluster, Tool, wait};
 use serde_json::Value;
 
@@ -43,8 +42,7 @@ fn await_hibernation(cluster: &Cluster) -> Result<()> {
     wait::until("the idle volumes hibernate", TIMEOUT, || {
         let mut awake: f64 = 0.0;
         for engine in cluster.engines.iter().filter(|engine| engine.pid().is_ok()) {
-            let page: Page = Page::fetch(engine.config.at(engine.config.metrics))?;
-            awake += page.sum("cairn_disk_awake_replicas").context("no such metric")?;
+            awake += engine.metric("cairn_disk_awake_replicas")?;
         }
         ensure!((3.0..=8.0).contains(&awake), "{awake} replicas are awake");
         Ok(())

@@ -21,9 +21,8 @@ fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Resu
         let newcomer: usize = cluster.start_newcomer(&ClusterOptions::default(), None)?;
         cluster.engines[0].kill()?;
         cluster.engines[1].kill()?;
-        wait::until("c knows of no leader", TIMEOUT, || {
-            ensure!(cluster.json(&["cluster", "status"])?["meta_leader"].is_null());
-            Ok(())
+        wait::until_true("c knows of no leader", TIMEOUT, || {
+            Ok(cluster.json(&["cluster", "status"])?["meta_leader"].is_null())
         })?;
         let missing: &str = "1 of 3 members: a does not answer, b does not answer";
         for (words, expected) in [

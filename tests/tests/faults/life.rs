@@ -23,12 +23,9 @@ pub(crate) fn cairn(cluster: &Cluster, words: &str) -> Result<String> {
     Ok(stalls::ok(|| cluster.command(words).args(["--timeout", "60s"]))?.stdout)
 }
 
+#[track_caller]
 pub(crate) fn until_said(cluster: &Cluster, words: &str, holds: impl Fn(&str) -> bool) -> Result<()> {
-    wait::until(words, TIMEOUT, || {
-        let said: String = cluster.command(words).run()?.stdout;
-        ensure!(!said.is_empty() && holds(&said), "{said}");
-        Ok(())
-    })
+    cluster.await_output(words, TIMEOUT, |said| !said.is_empty() && holds(said))
 }
 
 /// Adds an empty file as a disk of node a, and gives its `NODE:PATH`.
@@ -48,10 +45,7 @@ fn a_retired_node_stays_out_until_it_is_added() -> Result<()> {
         cluster.engines[3].kill()?;
         until_said(cluster, "node list", |said| !said.contains("\nd "))?;
         cluster.engines[3].start()?;
-        wait::until("it is refused", TIMEOUT, || {
-            ensure!(cluster.engines[3].log().contains("was retired, and stays out"));
-            Ok(())
-        })?;
+        cluster.engines[3].await_log("was retired, and stays out", TIMEOUT)?;
         until_said(cluster, "status", |said| said.contains("3 nodes"))?;
         let add: String = format!("cluster add {}", cluster.engines[3].control_address());
         let killed: usize = crate::election::during(cluster, &[add])?;

@@ -82,10 +82,7 @@ fn what_a_dead_node_held_is_spread_over_the_others_by_itself() -> Result<()> {
         let id = node_id(cluster, lost)?;
         cluster.engines[lost].kill()?;
         scene::progresses(&load)?;
-        wait::until("the node is forgotten", scene::TIMEOUT, || {
-            ensure!(!has_node(cluster, &id)?, "the cluster still knows it");
-            Ok(())
-        })?;
+        wait::until_true("the node is forgotten", scene::TIMEOUT, || Ok(!has_node(cluster, &id)?))?;
         let count = whole(cluster)?;
         // No single disk could have taken them all: each of the others had some of these volumes already.
         ensure!(
@@ -138,9 +135,8 @@ fn a_new_machine_takes_the_name_and_the_replicas_of_one_that_is_gone() -> Result
         cluster.add_engine_called(&options, Some(&name))?;
         let count = whole(cluster)?;
         ensure!(count.values().all(|replicas| *replicas == 6), "{count:?}");
-        wait::until("the old node is forgotten", scene::TIMEOUT, || {
-            ensure!(!has_node(cluster, &id)?, "the cluster still knows it");
-            Ok(())
+        wait::until_true("the old node is forgotten", scene::TIMEOUT, || {
+            Ok(!has_node(cluster, &id)?)
         })?;
         let mut ledger = scene::stop_clean(load)?.ledger;
         scene::read_back(cluster, GATEWAY, &mut ledger)

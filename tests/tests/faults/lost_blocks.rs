@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::command::Ran;
-use cairn_tests::config::Config;
-use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::{Value, json};
@@ -46,12 +44,7 @@ fn write_block(cluster: &Cluster, engines: &[usize]) -> Result<()> {
     for engine in engines {
         rot::places(&disk(cluster, *engine), &rot::marked(1))?;
     }
-    wait::until("every replica has applied the write", TIMEOUT, || {
-        let volume: Value = cluster.volume(VOLUME)?;
-        let mut replicas = volume["replicas"].as_array().into_iter().flatten();
-        ensure!(replicas.all(|replica| replica["lag"] == 0), "{volume}");
-        Ok(())
-    })
+    cluster.await_volume(VOLUME, TIMEOUT, scene::has_no_lag)
 }
 
 /// Waits until the volume lists these ranges, and the status agrees.
@@ -80,9 +73,8 @@ pub(crate) fn range(in_volume: bool, snapshots: &[&str]) -> Value {
 }
 
 pub(crate) fn is_intact(cluster: &Cluster, engine: usize) -> Result<()> {
-    wait::until("the block can be read", TIMEOUT, || {
-        ensure!(client(cluster, engine)?.read(OFFSET, 4096)? == rot::marked(1));
-        Ok(())
+    wait::until_true("the block can be read", TIMEOUT, || {
+        Ok(client(cluster, engine)?.read(OFFSET, 4096)? == rot::marked(1))
     })
 }
 
@@ -116,8 +108,7 @@ pub(crate) fn shows_loss_until_it_is_gone(cluster: &mut Cluster, lose: impl FnOn
     ensure!(without_pass.code == Some(1), "{}", without_pass.text());
     let shown: String = cluster.ok("volume show v")?.stdout;
     ensure!(shown.contains("1048576   4 KiB  the volume, @s"), "{shown}");
-    let config: &Config = &cluster.engines[0].config;
-    ensure!(Page::fetch(config.at(config.metrics))?.sum("cairn_volume_lost_bytes") == Some(4096.0));
+    ensure!(cluster.engines[0].metric("cairn_volume_lost_bytes")? == 4096.0);
     client(cluster, 0)?.write(OFFSET, &[1; 4096])?;
     lists(cluster, &range(false, &["s"]))?;
     cluster.ok("snapshot delete v s --now")?;
@@ -139,10 +130,7 @@ fn fenced_replicas_stay_until_they_have_supplied_what_nobody_knew_to_be_corrupt(
         cluster.ok("cluster salvage --yes")?;
         cluster.ok("volume salvage v --yes")?;
         cluster.engines[0].start()?;
-        wait::until("the returned replica is kept", TIMEOUT, || {
-            ensure!(cluster.engines[0].log().contains("a former replica is kept"));
-            Ok(())
-        })?;
+        cluster.engines[0].await_log("a former replica is kept", TIMEOUT)?;
         cluster.start_engines()?;
         scene::healthy(cluster)?;
         is_intact(cluster, 2)?;

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{Cluster, with_fresh};
 use cairn_tests::load::Plan;
-use cairn_tests::metrics::Page;
 use cairn_tests::{Stopwatch, wait};
 
 use crate::scene::{self, GATEWAY, VOLUME};
@@ -16,9 +15,9 @@ const FOLLOWER_STOP_MAX: Duration = Duration::from_secs(2);
 
 /// What the leader's engine tells whoever watches it.
 fn replicas_away(cluster: &Cluster, leader: usize) -> Result<f64> {
-    let config = &cluster.engines[leader].config;
-    let page = Page::fetch(config.at(config.metrics))?;
-    let away = page.sum_with("cairn_volume_replicas_away", VOLUME);
+    let away = cluster.engines[leader]
+        .metrics()?
+        .sum_with("cairn_volume_replicas_away", VOLUME);
     away.context("the leader's engine tells of no replicas")
 }
 

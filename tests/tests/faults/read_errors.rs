@@ -76,13 +76,8 @@ fn a_rebuild_and_a_clone_carry_an_unreadable_block_and_get_it_back() -> Result<(
         faulty.spoil(&rot::marked(1))?;
         cluster.ok("volume clone v twin")?;
         let clone_lacks = |bytes: Value| {
-            wait::until("the clone is flattened", TIMEOUT, || {
-                let twin: Value = cluster.volume("twin")?;
-                ensure!(
-                    twin["origin"]["whole"] == true && twin["lost"]["bytes"] == bytes,
-                    "{twin}"
-                );
-                Ok(())
+            cluster.await_volume("twin", TIMEOUT, |twin| {
+                twin["origin"]["whole"] == true && twin["lost"]["bytes"] == bytes
             })
         };
         clone_lacks(4096.into())?;
@@ -139,10 +134,7 @@ fn a_superblock_that_is_unreadable_for_a_moment_does_not_fail_the_disk() -> Resu
     with_faulty_disk(|cluster, faulty| {
         faulty.disk.spoil_for_good(0);
         cluster.ok(&format!("disk scrub {} --rate 1GiB", cluster.disk_id(0)?))?;
-        wait::until("the copy is rewritten", TIMEOUT, || {
-            ensure!(cluster.engines[0].log().contains("superblock is corrupt"));
-            Ok(())
-        })?;
+        cluster.engines[0].await_log("superblock is corrupt", TIMEOUT)?;
         faulty.disk.recover();
         scrub_exits_with(cluster, 0)?;
         ensure!(!cluster.engines[0].log().contains("superblock cannot be repaired"));
@@ -193,11 +185,7 @@ fn a_structure_that_stays_unreadable_fails_the_scrub_and_the_disk() -> Result<()
             await_listed(cluster, "unstartable", None)?;
             faulty.disk.recover();
             scrub_exits_with(cluster, 0)?;
-            wait::until("the disk is sound again", TIMEOUT, || {
-                let list: String = cluster.run(&["disk", "list"])?.stdout;
-                ensure!(!list.contains("failing"), "{list}");
-                Ok(())
-            })?;
+            cluster.await_output("disk list", TIMEOUT, |list| !list.contains("failing"))?;
         }
         Ok(())
     })

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{ClusterOptions, Stopwatch, wait};
+use cairn_tests::{ClusterOptions, Stopwatch};
 use nix::sys::signal::Signal;
 
 use crate::scene::{self, GATEWAY, VOLUME};
@@ -124,10 +124,7 @@ fn engines_outlive_sighup() -> Result<()> {
             engine.signal(Signal::SIGHUP)?;
         }
         for engine in &cluster.engines {
-            wait::until("the engine says that it goes on", scene::TIMEOUT, || {
-                ensure!(engine.log().contains("SIGHUP: the engine keeps running"), "not yet");
-                Ok(())
-            })?;
+            engine.await_log("SIGHUP: the engine keeps running", scene::TIMEOUT)?;
         }
         scene::progresses(&load)?;
         scene::stop_clean(load)?;

@@ -25,9 +25,8 @@ fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catal
         cairn(cluster, &old, "cluster remove d --force")?;
         cairn(cluster, &old, "volume delete later --force --now")?;
         cairn(cluster, &old, "volume move v --from a --to b")?;
-        wait::until("the survivor is forgotten", TIMEOUT, || {
-            ensure!(!cairn(cluster, &old, "node list")?.contains("\nd "));
-            Ok(())
+        wait::until_true("the survivor is forgotten", TIMEOUT, || {
+            Ok(!cairn(cluster, &old, "node list")?.contains("\nd "))
         })?;
         cluster.engines[..3].iter().try_for_each(Engine::pause)?;
         cluster.engines[survivor].start()?;

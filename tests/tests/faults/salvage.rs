@@ -39,10 +39,8 @@ fn nodes_of(volume: &Value) -> Vec<&str> {
 }
 
 pub(crate) fn meta_members(cluster: &Cluster, count: usize) -> Result<()> {
-    wait::until(&format!("the meta group has {count} members"), TIMEOUT, || {
-        let status: String = cluster.run(&["cluster", "status"])?.stdout;
-        ensure!(status.matches(" member ").count() == count, "{status}");
-        Ok(())
+    cluster.await_output("cluster status", TIMEOUT, |status| {
+        status.matches(" member ").count() == count
     })
 }
 
@@ -75,11 +73,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
             verify::expect_clean(&verify::region(&cluster.engines[engine].nbd_tcp(), "data", ledger)?.mismatches)
         };
         read_back(cluster, GATEWAY, &mut outcome.ledger)?;
-        wait::until("the volume is degraded", TIMEOUT, || {
-            let volume: Value = cluster.volume("data")?;
-            ensure!(volume["health"] == "degraded", "{volume}");
-            Ok(())
-        })?;
+        cluster.await_volume("data", TIMEOUT, |volume| volume["health"] == "degraded")?;
         let load: Load = Load::start(
             &cluster.engines[GATEWAY].nbd_tcp(),
             "data",
@@ -89,13 +83,8 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         for _ in 0..2 {
             cluster.add_engine(&scene::options())?;
         }
-        wait::until("the replicas are rebuilt", TIMEOUT, || {
-            let volume: Value = cluster.volume("data")?;
-            ensure!(
-                volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"],
-                "{volume}"
-            );
-            Ok(())
+        cluster.await_volume("data", TIMEOUT, |volume| {
+            volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"]
         })?;
         meta_members(cluster, 3)?;
         scene::settled(cluster, &[2, 3, 4])?;
@@ -169,20 +158,11 @@ fn the_disk_of_a_retained_replica_is_not_removed_without_force() -> Result<()> {
         for _ in 0..2 {
             cluster.add_engine(&scene::options())?;
         }
-        wait::until("the replicas are rebuilt", TIMEOUT, || {
-            let volume = cluster.volume(VOLUME)?;
-            ensure!(
-                volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"],
-                "{volume}"
-            );
-            Ok(())
+        cluster.await_volume(VOLUME, TIMEOUT, |volume| {
+            volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"]
         })?;
         cluster.start_engines()?;
-        wait::until("the old disk serves, with its replica", TIMEOUT, || {
-            let log = cluster.engines[0].log();
-            ensure!(log.contains("a former replica is kept"), "{log}");
-            Ok(())
-        })?;
+        cluster.engines[0].await_log("a former replica is kept", TIMEOUT)?;
         let refused = stalls::refused("has a fenced replica", || {
             cluster.cairn().args(["disk", "remove", &disk])
         })?;
@@ -232,9 +212,8 @@ fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
         cluster.engines[2].start()?;
         cluster.engines[2].wait_healthy(TIMEOUT)?;
         stalls::ok(|| cluster.cairn_to(&[late]).args(["cluster", "salvage", "--yes"]))?;
-        wait::until("the volume serves through the other node", TIMEOUT, || {
-            ensure!(Client::connect(&cluster.engines[2].nbd_tcp(), "late")?.read(0, 4096)?[0] == 5);
-            Ok(())
+        wait::until_true("the volume serves through the other node", TIMEOUT, || {
+            Ok(Client::connect(&cluster.engines[2].nbd_tcp(), "late")?.read(0, 4096)?[0] == 5)
         })
     })
 }

@@ -77,13 +77,9 @@ fn a_deleted_source_does_not_keep_a_lost_node_from_being_removed() -> Result<()>
         (0..8).try_for_each(|mib: u64| writer.write(mib << 20, &vec![7; 1 << 20]))?;
         writer.disconnect()?;
         cluster.ok("volume clone source v")?;
-        wait::until("every replica has the snapshot and the clone", TIMEOUT, || {
-            for volume in [cluster.volume("source")?, cluster.volume(VOLUME)?] {
-                let mut replicas = volume["replicas"].as_array().into_iter().flatten();
-                ensure!(replicas.all(|replica| replica["lag"] == 0), "{volume}");
-            }
-            Ok(())
-        })?;
+        for volume in ["source", VOLUME] {
+            cluster.await_volume(volume, TIMEOUT, scene::has_no_lag)?;
+        }
         cluster.ok("volume delete source --now --force")?;
         scene::in_step(cluster, &[0, 1, 2])?;
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;

@@ -5,10 +5,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use cairn_tests::config::Config;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome, Plan};
-use cairn_tests::metrics::Page;
 use cairn_tests::{Cluster, ClusterOptions, Engine, Stopwatch, verify, wait};
 use serde_json::Value;
 
@@ -106,14 +104,16 @@ pub(crate) fn healthy(cluster: &Cluster) -> Result<()> {
     })
 }
 
+/// Whether every replica of a volume has applied all writes.
+pub(crate) fn has_no_lag(volume: &Value) -> bool {
+    let mut replicas = volume["replicas"].as_array().into_iter().flatten();
+    replicas.all(|replica| replica["lag"] == 0)
+}
+
 /// Waits until each of these engines has all that any of them knows now in its own copy of the catalogue. An answer does not show that:
 /// it comes from the meta leader's copy.
 pub(crate) fn in_step(cluster: &Cluster, engines: &[usize]) -> Result<()> {
-    let revision = |engine: usize| -> Result<f64> {
-        let config: &Config = &cluster.engines[engine].config;
-        let page: Page = Page::fetch(config.at(config.metrics))?;
-        page.sum("cairn_meta_applied_index").context("no revision")
-    };
+    let revision = |engine: usize| cluster.engines[engine].metric("cairn_meta_applied_index");
     let mut latest: f64 = 0.0;
     for engine in engines {
         latest = latest.max(revision(*engine)?);
@@ -129,10 +129,8 @@ pub(crate) fn in_step(cluster: &Cluster, engines: &[usize]) -> Result<()> {
 
 /// Waits until no group changes its members, and these engines know that.
 pub(crate) fn settled(cluster: &Cluster, engines: &[usize]) -> Result<()> {
-    wait::until("no replica comes or goes", TIMEOUT, || {
-        let health: Value = cluster.json(&["node", "list"])?;
-        ensure!(health["no_leader"].is_null() && health["moves"] == 0, "{health}");
-        Ok(())
+    cluster.await_json("node list", TIMEOUT, |health| {
+        health["no_leader"].is_null() && health["moves"] == 0
     })?;
     in_step(cluster, engines)
 }

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, wait};
 
@@ -64,8 +63,7 @@ fn scrub(cluster: &Cluster, engine: usize) -> Result<u64> {
 
 /// The metrics show two scrubs, and so many damaged and repaired blocks.
 fn is_counted(cluster: &Cluster, engine: usize, expected: u64) -> Result<()> {
-    let config = &cluster.engines[engine].config;
-    let page = Page::fetch(config.at(config.metrics))?;
+    let page = cluster.engines[engine].metrics()?;
     for (name, least) in [
         ("cairn_blocks_damaged_total", expected),
         ("cairn_blocks_repaired_total", expected),

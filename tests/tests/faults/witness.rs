@@ -7,7 +7,6 @@ use cairn_tests::cluster::{with, with_fresh};
 use cairn_tests::command::Ran;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::Load;
-use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 use serde_json::Value;
@@ -52,8 +51,7 @@ fn await_witness(cluster: &Cluster, what: &str, holds: fn(u64) -> bool) -> Resul
 fn await_one_copy(cluster: &Cluster, expected: bool) -> Result<()> {
     wait::until(&format!("OneCopy is {expected}"), TIMEOUT, || {
         let status: String = cluster.cairn_to(&[1]).args(["status"]).run()?.text();
-        let config = &cluster.engines[1].config;
-        let metric: Option<f64> = Page::fetch(config.at(config.metrics))?.sum("cairn_volume_one_copy");
+        let metric: Option<f64> = cluster.engines[1].metrics()?.sum("cairn_volume_one_copy");
         let told: [bool; 2] = [status.contains("critical OneCopy"), metric == Some(1.0)];
         ensure!(
             status.contains("1 volume") && told == [expected; 2],

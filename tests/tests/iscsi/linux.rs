@@ -100,11 +100,7 @@ fn exercise(cluster: &mut Cluster, guest: &Machine) -> Result<()> {
         guest.run("iscsiadm -m session --rescan; grep -x 524288 /sys/block/sda/size")
     })?;
     guest.run(&format!("blkdiscard {DEVICE}"))?;
-    wait::until("the discard has freed all blocks", TIMEOUT, || {
-        (cluster.volume("disk")?["allocated_bytes"] == 0)
-            .then_some(())
-            .context("not yet")
-    })
+    cluster.await_volume("disk", TIMEOUT, |volume| volume["allocated_bytes"] == 0)
 }
 
 #[test]

@@ -56,10 +56,8 @@ fn discovery_and_status_follow_the_portals_and_a_long_name_can_log_in() -> Resul
         move_portal(cluster, port, Some("127.0.0.9"))?;
         await_states(cluster, volume, "listening", false)?;
         await_discovery(cluster, [2, 1])?;
-        wait::until("the new address is stored", TIMEOUT, || {
-            let listed: Value = cluster.json(&["volume", "list"])?;
-            ensure!(listed.to_string().contains("127.0.0.9:"), "{listed}");
-            Ok(())
+        cluster.await_json("volume list", TIMEOUT, |listed| {
+            listed.to_string().contains("127.0.0.9:")
         })?;
         cluster.engines[2].kill()?;
         await_discovery(cluster, [2, 1])
@@ -72,13 +70,8 @@ fn a_session_is_shown_and_an_engine_without_a_quorum_refuses_logins() -> Result<
         let url: String = cluster.engines[1].iscsi_url("", &export(cluster, "disk", &["--multipath"])?);
         let mut qemu: Command = Command::new("qemu-io");
         let mut qemu: Child = qemu.args(["-f", "raw", &url]).stdin(Stdio::piped()).spawn()?;
-        let await_sessions = |sessions: Value| {
-            wait::until("the sessions are shown", TIMEOUT, || {
-                let shown: Value = cluster.volume("disk")?;
-                ensure!(shown["iscsi_sessions"] == sessions, "{shown}");
-                Ok(())
-            })
-        };
+        let await_sessions =
+            |sessions: Value| cluster.await_volume("disk", TIMEOUT, |shown| shown["iscsi_sessions"] == sessions);
         let shown: Result<()> = await_sessions(json!([{"initiator": "iqn.2008-11.org.linux-kvm", "node": "b"}]));
         // This closes its input.
         qemu.wait()?;

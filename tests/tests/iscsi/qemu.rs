@@ -64,10 +64,8 @@ fn qemu_io_sees_only_pauses_while_engines_are_killed() -> Result<()> {
             let running = scope.spawn(|| load(&urls[0], &rounds, &stop));
             let goes_on = || {
                 let goal: u64 = rounds.load(Ordering::Relaxed) + PLACES + 1;
-                wait::until("the load goes on", TIMEOUT, || {
-                    (rounds.load(Ordering::Relaxed) > goal || running.is_finished())
-                        .then_some(())
-                        .context("not yet")
+                wait::until_true("the load goes on", TIMEOUT, || {
+                    Ok(rounds.load(Ordering::Relaxed) > goal || running.is_finished())
                 })
             };
             let faults: Result<()> = goes_on().and_then(|()| {

@@ -162,9 +162,8 @@ fn kill_keepers(guest: &Machine) -> Result<()> {
 /// Lets the pod have the volume's new size. A kubelet asks again if it is told to, as while requests of an earlier connection may be under way.
 fn expand(cluster: &Cluster, kubelet: &Kubelet, bytes: u64) -> Result<()> {
     cluster.command(&format!("volume resize volume --size {bytes}")).ok()?;
-    wait::until("the pod has the volume's new size", Duration::from_secs(60), || {
-        ensure!(kubelet.expand()? == i64::try_from(bytes)?, "another size");
-        Ok(())
+    wait::until_true("the pod has the volume's new size", Duration::from_secs(60), || {
+        Ok(kubelet.expand()? == i64::try_from(bytes)?)
     })?;
     let (total, _) = kubelet.usage()?;
     ensure!(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_shared;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, MIB, Tool, wait};
+use cairn_tests::{Cluster, MIB, Tool};
 
 fn resize(cluster: &Cluster, name: &str, bytes: u64) -> Tool {
     cluster.command(&format!("volume resize {name} --size {bytes}"))
@@ -51,13 +51,8 @@ fn nobody_is_refused_anything_while_a_volume_grows() -> Result<()> {
             ensure!(client.read(step * 4 * MIB - 4096, 4096)? == [mark; 4096]);
             ensure!(client.read((step - 1) * 4 * MIB - 512, 1024)? == [mark; 1024]);
         }
-        wait::until("a leader tells the size", Duration::from_secs(60), || {
-            let volume = cluster.volume("steps")?;
-            ensure!(
-                volume["size_bytes"] == 28 * MIB && volume["served_bytes"] == 28 * MIB,
-                "{volume}"
-            );
-            Ok(())
+        cluster.await_volume("steps", Duration::from_secs(60), |volume| {
+            volume["size_bytes"] == 28 * MIB && volume["served_bytes"] == 28 * MIB
         })?;
         client.disconnect()
     })

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_shared;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Stopwatch, stalls, wait};
+use cairn_tests::{Stopwatch, stalls};
 
 /// The longest that the first write through another engine may take: an election at worst, and far less than the time after
 /// which a holder counts as gone.
@@ -75,10 +75,8 @@ fn whoever_has_a_volume_is_named_as_he_named_himself() -> Result<()> {
         let export = given["export"].as_str().context("no export")?;
         let mut client = Client::connect(&cluster.engines[1].nbd_tcp(), export)?;
         client.write(0, &[1; 4096])?;
-        wait::until("a leader names the client", Duration::from_secs(60), || {
-            let volume = cluster.volume("named")?;
-            ensure!(volume["attached_to"] == "db-1", "{volume}");
-            Ok(())
+        cluster.await_volume("named", Duration::from_secs(60), |volume| {
+            volume["attached_to"] == "db-1"
         })?;
         for verb in ["delete", "detach"] {
             let refused = stalls::refused("client 'db-1'", || cluster.cairn().args(["volume", verb, "named"]))?;

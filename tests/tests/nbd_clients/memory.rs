@@ -16,7 +16,7 @@ const LIMIT: &str = "cairn_map_memory_limit_bytes";
 /// Waits until the disks have these values, the lowest first.
 fn await_metric(cluster: &Cluster, name: &str, expected: &[u32]) -> Result<()> {
     wait::until(&format!("{name} is {expected:?}"), TIMEOUT, || {
-        let page: Page = Page::fetch(cluster.engines[0].config.at(cluster.engines[0].config.metrics))?;
+        let page: Page = cluster.engines[0].metrics()?;
         let mut found: Vec<f64> = page
             .samples
             .iter()

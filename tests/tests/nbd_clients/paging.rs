@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with;
 use cairn_tests::fio::{Job, Target};
-use cairn_tests::metrics::Page;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 
 /// Written block by block in no order it needs a map of twice the memory.
@@ -52,7 +51,7 @@ fn frugal(cluster: &Cluster) -> Result<()> {
 fn check_metrics(cluster: &Cluster) -> Result<()> {
     let mut read = 0.0;
     for engine in &cluster.engines {
-        let page = Page::fetch(engine.config.at(engine.config.metrics))?;
+        let page = engine.metrics()?;
         let bytes = page.sum("cairn_map_memory_bytes").context("no metric of memory")?;
         ensure!(bytes <= 2.0 * MAP_MEMORY as f64, "the maps take {bytes} bytes");
         read += page.sum("cairn_map_pages_read_total").context("no metric of reads")?;

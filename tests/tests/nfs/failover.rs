@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
+use cairn_tests::ClusterOptions;
 use cairn_tests::net::{End, Weather};
 use cairn_tests::vm::Kernel;
-use cairn_tests::{ClusterOptions, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -79,10 +79,8 @@ fn repair(site: &mut Site<'_>, node: usize) -> Result<()> {
     if site.nodes[node].has_driver_ended()? {
         site.start_plugin(node)?;
     }
-    wait::until("the volume is healthy", TIMEOUT, || {
-        ensure!(site.cluster.volume(VOLUME)?["health"] == "healthy", "not yet");
-        Ok(())
-    })
+    site.cluster
+        .await_volume(VOLUME, TIMEOUT, |volume| volume["health"] == "healthy")
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Tool, metrics, wait};
+use cairn_tests::{Cluster, ClusterOptions, Tool, metrics};
 use serde_json::Value;
 
 /// The names of the previous release.
@@ -72,11 +72,7 @@ fn surface() -> Result<BTreeSet<String>> {
     settings(&fs::read_to_string(source.join(SETTINGS))?, &mut lines);
     with_fresh(&ClusterOptions::default(), |cluster| {
         commands(cluster, &[], &mut lines)?;
-        wait::until("a disk's health is known", TIMEOUT, || {
-            let list: Value = cluster.json(&["disk", "list"])?;
-            ensure!(list["disks"][0]["health"].is_object(), "{list}");
-            Ok(())
-        })?;
+        cluster.await_json("disk list", TIMEOUT, |list| list["disks"][0]["health"].is_object())?;
         for question in QUESTIONS {
             let answer = cluster.typed(question);
             let name = question.split(' ').take(2).collect::<Vec<_>>().join(" ");

@@ -41,9 +41,7 @@ fn volumes_of_one_name_and_their_snapshots_come_back() -> Result<()> {
         refused(cluster, "volume undelete second", "not in the bin")?;
         cluster.typed("volume protect twice --bin 1s")?;
         cluster.typed("volume delete twice --snapshots --force")?;
-        wait::until("it has expired", TIMEOUT, || {
-            ids(cluster, "twice")?.is_empty().then_some(()).context("it is there")
-        })
+        wait::until_true("it has expired", TIMEOUT, || Ok(ids(cluster, "twice")?.is_empty()))
     })
 }
 
@@ -57,10 +55,8 @@ fn an_encrypted_volume_keeps_its_key_in_the_bin_and_is_rewrapped_there() -> Resu
     }
     refused(cluster, "volume undelete erased", "not in the bin")?;
     keys::write(cluster.dir(), 2)?;
-    wait::until("it is rewrapped", TIMEOUT, || {
-        (cluster.typed("volume rewrap --all")?["volumes"][0]["changed"] == true)
-            .then_some(())
-            .context("it is not")
+    wait::until_true("it is rewrapped", TIMEOUT, || {
+        Ok(cluster.typed("volume rewrap --all")?["volumes"][0]["changed"] == true)
     })?;
     cluster.typed("volume undelete kept")?;
     holds(cluster, "kept", 0..1, 7)?;
@@ -102,9 +98,8 @@ fn the_last_snapshot_that_fits_goes_to_the_bin_and_yields_only_to_a_new_one() ->
         ensure!(audited(cluster, "PurgeEarly")?.is_empty());
         cluster.typed("snapshot create v --name new")?;
         cluster.typed("volume clone v twin")?;
-        wait::until("both purges are audited", TIMEOUT, || {
-            ensure!(audited(cluster, "PurgeEarly")? == ["v", "v"]);
-            Ok(())
+        wait::until_true("both purges are audited", TIMEOUT, || {
+            Ok(audited(cluster, "PurgeEarly")? == ["v", "v"])
         })?;
         cluster.typed("snapshot undelete v@s3").map(drop)
     })
@@ -137,9 +132,8 @@ fn a_full_bin_counts_as_free_and_gives_way_only_to_writes_oldest_first() -> Resu
             fill(cluster, name, 0..part, 1)?;
             cluster.typed(&format!("volume delete {name}"))?;
         }
-        wait::until("the bin counts as free", TIMEOUT, || {
-            ensure!(mib(cluster, "used_bytes")? == 0 && largest()? > Some(empty * 9 / 10));
-            Ok(())
+        wait::until_true("the bin counts as free", TIMEOUT, || {
+            Ok(mib(cluster, "used_bytes")? == 0 && largest()? > Some(empty * 9 / 10))
         })?;
         cluster.typed("volume create live --size 1GiB --replicas 1")?;
         fill(cluster, "live", 0..1, 2)?;
@@ -148,9 +142,8 @@ fn a_full_bin_counts_as_free_and_gives_way_only_to_writes_oldest_first() -> Resu
             "nothing has waited"
         );
         fill(cluster, "live", 1..part / 2, 2)?;
-        wait::until("the purge is audited", TIMEOUT, || {
-            ensure!(audited(cluster, "PurgeEarly")? == ["old"]);
-            Ok(())
+        wait::until_true("the purge is audited", TIMEOUT, || {
+            Ok(audited(cluster, "PurgeEarly")? == ["old"])
         })?;
         cluster.typed("volume undelete new")?;
         holds(cluster, "new", 0..part, 1)
@@ -173,17 +166,15 @@ fn full_disks_shed_their_replicas_of_a_deleted_volume_which_regrows_when_it_is_u
         }
         cluster.typed("volume delete deleted")?;
         fill(cluster, "live", 1..part + 4, 2)?;
-        wait::until("two replicas are shed", TIMEOUT, || {
-            ensure!(audited(cluster, "ShedReplica")? == ["deleted"; 2]);
-            Ok(())
+        wait::until_true("two replicas are shed", TIMEOUT, || {
+            Ok(audited(cluster, "ShedReplica")? == ["deleted"; 2])
         })?;
         for line in ["volume delete live --now", "volume undelete deleted"] {
             cluster.typed(line)?;
         }
         holds(cluster, "deleted", 0..part, 1)?;
-        wait::until("it has regrown", TIMEOUT, || {
-            ensure!(cluster.volume("deleted")?["replicas"][2].is_object());
-            Ok(())
+        wait::until_true("it has regrown", TIMEOUT, || {
+            Ok(cluster.volume("deleted")?["replicas"][2].is_object())
         })
     })
 }
@@ -222,9 +213,8 @@ fn the_bin_yields_to_a_new_replica_on_the_disk_that_needs_it() -> Result<()> {
         wait::until("it has three replicas", TIMEOUT, || {
             cluster.typed("volume replicas live --count 3")
         })?;
-        wait::until("the purge is audited", TIMEOUT, || {
-            ensure!(audited(cluster, "PurgeEarly")? == ["in-the-way"]);
-            Ok(())
+        wait::until_true("the purge is audited", TIMEOUT, || {
+            Ok(audited(cluster, "PurgeEarly")? == ["in-the-way"])
         })?;
         cluster.typed("volume undelete beside").map(drop)
     })
@@ -242,13 +232,8 @@ fn a_snapshot_shows_what_it_keeps_beside_a_deleted_one() -> Result<()> {
         for name in ["tuesday", "wednesday"] {
             cluster.typed(&format!("snapshot delete weekly@{name}"))?;
         }
-        wait::until("it shows", TIMEOUT, || {
-            let monday: Value = cluster.typed("snapshot show weekly@monday")?;
-            ensure!(
-                monday["kept_bytes"] == 1 << 20 && monday["exclusive_bytes"] == 1 << 20,
-                "{monday}"
-            );
-            Ok(())
+        cluster.await_json("snapshot show weekly@monday", TIMEOUT, |monday| {
+            monday["kept_bytes"] == 1 << 20 && monday["exclusive_bytes"] == 1 << 20
         })
     })
 }
@@ -304,11 +289,8 @@ fn points_and_snapshots_that_share_blocks_do_not_push_a_volume_out() -> Result<(
             "nothing has waited"
         );
         fill(cluster, "busy", part..part * 3 / 2, 2)?;
-        wait::until("the snapshots are purged", TIMEOUT, || {
-            cluster.typed("bin list")?["entries"][1]
-                .is_null()
-                .then_some(())
-                .context("they are there")
+        wait::until_true("the snapshots are purged", TIMEOUT, || {
+            Ok(cluster.typed("bin list")?["entries"][1].is_null())
         })?;
         cluster.typed("volume protect busy --points on")?;
         let point: String = wait::until("there is a point", TIMEOUT, || {

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use cairn_history::bulk;
 use cairn_tests::cluster::with;
-use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, MIB, keys, wait};
 
@@ -64,15 +63,8 @@ fn is_whole(cluster: &Cluster, volume: &str) -> Result<bool> {
     Ok(cluster.volume(volume)?["origin"]["whole"] == true)
 }
 
-fn await_whole(cluster: &Cluster, volume: &str) -> Result<()> {
-    wait::until(
-        &format!("clone {volume} is whole"),
-        Duration::from_secs(120),
-        || match is_whole(cluster, volume)? {
-            true => Ok(()),
-            false => bail!("{}", cluster.volume(volume)?["origin"]),
-        },
-    )
+fn await_whole(cluster: &Cluster, name: &str) -> Result<()> {
+    cluster.await_volume(name, Duration::from_secs(120), |clone| clone["origin"]["whole"] == true)
 }
 
 /// Cuts the power once more, and lets clones become whole afterwards.
@@ -85,8 +77,7 @@ fn hasten(cluster: &mut Cluster) -> Result<()> {
 
 /// Volumes and snapshots that the catalogue knows, those included that nobody is shown.
 fn known(cluster: &Cluster) -> Result<(f64, f64)> {
-    let config = &cluster.engines[0].config;
-    let metrics = Page::fetch(config.at(config.metrics))?;
+    let metrics = cluster.engines[0].metrics()?;
     let sum = |name: &str| metrics.sum(name).unwrap_or_default();
     Ok((sum("cairn_volumes"), sum("cairn_snapshots")))
 }
@@ -231,12 +222,8 @@ fn a_snapshot_is_restored_and_a_volume_made_while_a_node_is_away() -> Result<()>
         is_refused(cluster, "volume delete restored", "attached to node 'b'")?;
         client.disconnect()?;
         cluster.start_ready()?;
-        for volume in ["restored", "fresh"] {
-            wait::until("all replicas are there", Duration::from_secs(120), || {
-                let health = &cluster.volume(volume)?["health"];
-                ensure!(health == "healthy", "{volume} is {health}");
-                Ok(())
-            })?;
+        for name in ["restored", "fresh"] {
+            cluster.await_volume(name, Duration::from_secs(120), |volume| volume["health"] == "healthy")?;
         }
         // The third one is needed now.
         cluster.engines[0].kill()?;

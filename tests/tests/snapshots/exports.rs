@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, MIB, Tool, keys};
+use cairn_tests::{Cluster, Engine, MIB, Tool, keys};
 
 use crate::with_keys;
 
@@ -70,11 +70,7 @@ fn space_is_told(cluster: &Cluster) -> Result<()> {
     for (field, value) in expected {
         ensure!(volume[field] == value, "{field} is not {value}: {volume}");
     }
-    let pages = cluster
-        .engines
-        .iter()
-        .map(|engine| Page::fetch(engine.config.at(engine.config.metrics)));
-    let pages: Vec<Page> = pages.collect::<Result<_>>()?;
+    let pages: Vec<Page> = cluster.engines.iter().map(Engine::metrics).collect::<Result<_>>()?;
     for (field, value) in &expected[..4] {
         let name = format!("cairn_volume_{field}");
         let of_engine = |page: &Page| page.sum_with(&name, "volume=\"snapped\"");

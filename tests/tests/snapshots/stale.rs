@@ -87,10 +87,7 @@ fn a_deletion_without_a_quorum_says_so_and_is_recorded_later() -> Result<()> {
         let said: String = cluster.ok("volume delete v --force")?.text();
         ensure!(said.contains("have not recorded its deletion"), "{said}");
         cluster.engines[holder].start()?;
-        wait::until("the replica's engine has recorded it", TIMEOUT, || {
-            ensure!(cluster.engines[holder].log().contains("recorded a deletion"));
-            Ok(())
-        })?;
+        cluster.engines[holder].await_log("recorded a deletion", TIMEOUT)?;
         cluster.engines[..STALE].iter_mut().try_for_each(Engine::kill)?;
         cluster.engines[STALE].start()?;
         says(cluster, "volume attach v --client db", "missed the deletion of volume")

@@ -53,9 +53,8 @@ impl Writer {
 
     fn wait_for_rounds(&self, more: u64) -> Result<()> {
         let target = self.rounds.load(Ordering::Relaxed) + more;
-        wait::until("the writer gets on", TIMEOUT, || {
-            ensure!(self.rounds.load(Ordering::Relaxed) >= target);
-            Ok(())
+        wait::until_true("the writer gets on", TIMEOUT, || {
+            Ok(self.rounds.load(Ordering::Relaxed) >= target)
         })
     }
 

@@ -1,8 +1,8 @@
 //! Decides which engine's copy of the catalogue answers, and which release writes its snapshot.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use cairn_tests::metrics::Page;
-use cairn_tests::{Cluster, Engine, wait};
+use cairn_tests::{Cluster, Engine};
 
 use crate::fleet::{self, TIMEOUT};
 
@@ -29,7 +29,7 @@ pub(crate) fn lead_at(cluster: &mut Cluster, engines: &[usize]) -> Result<()> {
 /// Sends commands until all that the catalogue has now is in a snapshot, and in no engine's log.
 pub(crate) fn compact(cluster: &Cluster) -> Result<()> {
     let log = |engine: &Engine| -> Result<[f64; 2]> {
-        let page: Page = Page::fetch(engine.config.at(engine.config.metrics))?;
+        let page: Page = engine.metrics()?;
         let applied: f64 = page.sum("cairn_meta_applied_index").context("no revision")?;
         Ok([
             applied - page.sum("cairn_meta_log_entries").context("no entries")?,
@@ -56,11 +56,5 @@ pub(crate) fn compact(cluster: &Cluster) -> Result<()> {
 
 /// Waits until an engine has loaded a snapshot.
 pub(crate) fn await_restored(engine: &Engine) -> Result<()> {
-    wait::until("the new member has loaded the snapshot", TIMEOUT, || {
-        ensure!(
-            engine.log().contains("the catalogue is restored from the state"),
-            "its log does not say so"
-        );
-        Ok(())
-    })
+    engine.await_log("the catalogue is restored from the state", TIMEOUT)
 }

@@ -85,11 +85,7 @@ pub(crate) fn await_equal(cluster: &Cluster, volume: &str) -> Result<()> {
 }
 
 pub(crate) fn await_detached(cluster: &Cluster, volume: &str) -> Result<()> {
-    wait::until(&format!("{volume} is detached"), TIMEOUT, || {
-        cluster.volume(volume)?["attached_to"]
-            .as_null()
-            .context("it is attached")
-    })
+    cluster.await_volume(volume, TIMEOUT, |shown| shown["attached_to"].is_null())
 }
 
 /// Does a [`restart`], and waits until all volumes are healthy again.

@@ -87,10 +87,7 @@ fn upgrade_under_a_relayed_client(cluster: &mut Cluster) -> Result<()> {
     for release in [New, Old, New] {
         let mut relay: Engine = cluster.engines[0].start_relay()?;
         fleet::install(cluster, 0, release, || load.goes_on(20, TIMEOUT))?;
-        wait::until("the engine has its connection back", TIMEOUT, || {
-            ensure!(relay.log().contains("has a connection back"), "{}", relay.log());
-            Ok(())
-        })?;
+        relay.await_log("has a connection back", TIMEOUT)?;
         ensure!(relay.terminate(TIMEOUT)?.0.success(), "{}", relay.log());
     }
     for engine in [1, 2] {

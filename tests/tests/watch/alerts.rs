@@ -152,16 +152,13 @@ impl Trial {
     fn make_all(&mut self, data_dir: &SmallFilesystem, vault: &Vault) -> Result<()> {
         create_claimed(&self.cluster, "v", "shop/data", 400 << 20)?;
         // One slow commit among the first few keeps an alert firing for two minutes, and a burn rate for longer.
-        wait::until("all is well", 3 * TIMEOUT, || {
-            ensure!(
-                self.prometheus
-                    .alerts("firing", "2s")?
-                    .iter()
-                    .all(|id| id.ends_with("BudgetBurn"))
-                    && problems(&self.cluster)?.is_empty(),
-                "not yet"
-            );
-            Ok(())
+        wait::until_true("all is well", 3 * TIMEOUT, || {
+            Ok(self
+                .prometheus
+                .alerts("firing", "2s")?
+                .iter()
+                .all(|id| id.ends_with("BudgetBurn"))
+                && problems(&self.cluster)?.is_empty())
         })?;
         self.slow_writes()?;
         self.has_never_fired(&[
@@ -240,9 +237,8 @@ impl Trial {
         self.has_never_fired(&["OneCopy"])?;
         self.cluster.json(&["volume", "set", "w", "--witness-full", "alone"])?;
         self.fires(&["OneCopy"], |cluster| write(cluster).map(drop))?;
-        wait::until("all is written", TIMEOUT, || {
-            ensure!(write(&mut self.cluster)? == (FILLED_MIB, false), "not yet");
-            Ok(())
+        wait::until_true("all is written", TIMEOUT, || {
+            Ok(write(&mut self.cluster)? == (FILLED_MIB, false))
         })?;
         self.cluster.start_engines()?;
         wait::until("it has two copies again", TIMEOUT, || {

@@ -68,9 +68,8 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
             .is_some_and(|silent| silent.len() == 2)
     );
     ensure!(cluster.run(&["status"])?.code == Some(1));
-    wait::until("the last engine has stepped down", TIMEOUT, || {
-        ensure!(problems(cluster)?.contains("NoMajority"), "not yet");
-        Ok(())
+    wait::until_true("the last engine has stepped down", TIMEOUT, || {
+        Ok(problems(cluster)?.contains("NoMajority"))
     })
 }
 

@@ -86,12 +86,8 @@ impl Visitor {
         self.visit(&[], "Create a volume", "volumes")?;
         // What is typed, and the focus, outlive the next figures.
         browser.fill("q", "orders")?;
-        wait::until("the page has fetched itself", TIMEOUT, || {
-            ensure!(
-                browser.run("return performance.getEntriesByName(location.href, 'resource').length")? != 0,
-                "not yet"
-            );
-            Ok(())
+        wait::until_true("the page has fetched itself", TIMEOUT, || {
+            Ok(browser.run("return performance.getEntriesByName(location.href, 'resource').length")? != 0)
         })?;
         browser.fill("q", "-")?;
         browser.press(ENTER).and_then(|()| browser.sees("Volumes 1\n"))?;
@@ -243,15 +239,11 @@ fn every_page_can_be_used_by_everybody_and_tells_the_truth() -> Result<()> {
         visitor.see_it_fail(cluster)?;
         drop(server);
         visitor.browser.sees("The dashboard does not answer")?;
-        wait::until("old figures are grey", TIMEOUT, || {
-            ensure!(
-                visitor
-                    .browser
-                    .run("return getComputedStyle(document.querySelector('main')).filter")?
-                    != "none",
-                "not yet"
-            );
-            Ok(())
+        wait::until_true("old figures are grey", TIMEOUT, || {
+            Ok(visitor
+                .browser
+                .run("return getComputedStyle(document.querySelector('main')).filter")?
+                != "none")
         })
     })
 }

@@ -69,15 +69,11 @@ fn every_expression_has_an_answer() -> Result<()> {
                 .replace("$__rate_interval", "1m")
                 .replace("$job", "cairn-engines")
                 .replace("$volume", "v");
-            wait::until(&expression, TIMEOUT, || {
-                ensure!(
-                    prometheus
-                        .query(&expression)?
-                        .iter()
-                        .any(|series| series["value"][1] != "NaN"),
-                    "no answer"
-                );
-                Ok(())
+            wait::until_true(&expression, TIMEOUT, || {
+                Ok(prometheus
+                    .query(&expression)?
+                    .iter()
+                    .any(|series| series["value"][1] != "NaN"))
             })?;
         }
         println!("{} expressions have an answer", all.len());
