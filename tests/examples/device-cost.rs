@@ -20,7 +20,7 @@ use cairn_tests::command::system;
 use cairn_tests::vm::{Extras, HOST, Kernel, Machine};
 use cairn_tests::{Cluster, ClusterOptions};
 
-use guest::{DRIVER, KUBELET_DIR, background, log, serve_driver, start_driver};
+use guest::{DRIVER, KUBELET_DIR, log, serve_driver, start_driver};
 use kubelet::Kubelet;
 
 const VOLUME: &str = "volume";
@@ -71,7 +71,7 @@ fn measure(cluster: &Cluster, guest: &Machine) -> Result<Rates> {
         "socat -b 262144 UNIX-LISTEN:/run/cairn/nbd.sock,fork TCP:{HOST}:{},nodelay",
         engine.nbd
     );
-    background(guest, "relay", &relay)?;
+    guest.background("relay", &relay)?;
     let control: String = format!("{HOST}:{}", engine.control);
     serve_driver(guest, &control, KINDS[0])?;
     let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);

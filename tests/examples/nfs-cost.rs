@@ -68,7 +68,7 @@ fn main() -> Result<()> {
         site.cluster.create_volume(VOLUME, 512 << 20)?;
         site.guest.run("mkdir -p /run/cairn")?;
         let engine = &site.cluster.engines[0].config;
-        site.background(
+        site.guest.background(
             "nbd",
             &format!(
                 "socat -b 262144 UNIX-LISTEN:/run/cairn/nbd.sock,fork TCP:{}:{},nodelay",

@@ -16,6 +16,17 @@ pub struct Tool {
     timeout: Duration,
 }
 
+/// A process that is killed when this is dropped.
+#[derive(Debug)]
+pub struct Running(pub Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
 /// What a program left behind.
 #[derive(Debug, Clone)]
 pub struct Ran {

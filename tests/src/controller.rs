@@ -2,19 +2,20 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use crate::binaries::Binaries;
+use crate::command::Running;
 use crate::engine::Engine;
 use crate::{ports, wait};
 
 /// It ends with this.
 #[derive(Debug)]
 pub struct Controller {
-    process: Child,
+    _process: Running,
     socket: PathBuf,
 }
 
@@ -30,7 +31,7 @@ impl Controller {
         let log = File::create(dir.join("controller.log"))?;
         let process = command.stdin(Stdio::null()).stderr(log).spawn();
         let started = Self {
-            process: process.context("cannot run cairn-csi")?,
+            _process: Running(process.context("cannot run cairn-csi")?),
             socket,
         };
         wait::until("the controller listens", Duration::from_secs(60), || {
@@ -44,13 +45,5 @@ impl Controller {
     /// Where it listens.
     pub fn socket(&self) -> &Path {
         &self.socket
-    }
-}
-
-impl Drop for Controller {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use crate::binaries::Binaries;
 use crate::config::Config;
 use crate::metrics::{self, Page};
-use crate::nbd::Address;
+use crate::nbd::{Address, Client};
 use crate::wait;
 
 /// An engine and the files it lives on.
@@ -269,6 +269,13 @@ impl Engine {
     /// The NBD server on its unix socket.
     pub fn nbd_unix(&self) -> Address {
         Address::Unix(self.config.socket.clone())
+    }
+
+    /// Writes to an export over a TCP connection of its own, and disconnects.
+    pub fn write_once(&self, export: &str, offset: u64, data: &[u8]) -> Result<()> {
+        let mut client: Client = Client::connect(&self.nbd_tcp(), export)?;
+        client.write(offset, data)?;
+        client.disconnect()
     }
 
     /// The URL of an iSCSI target's disk. `credential` is empty, or `USER%SECRET@`.

@@ -84,6 +84,14 @@ impl Job {
         self
     }
 
+    /// Verifies every block that it writes, and ends at the first wrong one.
+    #[must_use]
+    pub fn verified(self) -> Self {
+        self.with("verify=crc32c")
+            .with("verify_fatal=1")
+            .with("verify_state_save=0")
+    }
+
     /// fio leaves what files it makes here.
     #[must_use]
     pub fn dir(mut self, dir: &Path) -> Self {

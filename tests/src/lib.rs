@@ -48,7 +48,7 @@ pub mod wait;
 
 pub use binaries::Binaries;
 pub use cluster::{Cluster, ClusterOptions, MIB};
-pub use command::Tool;
+pub use command::{Running, Tool};
 pub use controller::Controller;
 pub use engine::Engine;
 pub use node::Node;

@@ -12,7 +12,7 @@ use cairn_history::rng::mix;
 use crate::ledger::{BLOCK_BYTES, BLOCK_BYTES_U64, Ledger};
 use crate::nbd::{Address, Client, Command, Reply};
 use crate::samples::Samples;
-use crate::wait;
+use crate::{verify, wait};
 
 /// How a load behaves.
 #[derive(Debug, Clone)]
@@ -139,6 +139,13 @@ impl Load {
     pub fn stop(self) -> Result<Outcome> {
         self.stop.store(true, Ordering::Relaxed);
         self.join()
+    }
+
+    /// Stops a load that must have seen no error and no wrong block.
+    pub fn stop_clean(self) -> Result<Outcome> {
+        let outcome: Outcome = self.stop()?;
+        ensure!(outcome.failure.is_none(), "the client saw {:?}", outcome.failure);
+        verify::expect_clean(&outcome.mismatches).map(|()| outcome)
     }
 
     /// Waits until it ends by itself.

@@ -4,18 +4,17 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use crate::{Cluster, Tool, metrics, ports, wait};
+use crate::{Cluster, Running, Tool, metrics, ports, wait};
 
 /// It ends with this value.
 #[derive(Debug)]
 pub struct Prometheus {
-    child: Child,
+    _process: Running,
     address: SocketAddr,
 }
 
@@ -62,7 +61,7 @@ impl Prometheus {
             r#"exec "$0" --config.file=prometheus.yml --storage.tsdb.path=data --web.listen-address={address} >log 2>&1"#
         );
         let started = Self {
-            child: Tool::new("sh").args(["-c", &line]).arg(program).dir(dir).start()?,
+            _process: Running(Tool::new("sh").args(["-c", &line]).arg(program).dir(dir).start()?),
             address,
         };
         wait::until("Prometheus has scraped all targets", Duration::from_secs(120), || {
@@ -95,12 +94,5 @@ impl Prometheus {
             .iter()
             .filter_map(|one| Some(one["metric"]["alertname"].as_str()?.strip_prefix("Cairn")?.to_owned()))
             .collect())
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }

@@ -58,6 +58,11 @@ pub fn region(address: &Address, export: &str, ledger: &mut Ledger) -> Result<Ve
     }
 }
 
+/// Reads the ledger's region back, and fails if a block is wrong.
+pub fn intact(address: &Address, export: &str, ledger: &mut Ledger) -> Result<()> {
+    expect_clean(&region(address, export, ledger)?.mismatches)
+}
+
 /// Fails with the first few mismatches, if there are any.
 pub fn expect_clean(mismatches: &[String]) -> Result<()> {
     let few = mismatches.iter().take(5).cloned().collect::<Vec<_>>().join("\n");

@@ -261,6 +261,15 @@ impl Client {
         Ok(reply.data)
     }
 
+    /// Reads the whole export.
+    pub fn read_all(&mut self) -> Result<Vec<u8>> {
+        let mut data: Vec<u8> = Vec::new();
+        for offset in (0..self.size).step_by(1 << 20) {
+            data.extend(self.read(offset, u32::try_from((self.size - offset).min(1 << 20))?)?);
+        }
+        Ok(data)
+    }
+
     /// Says goodbye.
     pub fn disconnect(mut self) -> Result<()> {
         self.send(Command::Disconnect, 0, 0, 0, &[]).map(|_| ())

@@ -199,6 +199,12 @@ impl Machine {
         }
     }
 
+    /// Starts a program in the guest, with its output in `/tmp/NAME.log` and its id in `/tmp/NAME.pid`.
+    pub fn background(&self, name: &str, command: &str) -> Result<()> {
+        let script: String = format!("setsid {command} >>/tmp/{name}.log 2>&1 </dev/null & echo $! >/tmp/{name}.pid");
+        self.run(&script).map(drop)
+    }
+
     /// The end of what the guest's kernel has said.
     pub fn console(&self) -> String {
         let text = fs::read(&self.console).unwrap_or_default();

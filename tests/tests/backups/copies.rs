@@ -7,10 +7,10 @@ use cairn_tests::cluster::alone;
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
-use cairn_tests::{ClusterOptions, MIB, Tool, wait};
+use cairn_tests::{ClusterOptions, MIB, Running, Tool, wait};
 use serde_json::Value;
 
-use crate::sites::{Load, OUTAGE, Site, TIMEOUT, Worker, with_sites};
+use crate::sites::{Load, OUTAGE, Site, TIMEOUT, with_sites};
 use crate::user::{files, json, listed, noisy, read};
 
 fn now_s() -> Result<u64> {
@@ -51,9 +51,9 @@ fn workers_keep_up_through_a_slow_and_a_lost_bucket() -> Result<()> {
         );
         east.ok(&format!("set s3/shop --interval {interval}"))?;
         let load: Load = east.load(100)?;
-        let _workers: Vec<Worker> = sites
+        let _workers: Vec<Running> = sites
             .iter()
-            .map(|site| site.copy("run s3/shop --metrics-file copy.prom").start().map(Worker))
+            .map(|site| site.copy("run s3/shop --metrics-file copy.prom").start().map(Running))
             .collect::<Result<_>>()?;
         await_round(west)?;
         let usual_s: u64 = await_round(west)?;
@@ -174,7 +174,7 @@ fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
             |request| request.starts_with("GET /bucket/packs/"),
             1,
         )?;
-        drop(Worker(halfway.context("it has downloaded only one pack")?));
+        drop(Running(halfway.context("it has downloaded only one pack")?));
         west.gate.release(false);
         west.cluster.restart_all()?;
         let mut client: Client = Client::connect(&west.cluster.engines[0].nbd_unix(), "data")?;

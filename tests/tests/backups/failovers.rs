@@ -2,10 +2,11 @@
 //! copy, which then reaches the bucket or not. `CAIRN_EVERY_STEP=1` uses three engines, and also kills at each object of a backup.
 
 use anyhow::{Context as _, Result, ensure};
+use cairn_tests::Running;
 use cairn_tests::cluster::alone;
 use serde_json::Value;
 
-use crate::sites::{Load, Site, Worker, with_sites};
+use crate::sites::{Load, Site, with_sites};
 
 fn is_thorough() -> bool {
     std::env::var_os("CAIRN_EVERY_STEP").is_some()
@@ -26,7 +27,7 @@ fn interrupt(site: &mut Site<'_>, words: &str, step: usize) -> Result<usize> {
     let Some(worker) = site.gate.stop_at(site.copy(words), counts, step)? else {
         return Ok(0);
     };
-    drop(Worker(worker));
+    drop(Running(worker));
     site.gate.release(step.is_multiple_of(2));
     site.cluster.restart_all()?;
     site.ok(words).map(|_| 1).with_context(|| format!("after step {step}"))

@@ -197,7 +197,7 @@ fn every_committed_backup_restores_here_and_in_a_new_cluster() -> Result<()> {
             scene.restore_all(new)?;
             json(scene.cluster, "create data --to s3")?;
             json(new, "restore s3/data last --replicas 1")?;
-            verify::expect_clean(&verify::region(&new.engines[0].nbd_unix(), "last", &mut ledger)?.mismatches)
+            verify::intact(&new.engines[0].nbd_unix(), "last", &mut ledger)
         })?;
         println!(
             "{} kills; {made} backups restored, {} of them after collections in a new cluster",

@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use cairn_tests::ClusterOptions;
 use cairn_tests::cluster::with_fresh;
+use cairn_tests::{ClusterOptions, Running};
 
-use crate::sites::Worker;
 use crate::user::{add_vault, await_volume, cairn, typed};
 
 /// The policies wait for 8 s, and samples are rounded to seconds. A slow machine only waits longer.
@@ -30,7 +29,7 @@ fn idle_time_begins_again_after_a_move_and_after_the_bin() -> Result<()> {
             typed(cluster, words)?;
         }
         await_volume(cluster, "moved", |volume| volume["warm_pool"] == "default")?;
-        let _worker: Worker = Worker(cairn(cluster, "backup serve").start()?);
+        let _worker = Running(cairn(cluster, "backup serve").start()?);
         let begun: Instant = Instant::now();
         typed(cluster, "volume undelete binned")?;
         typed(cluster, "volume move moved --pool default")?;

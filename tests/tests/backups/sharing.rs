@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::s3::Server;
-use cairn_tests::{Cluster, ClusterOptions, MIB, Tool};
+use cairn_tests::{Cluster, ClusterOptions, MIB, Running, Tool};
 use serde_json::{Value, json};
 
 use crate::gate::Gate;
 use crate::label;
-use crate::sites::Worker;
 use crate::user::{add_vault, backup, cairn, files, json, listed, noisy, read, typed};
 
 const SECTORS: &str = "cairn.storage/sector-size";
@@ -252,7 +251,7 @@ fn the_choice_of_a_namespaces_backups_reads_each_manifest_once() -> Result<()> {
         json(cluster, "create other --to nas")?;
         let claims: Tool = backup(cluster, "restore --claims --from nas --namespace shop");
         let reads_other: fn(&str) -> bool = |request| request.starts_with("GET /bucket/backups/other/");
-        let second: Option<Worker> = gate.stop_at(claims, reads_other, 1)?.map(Worker);
+        let second: Option<Running> = gate.stop_at(claims, reads_other, 1)?.map(Running);
         ensure!(second.is_none(), "a manifest is read twice");
         Ok(())
     })

@@ -1,6 +1,5 @@
 //! Two clusters that share a bucket, each behind its own proxy, and a client that writes numbered transactions to two volumes.
 
-use std::process::Child;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -170,14 +169,5 @@ impl Load {
         self.state.1.store(true, Ordering::SeqCst);
         drop(self.thread.join());
         self.state.0.load(Ordering::SeqCst)
-    }
-}
-
-/// Killed when it is dropped.
-pub(crate) struct Worker(pub(crate) Child);
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        drop(self.0.kill().and_then(|()| self.0.wait()));
     }
 }

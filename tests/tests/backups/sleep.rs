@@ -9,11 +9,11 @@ use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
-use cairn_tests::{Cluster, ClusterOptions, MIB, keys, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, Running, keys, wait};
 use serde_json::Value;
 
 use crate::gate::Gate;
-use crate::sites::{TIMEOUT, Worker};
+use crate::sites::TIMEOUT;
 use crate::user::{add_vault, await_volume, cairn, files, json, listed, noisy, read, restores, typed, write};
 
 const SLEEP: &str = "volume sleep v --to s3";
@@ -69,7 +69,7 @@ impl Trial<'_> {
         await_volume(self.cluster, "v", |volume| volume["attached_to"].is_null())
     }
 
-    fn crash(&mut self, worker: Worker, passes: bool) -> Result<()> {
+    fn crash(&mut self, worker: Running, passes: bool) -> Result<()> {
         self.cluster.kill_all()?;
         drop(worker);
         self.gate.release(passes);
@@ -88,7 +88,7 @@ impl Trial<'_> {
             return Ok(());
         };
         *step += 1;
-        self.crash(Worker(worker), step.is_multiple_of(2))
+        self.crash(Running(worker), step.is_multiple_of(2))
     }
 
     /// Kills everything as soon as the meta leader has logged this.
@@ -100,7 +100,7 @@ impl Trial<'_> {
                 .map(|engine| engine.log().matches(words).count())
                 .sum::<usize>()
         };
-        let (before, mut worker): (usize, Worker) = (count(), Worker(cairn(self.cluster, SLEEP).start()?));
+        let (before, mut worker): (usize, Running) = (count(), Running(cairn(self.cluster, SLEEP).start()?));
         while count() == before && worker.0.try_wait()?.is_none() {
             std::thread::sleep(Duration::from_micros(200));
         }
@@ -164,7 +164,7 @@ fn a_write_or_a_damaged_backup_keeps_a_volume_awake() -> Result<()> {
     with_trial(&alone(), |trial| {
         for is_written in [true, false] {
             trial.change(1)?;
-            let mut worker: Worker = Worker(
+            let mut worker = Running(
                 trial
                     .gate
                     .stop_at(cairn(trial.cluster, SLEEP), pins, 0)?
@@ -204,7 +204,7 @@ fn an_unused_volume_sleeps_by_its_policy_survives_the_bin_and_wakes_for_a_client
     cairn(cluster, "volume sleep v --to vault").exits_with(1, &["it is attached"])?;
     drop(reader);
     typed(cluster, "volume set v --sleep-target vault --sleep-after 2s")?;
-    let _worker: Worker = Worker(cairn(cluster, "backup serve").start()?);
+    let _worker = Running(cairn(cluster, "backup serve").start()?);
     await_volume(cluster, "v", |volume| {
         volume["asleep"] == true && volume["allocated_bytes"] == 0
     })?;
@@ -361,7 +361,7 @@ fn a_sleep_waits_for_a_backup_to_any_target() -> Result<()> {
         add_vault(trial.cluster)?;
         trial.change(0)?;
         let uploads: fn(&str) -> bool = |request| request.starts_with("PUT /bucket/packs/");
-        let mut worker: Worker = Worker(
+        let mut worker = Running(
             trial
                 .gate
                 .stop_at(cairn(trial.cluster, "backup create v --to s3"), uploads, 0)?
@@ -389,7 +389,7 @@ fn a_killed_sleep_leaves_no_snapshot_once_the_volume_was_used_again() -> Result<
         trial.change(0)?;
         let uploads: fn(&str) -> bool = |request| request.starts_with("PUT /bucket/packs/");
         let sleeping = trial.gate.stop_at(cairn(trial.cluster, SLEEP), uploads, 0)?;
-        drop(Worker(sleeping.context("no upload")?));
+        drop(Running(sleeping.context("no upload")?));
         trial.gate.release(false);
         trial.change(1)?;
         trial.insist(COLLECT)?;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::command::Ran;
-use cairn_tests::{Cluster, MIB, Tool, wait};
+use cairn_tests::{Cluster, MIB, Running, Tool, wait};
 use serde_json::Value;
 
-use crate::sites::{TIMEOUT, Worker, with_sites};
+use crate::sites::{TIMEOUT, with_sites};
 use crate::user::{add_vault, await_volume, cairn, noisy, read, typed};
 
 fn snapshots(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
@@ -37,7 +37,7 @@ fn nothing_is_made_of_half_a_round() -> Result<()> {
         east.round()?;
         let downloads: fn(&str) -> bool = |request| request.starts_with("GET /bucket/packs/");
         let halfway = west.gate.stop_at(west.copy("run s3/shop --once"), downloads, 0)?;
-        drop(Worker(halfway.context("it has downloaded nothing")?));
+        drop(Running(halfway.context("it has downloaded nothing")?));
         west.gate.release(false);
         for words in [
             "snapshot create data --name half",
@@ -219,7 +219,7 @@ fn the_time_asleep_does_not_count_towards_the_next_sleep() -> Result<()> {
         sleep(IDLE * 4 / 3);
         let woken: Instant = Instant::now();
         typed(cluster, "volume wake v")?;
-        let _worker: Worker = Worker(cairn(cluster, "backup serve").start()?);
+        let _worker = Running(cairn(cluster, "backup serve").start()?);
         await_volume(cluster, "v", |volume| volume["asleep"] == true)?;
         // Samples have whole seconds.
         ensure!(woken.elapsed() > IDLE * 4 / 5, "it was awake for {:?}", woken.elapsed());

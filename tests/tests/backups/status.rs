@@ -5,12 +5,12 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
-use cairn_tests::{Cluster, ClusterOptions, MIB, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, Running, wait};
 use serde_json::Value;
 
 use crate::label;
 use crate::records::fail;
-use crate::sites::{TIMEOUT, Worker, with_sites};
+use crate::sites::{TIMEOUT, with_sites};
 use crate::user::{add_vault, backup, json, noisy, typed};
 
 const REPORT: &str = "cairn.storage/copy-report";
@@ -110,7 +110,7 @@ fn a_copy_without_a_worker_a_promotion_or_a_volume_is_a_problem() -> Result<()> 
             ensure!(shown.contains(&format!("{role} in copy shop")), "{shown}");
             age(site.cluster, 3661)?;
             shows(site.cluster, &["CopyOverdue"])?;
-            let _worker: Worker = Worker(site.copy("run s3/shop").start()?);
+            let _worker = Running(site.copy("run s3/shop").start()?);
             shows(site.cluster, &[])?;
         }
         east.ok("demote s3/shop")?;
@@ -177,7 +177,7 @@ fn a_killed_backup_misses_its_deadline_and_loses_its_snapshot_to_the_next() -> R
         let halfway = east
             .gate
             .stop_at(backup(east.cluster, "create data --to s3"), uploads, 0)?;
-        drop(Worker(halfway.context("it has uploaded nothing")?));
+        drop(Running(halfway.context("it has uploaded nothing")?));
         east.gate.release(false);
         let due: &str = &key_with(east.cluster, "data", "backup-due")?;
         label::set(east.cluster, "data", due, "1")?;
@@ -249,7 +249,7 @@ fn a_worker_that_starts_late_reads_the_shares_of_the_days_before() -> Result<()>
         json(cluster, "create data --to vault")?;
         fs::write(&crate::user::files(&cluster.dir().join("vault/packs"))[0], "x")?;
         label::set(cluster, "data", &key_with(cluster, "data", "scrubbed")?, "1")?;
-        let _worker: Worker = Worker(backup(cluster, "serve").start()?);
+        let _worker = Running(backup(cluster, "serve").start()?);
         wait::until_true("the corruption is found", TIMEOUT, || {
             Ok(json(cluster, "list vault")?["backups"][0]["damaged"] == true)
         })

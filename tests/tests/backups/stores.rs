@@ -1,13 +1,13 @@
 //! A target's whole life in other makers' stores. A landing does not run these: CONTRIBUTING.md says how to.
 
 use std::fs::File;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::s3::{self, KEY_ID, SECRET};
-use cairn_tests::{Cluster, MIB, Tool, ports, wait};
+use cairn_tests::{Cluster, MIB, Running, Tool, ports, wait};
 
 use crate::user::{backup, json, noisy, read};
 
@@ -21,46 +21,30 @@ const SIGN: &str = r#"const [account, key] = process.argv.slice(1);
     token.sig = require("crypto").createHmac("sha256", key).update(text).digest("base64");
     console.log(new URLSearchParams(token).toString());"#;
 
-/// A program from the path, which ends with this.
-struct Running(Child);
-
-impl Running {
-    fn start(cluster: &Cluster, words: &str, variables: &[(&str, &str)]) -> Result<Self> {
-        let log: File = File::create(cluster.dir().join("store.log"))?;
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]).args(words.split_whitespace());
-        command
-            .current_dir(cluster.dir())
-            .env("HOME", cluster.dir())
-            .envs(variables.iter().copied());
-        let child: Child = command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
-        Ok(Self(child))
-    }
-
-    fn until(&mut self, request: impl Fn() -> Tool) -> Result<()> {
-        wait::until("the store makes a bucket", START_TIME_MAX, || {
-            match self.0.try_wait()? {
-                Some(_) => Ok(()),
-                None => request().ok().map(drop),
-            }
-        })?;
-        ensure!(
-            self.0.try_wait()?.is_none(),
-            "the store has ended, or is not in the path: see store.log"
-        );
-        Ok(())
-    }
+/// Starts a program from the path.
+fn start(cluster: &Cluster, words: &str, variables: &[(&str, &str)]) -> Result<Running> {
+    let log: File = File::create(cluster.dir().join("store.log"))?;
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL"]).args(words.split_whitespace());
+    command.current_dir(cluster.dir()).env("HOME", cluster.dir());
+    command.envs(variables.iter().copied());
+    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    Ok(Running(command.spawn()?))
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
+/// Repeats the request until the store has made its bucket.
+fn make_bucket(store: &mut Running, request: impl Fn() -> Tool) -> Result<()> {
+    wait::until("the store makes a bucket", START_TIME_MAX, || {
+        match store.0.try_wait()? {
+            Some(_) => Ok(()),
+            None => request().ok().map(drop),
+        }
+    })?;
+    ensure!(
+        store.0.try_wait()?.is_none(),
+        "the store has ended, or is not in the path: see store.log"
+    );
+    Ok(())
 }
 
 /// Adds a target, backs up twice, restores, and frees everything. `run` gives a command its credentials.
@@ -91,7 +75,7 @@ fn life(cluster: &Cluster, name: &str, place: &str, run: impl Fn(&str) -> Tool) 
 fn with_and_without_locks(cluster: &Cluster, mut store: Running, port: u16) -> Result<()> {
     for (name, with_locks) in [("plain", false), ("vault", true)] {
         let url: String = format!("http://127.0.0.1:{port}/{name}");
-        store.until(|| {
+        make_bucket(&mut store, || {
             s3::request("PUT", &url).args(["--header", &format!("x-amz-bucket-object-lock-enabled: {with_locks}")])
         })?;
         life(cluster, name, &format!("s3 {url}/prefix"), |words| {
@@ -120,7 +104,7 @@ fn minio() -> Result<()> {
             ("MINIO_UPDATE", "off"),
             ("MINIO_BROWSER", "off"),
         ];
-        let store = Running::start(
+        let store = start(
             cluster,
             &format!("minio server --address 127.0.0.1:{port} minio"),
             &variables,
@@ -142,7 +126,7 @@ fn seaweedfs() -> Result<()> {
         for part in ["master", "volume", "filer"] {
             words += &format!(" -{part}.port={} -{part}.port.grpc={}", ports::free()?, ports::free()?);
         }
-        let store = Running::start(
+        let store = start(
             cluster,
             &words,
             &[("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)],
@@ -158,7 +142,7 @@ fn azurite() -> Result<()> {
         let port: u16 = ports::free()?;
         let words: String =
             format!("azurite-blob --blobHost 127.0.0.1 --blobPort {port} --inMemoryPersistence --disableTelemetry");
-        let mut store = Running::start(
+        let mut store = start(
             cluster,
             &words,
             &[("AZURITE_ACCOUNTS", &format!("{KEY_ID}:{ACCOUNT_KEY}"))],
@@ -171,7 +155,7 @@ fn azurite() -> Result<()> {
             .to_owned();
         let url: String = format!("http://127.0.0.1:{port}/{KEY_ID}/container");
         let curl: [&str; 6] = ["--silent", "--fail-with-body", "--noproxy", "*", "--request", "PUT"];
-        store.until(|| {
+        make_bucket(&mut store, || {
             Tool::new("curl")
                 .args(curl)
                 .arg(format!("{url}?restype=container&{token}"))

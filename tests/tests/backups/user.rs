@@ -30,11 +30,7 @@ pub(crate) fn noisy(cluster: &Cluster, name: &str, bytes: u64) -> Result<Vec<u8>
 }
 
 pub(crate) fn read(cluster: &Cluster, export: &str) -> Result<Vec<u8>> {
-    let mut client = Client::connect(&cluster.engines[0].nbd_unix(), export)?;
-    let parts: Vec<Vec<u8>> = (0..client.size / MIB)
-        .map(|number| client.read(number * MIB, 1 << 20))
-        .collect::<Result<_>>()?;
-    Ok(parts.concat())
+    Client::connect(&cluster.engines[0].nbd_unix(), export)?.read_all()
 }
 
 /// Restores a backup, compares it, and deletes the new volume.

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
-use cairn_tests::{MIB, wait};
+use cairn_tests::{MIB, Running, wait};
 
-use crate::sites::{TIMEOUT, Worker};
+use crate::sites::TIMEOUT;
 use crate::user::{add_vault, cairn, files, noisy, read, typed};
 
 #[test]
@@ -24,7 +24,7 @@ fn a_volume_stays_asleep_without_its_target_and_wakes_from_one_for_all_clusters(
 
         // Where a target goes that is added while no cluster answers.
         fs::rename(away, targets.join("vault.json"))?;
-        let _worker: Worker = Worker(cairn(cluster, "backup serve").start()?);
+        let _worker = Running(cairn(cluster, "backup serve").start()?);
         ensure!(wait::until("it wakes", TIMEOUT, || read(cluster, "v"))? == data);
         Ok(())
     })

@@ -19,9 +19,7 @@ const BLOCK: usize = 4096;
 fn one_engine(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     with_fresh(&alone().with_disks(256 << 20), |cluster| {
         cluster.create_volume("v", 16 << 20)?;
-        let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
-        client.write(8192, &[0x42; BLOCK])?;
-        client.disconnect()?;
+        cluster.engines[0].write_once("v", 8192, &[0x42; BLOCK])?;
         work(cluster)
     })
 }

@@ -186,8 +186,7 @@ fn neither_ciphertext_nor_a_sleeping_volume_becomes_an_image() -> Result<()> {
     run("volume create cold --size 1MiB --replicas 1")?;
     run("backup target add vault dir vault --recovery-key-file key --allow-local-sleep")?;
     for name in ["secret", "cold"] {
-        let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), name)?;
-        client.write(0, &[b'a'; BLOCK]).and_then(|()| client.disconnect())?;
+        cluster.engines[0].write_once(name, 0, &[b'a'; BLOCK])?;
     }
     wait::until("it sleeps", Duration::from_secs(120), || {
         run("volume sleep cold --to vault")

@@ -37,8 +37,7 @@ fn a_full_disk_answers_enospc_and_loses_nothing() -> Result<()> {
         ensure!(ledger.written() > 20_000, "only {} blocks were taken", ledger.written());
         // Every block that was acknowledged can be read, through every engine, although nothing more can be written.
         for engine in &cluster.engines {
-            let verified = verify::region(&engine.nbd_tcp(), "v", &mut ledger)?;
-            verify::expect_clean(&verified.mismatches)?;
+            verify::intact(&engine.nbd_tcp(), "v", &mut ledger)?;
         }
         // A full disk stays full, with the same answer, and its engines go on.
         let again = Load::start(&cluster.engines[0].nbd_unix(), "v", ledger, plan)?.join()?;
@@ -51,8 +50,7 @@ fn a_full_disk_answers_enospc_and_loses_nothing() -> Result<()> {
         // Recovery from a full log needs no space either.
         cluster.restart_all()?;
         cluster.leader("v")?;
-        let verified = verify::region(&cluster.engines[1].nbd_tcp(), "v", &mut ledger)?;
-        verify::expect_clean(&verified.mismatches)
+        verify::intact(&cluster.engines[1].nbd_tcp(), "v", &mut ledger)
     })
 }
 

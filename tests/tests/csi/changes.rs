@@ -12,14 +12,6 @@ use crate::protocol::csi::snapshot_metadata_client::SnapshotMetadataClient;
 
 const BLOCK: u64 = 4096;
 const SIZE: u64 = 8 << 20;
-const READ: u32 = 1 << 20;
-
-/// All that an export holds.
-fn read(client: &mut Client) -> Result<Vec<u8>> {
-    let offsets = (0..SIZE).step_by(READ.try_into()?);
-    let parts: Vec<Vec<u8>> = offsets.map(|offset| client.read(offset, READ)).collect::<Result<_>>()?;
-    Ok(parts.concat())
-}
 
 #[test]
 fn a_copy_of_one_snapshot_becomes_the_next_by_what_has_changed() -> Result<()> {
@@ -57,7 +49,8 @@ fn a_copy_of_one_snapshot_becomes_the_next_by_what_has_changed() -> Result<()> {
             Client::connect(&engine.nbd_tcp(), "data@one")?,
             Client::connect(&engine.nbd_tcp(), "data@two")?,
         );
-        let mut copy = read(&mut one)?;
+        let mut copy = one.read_all()?;
+        ensure!(copy.len() as u64 == SIZE, "the snapshot has another size");
         let (mut end, mut bytes) = (0, 0);
         for range in &changed {
             let offset = usize::try_from(range.byte_offset)?;
@@ -68,7 +61,7 @@ fn a_copy_of_one_snapshot_becomes_the_next_by_what_has_changed() -> Result<()> {
             copy[offset..end].copy_from_slice(&data);
         }
         ensure!(bytes == 4 * 4096, "{bytes} bytes have changed");
-        ensure!(copy == read(&mut two)?, "the copy is another one");
+        ensure!(copy == two.read_all()?, "the copy is another one");
         Ok(())
     })
 }

@@ -92,14 +92,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
     ran.refused_with("key service (file")?;
     fs::rename(file.with_extension("away"), &file)?;
 
-    let outcome = load.stop()?;
-    ensure!(
-        outcome.failure.is_none(),
-        "the client saw an error: {:?}",
-        outcome.failure
-    );
-    verify::expect_clean(&outcome.mismatches)?;
-    let mut ledger = outcome.ledger;
+    let mut ledger = load.stop_clean()?.ledger;
     // Only the last version is left: every key was rewrapped, and every engine reads what was written.
     fs::write(&file, format!("main 4 {}\n", keys::digits(4)))?;
     for engine in [0, 1, GATEWAY] {
@@ -119,9 +112,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
 fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     let mut cluster = keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
     keys::create_encrypted(&cluster, "gone", 16 << 20)?;
-    let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "gone")?;
-    client.write(0, &[5; 4096])?;
-    client.disconnect()?;
+    cluster.engines[0].write_once("gone", 0, &[5; 4096])?;
     cluster.json(&["snapshot", "create", "gone", "--name", "last"])?;
     cluster.ok("volume delete gone --keep-snapshots --now")?;
     keys::write(cluster.dir(), 2)?;

@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Child;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, ports, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Running, Tool, ports, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The policy that the manual asks for.
@@ -38,29 +37,16 @@ for name in ("alias/main", "alias/team"):
 check_after("0")
 "#;
 
-struct Service(Child, u16);
-
-impl Service {
-    fn start(line: &str) -> Result<Self> {
-        // Vault also takes the next port, so no other service may have chosen that meanwhile.
-        static TURN: Mutex<()> = Mutex::new(());
-        let _turn = TURN.lock();
-        let (port, _next): (u16, u16) = (ports::free()?, ports::free()?);
-        let service: Self = Self(
-            Tool::new("sh")
-                .args(["-c", &format!("exec {line}{port} >/dev/null 2>&1")])
-                .start()?,
-            port,
-        );
-        wait::until(line, TIMEOUT, || Ok(std::net::TcpStream::connect(("127.0.0.1", port))?))?;
-        Ok(service)
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        drop(self.0.kill().and_then(|()| self.0.wait()));
-    }
+/// Starts a service whose command line ends before its port, and returns that port too.
+fn start(line: &str) -> Result<(Running, u16)> {
+    // Vault also takes the next port, so no other service may have chosen that meanwhile.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
+    let (port, _next): (u16, u16) = (ports::free()?, ports::free()?);
+    let script: String = format!("exec {line}{port} >/dev/null 2>&1");
+    let service = Running(Tool::new("sh").args(["-c", &script]).start()?);
+    wait::until(line, TIMEOUT, || Ok(std::net::TcpStream::connect(("127.0.0.1", port))?))?;
+    Ok((service, port))
 }
 
 fn prove(settings: &str, rotate: impl Fn() -> Result<()>, revoke: impl Fn() -> Result<()>) -> Result<()> {
@@ -101,11 +87,10 @@ fn prove(settings: &str, rotate: impl Fn() -> Result<()>, revoke: impl Fn() -> R
 #[test]
 #[ignore = "needs vault"]
 fn vault() -> Result<()> {
-    let (dir, service): (PathBuf, Service) = (
-        scratch_dir("vault")?,
-        Service::start("vault server -dev -dev-no-store-token -dev-root-token-id=root -dev-listen-address=127.0.0.1:")?,
-    );
-    let url: String = format!("http://127.0.0.1:{}", service.1);
+    let dir: PathBuf = scratch_dir("vault")?;
+    let (_service, port) =
+        start("vault server -dev -dev-no-store-token -dev-root-token-id=root -dev-listen-address=127.0.0.1:")?;
+    let url: String = format!("http://127.0.0.1:{port}");
     let shell = |script: &str| {
         Tool::new("sh")
             .args(["-ec", script])
@@ -131,8 +116,9 @@ fn vault() -> Result<()> {
 #[test]
 #[ignore = "needs moto"]
 fn kms() -> Result<()> {
-    let (dir, service): (PathBuf, Service) = (scratch_dir("kms")?, Service::start("moto_server -H 127.0.0.1 -p ")?);
-    let (url, file): (String, PathBuf) = (format!("http://127.0.0.1:{}", service.1), dir.join("credentials"));
+    let dir: PathBuf = scratch_dir("kms")?;
+    let (_service, port) = start("moto_server -H 127.0.0.1 -p ")?;
+    let (url, file): (String, PathBuf) = (format!("http://127.0.0.1:{port}"), dir.join("credentials"));
     let script = |step: &str| {
         Tool::new("python")
             .args(["-c", KMS, &url, step])

@@ -4,10 +4,10 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::Value;
 
 use crate::scene::{self, TIMEOUT, VOLUME};
@@ -37,9 +37,7 @@ fn fill(cluster: &Cluster) -> Result<PathBuf> {
     cluster.typed(&format!(
         "volume create {VOLUME} --size 1MiB --replicas 1 --near {node}"
     ))?;
-    let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), VOLUME)?;
-    client.write(0, &content())?;
-    client.disconnect()?;
+    cluster.engines[0].write_once(VOLUME, 0, &content())?;
     Ok(cluster.engines[0].config.disks[0].clone())
 }
 
@@ -90,17 +88,7 @@ fn a_disk_without_superblocks_is_exported_by_the_volume_s_name() -> Result<()> {
 fn a_disk_with_a_lost_block_is_replaced_and_only_that_block_fails() -> Result<()> {
     const LOST: usize = 7;
     with_fresh(&options(), |cluster| {
-        let (disk, wanted): (PathBuf, Vec<u8>) = (fill(cluster)?, block(LOST));
-        let place: Option<usize> = fs::read(&disk)?
-            .as_chunks::<BLOCK>()
-            .0
-            .iter()
-            .position(|found| wanted == found);
-        overwrite(
-            &disk,
-            (place.context("the block is not on the disk")? * BLOCK) as u64,
-            b"rot",
-        )?;
+        rot::corrupt(&fill(cluster)?, &block(LOST))?;
         let newcomer: usize = cluster.add_engine(&options())?;
         let (old, new): (String, String) = (cluster.disk_id(0)?, cluster.disk_id(newcomer)?);
         let replace = ["disk", "replace", &old, &new, "--wait", "--timeout", "120s"];

@@ -35,7 +35,6 @@ fn a_volume_outlives_the_engine_that_it_began_on_and_ends_on_one() -> Result<()>
         scene::healthy(cluster)?;
         set_replicas(cluster, 1)?;
         scene::progresses(&load)?;
-        let mut ledger = scene::stop_clean(load)?.ledger;
-        scene::read_back(cluster, 1, &mut ledger)
+        scene::read_back(cluster, 1, &mut load.stop_clean()?.ledger)
     })
 }

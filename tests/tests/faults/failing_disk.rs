@@ -27,9 +27,7 @@ fn block() -> Vec<u8> {
 fn fill(cluster: &Cluster, replicas: &str) -> Result<PathBuf> {
     let flags: [&str; 6] = ["--size", "1MiB", "--replicas", replicas, "--near", "a"];
     cluster.json(&[&["volume", "create", VOLUME][..], &flags].concat())?;
-    let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), VOLUME)?;
-    client.write(0, &block().repeat(BLOCKS))?;
-    client.disconnect()?;
+    cluster.engines[0].write_once(VOLUME, 0, &block().repeat(BLOCKS))?;
     Ok(cluster.engines[0].config.disks[0].clone())
 }
 

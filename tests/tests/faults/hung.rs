@@ -70,7 +70,7 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         scene::healthy(cluster)?;
         ensure!(cluster.volume(VOLUME)?["replicas"].to_string().contains("\"d\""));
         scene::progresses(&load)?;
-        let mut outcome: Outcome = scene::stop_clean(load)?;
+        let mut outcome: Outcome = load.stop_clean()?;
         scene::read_back(cluster, spare, &mut outcome.ledger)?;
         // The kernel keeps the process until the write ends, but the engine stops, and frees its ports.
         cluster.engines[0].signal(Signal::SIGTERM)?;
@@ -127,6 +127,6 @@ fn a_data_directory_that_hangs_is_reported_and_stops_nothing() -> Result<()> {
         health_is(cluster, "w", "healthy")?;
         status_says(cluster, &["CatalogueUnwritten"])?;
         scene::progresses(&load)?;
-        scene::stop_clean(load).map(drop)
+        load.stop_clean().map(drop)
     })
 }

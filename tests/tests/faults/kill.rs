@@ -27,7 +27,7 @@ fn the_leader_dies_and_the_client_only_waits() -> Result<()> {
         let until = Instant::now();
         cluster.engines[leader].start()?;
         scene::healthy(cluster)?;
-        let outcome = scene::stop_clean(load)?;
+        let outcome = load.stop_clean()?;
         let stall = outcome.samples.longest_wait_by(&stopwatch, at, until);
         eprintln!(
             "leader killed: the longest request waited {stall:?} of {} requests",
@@ -72,7 +72,7 @@ fn all_die_at_once_and_every_acknowledged_block_is_there() -> Result<()> {
             load = Load::start(&cluster.engines[GATEWAY].nbd_unix(), VOLUME, ledger, scene::plan())?;
             scene::progresses(&load)?;
         }
-        scene::stop_clean(load).map(|_| ())
+        load.stop_clean().map(|_| ())
     })
 }
 
@@ -95,7 +95,7 @@ fn without_a_majority_nothing_is_acknowledged_and_then_it_goes_on() -> Result<()
         ensure!(!load.has_ended(), "the client saw an error instead of a pause");
         cluster.start_engines()?;
         scene::progresses(&load)?;
-        let mut ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger = load.stop_clean()?.ledger;
         scene::healthy(cluster)?;
         scene::read_back(cluster, 0, &mut ledger)?;
         scene::read_back(cluster, 1, &mut ledger)

@@ -94,7 +94,7 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
         await_health(&cluster, IDLE_VOLUMES, "")?;
         scene::settled(&cluster, &[])?;
     }
-    scene::read_back(&cluster, GATEWAY, &mut scene::stop_clean(load)?.ledger)
+    scene::read_back(&cluster, GATEWAY, &mut load.stop_clean()?.ledger)
 }
 
 #[test]
@@ -143,5 +143,5 @@ fn a_node_that_shares_no_group_dials_on_demand_and_follows_a_failover() -> Resul
     let leader: usize = cluster.leader(VOLUME)?;
     cluster.engines[leader].kill()?;
     scene::progresses(&load)?;
-    scene::read_back(&cluster, outsider, &mut scene::stop_clean(load)?.ledger)
+    scene::read_back(&cluster, outsider, &mut load.stop_clean()?.ledger)
 }

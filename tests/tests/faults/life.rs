@@ -131,8 +131,7 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
         scene::healthy(cluster)?;
         ensure!(!cluster.volume(scene::VOLUME)?.to_string().contains(&first));
         until_said(cluster, "status", |said| said.contains("All is well"))?;
-        let mut ledger = scene::stop_clean(load)?.ledger;
-        scene::read_back(cluster, GATEWAY, &mut ledger)
+        scene::read_back(cluster, GATEWAY, &mut load.stop_clean()?.ledger)
     })
 }
 

@@ -90,7 +90,7 @@ fn what_a_dead_node_held_is_spread_over_the_others_by_itself() -> Result<()> {
             "{count:?}"
         );
         scene::progresses(&load)?;
-        let mut ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger = load.stop_clean()?.ledger;
         scene::read_back(cluster, GATEWAY, &mut ledger)?;
         // It was only switched off: it comes back, drops what is not its own any more, and is used again.
         cluster.engines[lost].start_ready(scene::TIMEOUT)?;
@@ -138,7 +138,6 @@ fn a_new_machine_takes_the_name_and_the_replicas_of_one_that_is_gone() -> Result
         wait::until_true("the old node is forgotten", scene::TIMEOUT, || {
             Ok(!has_node(cluster, &id)?)
         })?;
-        let mut ledger = scene::stop_clean(load)?.ledger;
-        scene::read_back(cluster, GATEWAY, &mut ledger)
+        scene::read_back(cluster, GATEWAY, &mut load.stop_clean()?.ledger)
     })
 }

@@ -53,7 +53,7 @@ fn load(cluster: &Cluster, volume: &str) -> Result<Load> {
 
 fn verify(cluster: &Cluster, load: Load) -> Result<()> {
     scene::progresses(&load)?;
-    scene::read_back(cluster, GATEWAY, &mut scene::stop_clean(load)?.ledger)
+    scene::read_back(cluster, GATEWAY, &mut load.stop_clean()?.ledger)
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn one_node_is_drained_at_a_time_and_an_only_replica_moves_away_and_back() -> Re
         until(cluster, "volume show v", |volume| nodes(volume) == "a")?;
         refused(cluster, "node drain x", "there is no node 'x'")?;
         refused(cluster, "node drain a --for 2d", "retire a node")?;
-        scene::stop_clean(triple)?;
+        triple.stop_clean()?;
         verify(cluster, single)
     })
 }

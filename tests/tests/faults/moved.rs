@@ -30,7 +30,7 @@ fn move_cluster(silent_seeds: usize) -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         let stopwatch: Stopwatch = Stopwatch::with_disk(cluster.dir())?;
         let load = scene::load_through_gateway(cluster)?;
-        let ledger = scene::stop_clean(load)?.ledger;
+        let ledger = load.stop_clean()?.ledger;
         for engine in &mut cluster.engines {
             scene::terminate(engine, &stopwatch)?;
             engine.config.address = [127, 0, 0, 3].into();
@@ -57,7 +57,7 @@ fn move_cluster(silent_seeds: usize) -> Result<()> {
         let gateway = &cluster.engines[scene::GATEWAY];
         let load = Load::start(&gateway.nbd_tcp(), VOLUME, ledger, scene::plan())?;
         scene::run_for(6);
-        let mut ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger = load.stop_clean()?.ledger;
         (0..3).try_for_each(|engine| scene::read_back(cluster, engine, &mut ledger))
     })
 }

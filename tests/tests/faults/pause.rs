@@ -51,7 +51,7 @@ fn a_stopped_follower_holds_nobody_up_and_catches_up() -> Result<()> {
         cluster.engines[follower].resume()?;
         scene::healthy(cluster)?;
         until_away(cluster, &[0, 1, 2], 0.0)?;
-        let outcome = scene::stop_clean(load)?;
+        let outcome = load.stop_clean()?;
         let stall = outcome.samples.longest_wait_by(&stopwatch, at, until);
         eprintln!(
             "follower stopped: the longest request waited {stall:?} of {} requests",
@@ -90,7 +90,7 @@ fn a_stopped_leader_comes_back_and_undoes_nothing() -> Result<()> {
             scene::progresses(&load)?;
             scene::healthy(cluster)?;
         }
-        let mut ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger = load.stop_clean()?.ledger;
         scene::healthy(cluster)?;
         (0..3).try_for_each(|engine| scene::read_back(cluster, engine, &mut ledger))
     })
@@ -123,7 +123,7 @@ fn catching_up_holds_nobody_up_either() -> Result<()> {
         scene::healthy(cluster)?;
         let caught_up = at.elapsed();
         scene::run_for(1);
-        let outcome = scene::stop_clean(load)?;
+        let outcome = load.stop_clean()?;
         let stall = outcome.samples.longest_wait_by(&stopwatch, at, Instant::now());
         eprintln!("caught up after {caught_up:?}; {during} requests in the first 3 s; the longest waited {stall:?}");
         ensure!(

@@ -59,7 +59,7 @@ fn clients_are_served_while_their_engine_is_away() -> Result<()> {
         ensure!(relay.terminate(TIMEOUT)?.0.success(), "{}", relay.log());
         for load in loads {
             scene::progresses(&load)?;
-            let mut outcome: Outcome = scene::stop_clean(load)?;
+            let mut outcome: Outcome = load.stop_clean()?;
             println!("the longest request took {:?}", outcome.samples.percentile(100));
             scene::read_back(cluster, 1, &mut outcome.ledger)?;
         }

@@ -70,7 +70,7 @@ fn a_lost_disk_is_replaced_by_a_new_engines_and_then_another_member_may_go() -> 
         let newcomer = cluster.add_engine(&options)?;
         replace(cluster, &old, &cluster.disk_id(newcomer)?)?;
         scene::progresses(&load)?;
-        let mut ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger = load.stop_clean()?.ledger;
         ensure!(
             holders(cluster)? == names(cluster, &[left, GATEWAY, newcomer]),
             "other replicas"
@@ -84,7 +84,7 @@ fn a_lost_disk_is_replaced_by_a_new_engines_and_then_another_member_may_go() -> 
         scene::progresses(&load)?;
         // The newcomer leads by now, so that what is read are its own blocks.
         cluster.until_led_by(VOLUME, newcomer, || Ok(()))?;
-        let mut ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger = load.stop_clean()?.ledger;
         [newcomer, GATEWAY]
             .into_iter()
             .try_for_each(|engine| scene::read_back(cluster, engine, &mut ledger))
@@ -113,7 +113,7 @@ fn a_replacement_goes_on_when_the_meta_leader_is_killed_in_the_middle_of_it() ->
         replace(cluster, &old, &new)?;
         cluster.engines[leader].wait_ready(scene::TIMEOUT)?;
         scene::progresses(&load)?;
-        let mut ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger = load.stop_clean()?.ledger;
         let third = 3 - leader - taken_out;
         ensure!(
             holders(cluster)? == names(cluster, &[leader, third, newcomer]),

@@ -29,7 +29,7 @@ fn engines_restart_in_turn_and_the_client_sees_no_error() -> Result<()> {
             scene::healthy(cluster)?;
             eprintln!("and was back and caught up after {:?}", at.elapsed());
         }
-        let outcome = scene::stop_clean(load)?;
+        let outcome = load.stop_clean()?;
         let mut ledger = outcome.ledger;
         (0..3).try_for_each(|engine| scene::read_back(cluster, engine, &mut ledger))
     })
@@ -127,7 +127,7 @@ fn engines_outlive_sighup() -> Result<()> {
             engine.await_log("SIGHUP: the engine keeps running", scene::TIMEOUT)?;
         }
         scene::progresses(&load)?;
-        scene::stop_clean(load)?;
+        load.stop_clean()?;
         for engine in &mut cluster.engines {
             ensure!(engine.is_running()?, "engine {} has ended", engine.config.name);
         }

@@ -70,7 +70,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         ensure!(outcome.failure.is_some(), "the client from before is not fenced");
         verify::expect_clean(&outcome.mismatches)?;
         let read_back = |cluster: &Cluster, engine: usize, ledger: &mut Ledger| {
-            verify::expect_clean(&verify::region(&cluster.engines[engine].nbd_tcp(), "data", ledger)?.mismatches)
+            verify::intact(&cluster.engines[engine].nbd_tcp(), "data", ledger)
         };
         read_back(cluster, GATEWAY, &mut outcome.ledger)?;
         cluster.await_volume("data", TIMEOUT, |volume| volume["health"] == "degraded")?;
@@ -88,7 +88,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         })?;
         meta_members(cluster, 3)?;
         scene::settled(cluster, &[2, 3, 4])?;
-        let mut outcome: Outcome = scene::stop_clean(load)?;
+        let mut outcome: Outcome = load.stop_clean()?;
         // The new members have all of it.
         cluster.engines[GATEWAY].kill()?;
         cluster.ok("snapshot create data --name after")?;
@@ -100,11 +100,8 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
 fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         cluster.create_volume(VOLUME, 4 << 20)?;
-        let write = |cluster: &Cluster, engine: usize, byte: u8| -> Result<()> {
-            let mut client: Client = Client::connect(&cluster.engines[engine].nbd_tcp(), VOLUME)?;
-            client.write(0, &[byte; 4096])?;
-            client.disconnect()
-        };
+        let write =
+            |cluster: &Cluster, engine: usize, byte: u8| cluster.engines[engine].write_once(VOLUME, 0, &[byte; 4096]);
         let read = |cluster: &Cluster, engine: usize, export: &str| -> Result<u8> {
             Ok(Client::connect(&cluster.engines[engine].nbd_tcp(), export)?.read(0, 4096)?[0])
         };

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use cairn_tests::ledger::Ledger;
-use cairn_tests::load::{Load, Outcome, Plan};
+use cairn_tests::load::{Load, Plan};
 use cairn_tests::{Cluster, ClusterOptions, Engine, Stopwatch, verify, wait};
 use serde_json::Value;
 
@@ -145,18 +145,6 @@ pub(crate) fn in_service(cluster: &Cluster) -> Result<()> {
         }
         Ok(())
     })
-}
-
-/// Ends a load that must have seen no error and no wrong block.
-pub(crate) fn stop_clean(load: Load) -> Result<Outcome> {
-    let outcome = load.stop()?;
-    ensure!(
-        outcome.failure.is_none(),
-        "the client saw an error: {:?}",
-        outcome.failure
-    );
-    verify::expect_clean(&outcome.mismatches)?;
-    Ok(outcome)
 }
 
 /// Reads everything back through `engine`.

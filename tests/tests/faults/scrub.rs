@@ -128,7 +128,7 @@ fn rot_that_nobody_reads_is_found_and_repaired_under_load() -> Result<()> {
             is_counted(cluster, engine, expected)?;
         }
         scene::progresses(&load)?;
-        let outcome = scene::stop_clean(load)?;
+        let outcome = load.stop_clean()?;
         let mut ledger = outcome.ledger;
         scene::read_back(cluster, 0, &mut ledger)?;
         for number in 0..QUIET {

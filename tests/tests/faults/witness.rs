@@ -74,7 +74,7 @@ fn the_witness_hands_over_the_writes_that_a_replica_missed_when_the_other_is_los
         cluster.engines[leader].kill()?;
         cluster.engines[follower].start()?;
         scene::progresses(&load)?;
-        let mut ledger: Ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger: Ledger = load.stop_clean()?.ledger;
         scene::read_back(cluster, follower, &mut ledger)?;
 
         cluster.engines[leader].start()?;
@@ -97,7 +97,7 @@ fn a_volume_in_use_changes_between_one_two_and_three_replicas_on_three_nodes() -
             scene::healthy(cluster)?;
             scene::progresses(&load)?;
         }
-        let mut ledger: Ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger: Ledger = load.stop_clean()?.ledger;
         let leader: usize = cluster.leader(VOLUME)?;
         cluster.engines[leader].kill()?;
         scene::read_back(cluster, (leader + 1) % 3, &mut ledger)
@@ -120,7 +120,7 @@ fn a_lost_data_replica_leaves_one_copy_until_it_is_rebuilt_on_a_new_node() -> Re
         scene::healthy(cluster)?;
         await_one_copy(cluster, false)?;
         scene::settled(cluster, &[1, WITNESS, new])?;
-        let mut ledger: Ledger = scene::stop_clean(load)?.ledger;
+        let mut ledger: Ledger = load.stop_clean()?.ledger;
         await_witness(cluster, "the witness is empty", |bytes| bytes == 0)?;
         cluster.engines[1].kill()?;
         scene::read_back(cluster, new, &mut ledger)
@@ -130,7 +130,7 @@ fn a_lost_data_replica_leaves_one_copy_until_it_is_rebuilt_on_a_new_node() -> Re
 #[test]
 fn the_only_reachable_replica_moves_and_the_lost_one_is_rebuilt() -> Result<()> {
     with_fresh(&options(), |cluster| {
-        let mut ledger: Ledger = scene::stop_clean(start_load(cluster)?)?.ledger;
+        let mut ledger: Ledger = start_load(cluster)?.stop_clean()?.ledger;
         let new: [usize; 2] = [cluster.add_engine(&options())?, cluster.add_engine(&options())?];
         cluster.engines[0].kill()?;
         let run = |line: &str| wait::until(line, TIMEOUT, || cluster.command_to(&[1], line).ok());
@@ -145,7 +145,7 @@ fn the_only_reachable_replica_moves_and_the_lost_one_is_rebuilt() -> Result<()> 
 #[test]
 fn a_cancelled_third_replica_leaves_two_and_their_witness() -> Result<()> {
     with_fresh(&options(), |cluster| {
-        scene::stop_clean(start_load(cluster)?)?;
+        start_load(cluster)?.stop_clean()?;
         let new: usize = cluster.add_engine(&options())?;
         for line in [
             "cluster rebuilds --pause",
@@ -213,7 +213,7 @@ fn a_replica_without_space_for_the_writes_on_the_witness_gets_them_once_there_is
 #[test]
 fn a_witness_is_not_exported() -> Result<()> {
     with_fresh(&options(), |cluster| {
-        scene::stop_clean(start_load(cluster)?)?;
+        start_load(cluster)?.stop_clean()?;
         cluster.engines[WITNESS].terminate(TIMEOUT)?;
         let (engine, image): (_, PathBuf) = (&cluster.engines[WITNESS], cluster.dir().join("v.img"));
         let export = cluster.cairn().args(["disk", "export", "--config"]);

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::keys;
 use cairn_tests::vm::Machine;
 
-use crate::guest::{DRIVER, KUBELET_DIR, background, log, patiently};
+use crate::guest::{DRIVER, KUBELET_DIR, log, patiently};
 use crate::kubelet::Kubelet;
 use crate::{start_writer, stop_writer, wait_for_more, written};
 
@@ -16,8 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn start_engines(guest: &Machine) -> Result<()> {
     (0..3).try_for_each(|number| {
-        background(
-            guest,
+        guest.background(
             &format!("e{number}"),
             &format!("cairn-engine --config /tmp/e{number}.toml"),
         )
@@ -50,15 +49,10 @@ END"#
     )?;
     guest.run("cairn volume create volume --size 128MiB --encrypted")?;
     let socket: String = format!("{KUBELET_DIR}/plugins/csi.cairn.storage/csi.sock");
-    background(
-        guest,
-        "driver",
-        &format!(
+    guest.background("driver", &format!(
             "cairn-csi node --name e0 --engine 127.0.0.1:7400 --nbd-socket /run/cairn/0.sock --kubelet-dir {KUBELET_DIR} --device nbd --health 127.0.0.1:7430"
-        ),
-    )?;
-    background(
-        guest,
+        ))?;
+    guest.background(
         "socat",
         &format!("socat TCP-LISTEN:{DRIVER},fork UNIX-CONNECT:{socket}"),
     )?;

@@ -14,15 +14,6 @@ pub(crate) const DRIVER: u16 = 2001;
 pub(crate) const KUBELET_DIR: &str = "/tmp/kubelet";
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Starts a program, with its output in `/tmp/NAME.log` and its id in `/tmp/NAME.pid`.
-pub(crate) fn background(guest: &Machine, name: &str, command: &str) -> Result<()> {
-    guest
-        .run(&format!(
-            "setsid {command} >>/tmp/{name}.log 2>&1 </dev/null & echo $! >/tmp/{name}.pid"
-        ))
-        .map(drop)
-}
-
 /// Runs a script until it succeeds.
 pub(crate) fn patiently(guest: &Machine, script: &str) -> Result<String> {
     wait::until(script, TIMEOUT, || guest.run(&format!("sleep 1; {script}")))
@@ -30,7 +21,7 @@ pub(crate) fn patiently(guest: &Machine, script: &str) -> Result<String> {
 
 /// Passes connections from one of `socat`'s addresses to another.
 pub(crate) fn forward(guest: &Machine, from: &str, to: &str) -> Result<()> {
-    background(guest, "socat", &format!("socat -b 65536 {from},fork,backlog=128 {to}"))
+    guest.background("socat", &format!("socat -b 65536 {from},fork,backlog=128 {to}"))
 }
 
 fn socket() -> String {
@@ -42,8 +33,7 @@ pub(crate) fn start_driver(guest: &Machine, engine: &str, device: &str) -> Resul
     // That of a driver that was killed is still there.
     guest.run(&format!("mkdir -p {KUBELET_DIR}/pods; rm -f {}", socket()))?;
     let flags: String = format!("--nbd-socket /run/cairn/nbd.sock --kubelet-dir {KUBELET_DIR}");
-    background(
-        guest,
+    guest.background(
         "driver",
         &format!("cairn-csi node --name guest --engine {engine} {flags} --device {device}"),
     )?;

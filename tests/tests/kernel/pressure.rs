@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::MIB;
 use cairn_tests::vm::Machine;
 
-use crate::guest::{background, patiently};
+use crate::guest::patiently;
 
 /// The memory that is left to the guest.
 const LEFT_MIB: u64 = 32;
@@ -111,7 +111,7 @@ fn start_neighbour(guest: &Machine) -> Result<()> {
     }
     guest.run("rm -f /run/ballast/file")?;
     let command: String = format!("dash -c 'exec dd if=/dev/zero bs={NEIGHBOUR_MIB}M count=1 1<>/tmp/unread'");
-    background(guest, "neighbour", &command)?;
+    guest.background("neighbour", &command)?;
     guest.run(&format!("echo 1000 >{process}/oom_score_adj"))?;
     patiently(guest, &is_resident).map(drop)
 }
@@ -152,7 +152,7 @@ fn number(guest: &Machine, script: &str) -> Result<u64> {
 
 fn start(guest: &Machine, name: &str, script: &str) -> Result<()> {
     guest.run(&format!("rm -f /tmp/{name}.log"))?;
-    background(guest, name, &format!("dash -c '{script}; echo status $?'"))
+    guest.background(name, &format!("dash -c '{script}; echo status $?'"))
 }
 
 /// Waits for such a script. It must print nothing.

@@ -8,7 +8,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::vm::{HOST, Machine};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, MIB, wait};
 
-use crate::guest::{DRIVER, TIMEOUT, background, forward, log, patiently, serve_driver, start_driver};
+use crate::guest::{DRIVER, TIMEOUT, forward, log, patiently, serve_driver, start_driver};
 use crate::kubelet::Kubelet;
 use crate::pressure::Pressure;
 use crate::{Way, start_writer, stop_writer, wait_for_more};
@@ -79,12 +79,14 @@ END"#
     }
 
     fn start_engine(&self) -> Result<()> {
-        background(self.guest, "engine", "cairn-engine --config /tmp/engine.toml")
+        self.guest
+            .background("engine", "cairn-engine --config /tmp/engine.toml")
     }
 
     fn start_relay(&self) -> Result<()> {
         self.guest.run("rm -f /tmp/relay.log")?;
-        background(self.guest, "relay", "cairn-engine --config /tmp/engine.toml --relay")?;
+        self.guest
+            .background("relay", "cairn-engine --config /tmp/engine.toml --relay")?;
         patiently(self.guest, "grep 'the relay runs' /tmp/relay.log").map(drop)
     }
 

@@ -12,9 +12,7 @@ fn random_writes_verify() -> Result<()> {
         let job = |uri: String| {
             Job::new(Target::Nbd(uri), "randwrite", "4k", 16)
                 .with("size=32M")
-                .with("verify=crc32c")
-                .with("verify_fatal=1")
-                .with("verify_state_save=0")
+                .verified()
         };
         let written = job(cluster.engines[0].uri("fio")).run()?;
         ensure!(written.errors == 0 && written.bytes == 32 * MIB, "{written:?}");
@@ -33,9 +31,7 @@ fn sectors_of_one_block_written_at_once_verify() -> Result<()> {
         cluster.create_volume("sectors", 4 * MIB)?;
         let job = Job::new(Target::Nbd(cluster.engines[0].uri("sectors")), "write", "512", 16)
             .with("size=2M")
-            .with("verify=crc32c")
-            .with("verify_fatal=1")
-            .with("verify_state_save=0");
+            .verified();
         let figures = job.run()?;
         ensure!(figures.errors == 0 && figures.bytes == 2 * MIB, "{figures:?}");
         Ok(())
@@ -49,9 +45,7 @@ fn mixed_sizes_verify() -> Result<()> {
         let job = Job::new(Target::Nbd(cluster.engines[2].uri("mixed")), "randwrite", "4k", 8)
             .with("bsrange=4k-1M")
             .with("size=32M")
-            .with("verify=crc32c")
-            .with("verify_fatal=1")
-            .with("verify_state_save=0");
+            .verified();
         let figures = job.run()?;
         ensure!(figures.errors == 0, "{figures:?}");
         Ok(())

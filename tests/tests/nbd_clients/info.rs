@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_shared;
-use cairn_tests::nbd::Client;
 use cairn_tests::{MIB, Tool};
 
 #[test]
@@ -65,9 +64,7 @@ fn tells_what_the_export_can_do() -> Result<()> {
 fn maps_data_and_holes() -> Result<()> {
     with_shared(|cluster| {
         cluster.create_volume("map", 8 * MIB)?;
-        let mut client = Client::connect(&cluster.engines[1].nbd_tcp(), "map")?;
-        client.write(2 * MIB, &vec![7; usize::try_from(MIB)?])?;
-        client.disconnect()?;
+        cluster.engines[1].write_once("map", 2 * MIB, &vec![7; usize::try_from(MIB)?])?;
         let map = Tool::new("nbdinfo")
             .args(["--map", "--json", &cluster.engines[1].uri("map")])
             .ok()?

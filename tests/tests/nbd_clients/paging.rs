@@ -27,9 +27,7 @@ fn write_and_verify(cluster: &mut Cluster) -> Result<()> {
     let job = |uri: String| {
         Job::new(Target::Nbd(uri), "randwrite", "4k", 32)
             .with(&format!("size={VOLUME_MIB}M"))
-            .with("verify=crc32c")
-            .with("verify_fatal=1")
-            .with("verify_state_save=0")
+            .verified()
     };
     let written = job(cluster.engines[0].unix_uri("large")).run()?;
     ensure!(written.errors == 0 && written.bytes == VOLUME_MIB << 20, "{written:?}");

@@ -54,7 +54,7 @@ fn replace_plugins(site: &mut Site<'_>, pods: &[Kubelet; 2], absence: Duration) 
     writer::start(site, pods)?;
     let node: usize = site.server()?;
     let opener: &str = "while : >probe; do read now rest </proc/uptime; echo $now; sleep 0.1; done";
-    site.background(
+    site.guest.background(
         "opener",
         &format!("dash -c 'cd {}; {opener}'", pods[1].target().display()),
     )?;
@@ -148,10 +148,12 @@ fn fence_client(site: &Site<'_>, [old, successor]: &[Kubelet; 2], absence: Durat
     let dir: PathBuf = old.target();
     site.run(old, "echo old >draft; echo old >renamed; ls -l")?;
     let holder: &str = "exec 3>written; flock 3; echo old >&3; : >/tmp/dirty; exec sleep 999";
-    site.background("holder", &format!("dash -c 'cd {}; {holder}'", dir.display()))?;
+    site.guest
+        .background("holder", &format!("dash -c 'cd {}; {holder}'", dir.display()))?;
     site.guest
         .run("until [ -e /tmp/dirty ]; do sleep 0.1; done; kill -STOP $(cat /tmp/client0.pid)")?;
-    site.background("rename", &format!("mv {0}/draft {0}/renamed", dir.display()))?;
+    site.guest
+        .background("rename", &format!("mv {0}/draft {0}/renamed", dir.display()))?;
     site.guest.run("kill -KILL $(cat /tmp/holder.pid)")?;
 
     fence(site)?;

@@ -195,7 +195,7 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
 /// Starts the process `dirty`, which has written a file of that name, and keeps it open.
 fn leave_unflushed(site: &Site<'_>, pod: &Kubelet) -> Result<()> {
     let path: PathBuf = pod.target().join("dirty");
-    site.background(
+    site.guest.background(
         "dirty",
         &format!("dash -c 'exec >{}; echo data; exec sleep 999'", path.display()),
     )?;

@@ -96,7 +96,7 @@ impl Site<'_> {
             let inner: SocketAddr = (Ipv4Addr::LOCALHOST, self.guest.port(SHARE_PORTS[client])?).into();
             let outer: SocketAddr = Relay::start_on(ADDRESSES[client].into(), inner)?.address();
             self.server_flags.push(format!("--share-peer=client{client}={outer}"));
-            self.background(
+            self.guest.background(
                 "socat",
                 &format!(
                     "socat TCP-LISTEN:{},fork UNIX-CONNECT:{}",
@@ -115,15 +115,6 @@ impl Site<'_> {
             )?);
         }
         (0..3).try_for_each(|node| self.start_plugin(node))
-    }
-
-    /// Starts a program in the guest, with its output in `/tmp/NAME.log` and its id in `/tmp/NAME.pid`.
-    pub(crate) fn background(&self, name: &str, command: &str) -> Result<()> {
-        self.guest
-            .run(&format!(
-                "setsid {command} >>/tmp/{name}.log 2>&1 </dev/null & echo $! >/tmp/{name}.pid"
-            ))
-            .map(drop)
     }
 
     pub(crate) fn start_plugin(&mut self, node: usize) -> Result<()> {
@@ -145,7 +136,7 @@ impl Site<'_> {
         }
         self.guest
             .run(&format!("mkdir -p /tmp/{name}/pods; rm -f {}", socket(client)))?;
-        self.background(&name, &command)?;
+        self.guest.background(&name, &command)?;
         wait::until("the plugin listens", TIMEOUT, || {
             self.guest.run(&format!("sleep 0.1; test -S {}", socket(client)))
         })

@@ -13,7 +13,8 @@ pub(crate) fn program() -> &'static Path {
 
 pub(crate) fn start(site: &Site<'_>, pods: &[Kubelet; 2]) -> Result<()> {
     let [first, second]: [String; 2] = pods.each_ref().map(|pod| pod.target().display().to_string());
-    site.background("writer", &format!("cairn-locking-writer {first} {second} /tmp"))?;
+    site.guest
+        .background("writer", &format!("cairn-locking-writer {first} {second} /tmp"))?;
     longest_ms(site, "open").map(drop)
 }
 

@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::command::system;
 use cairn_tests::nbd::{Address, Client};
-use cairn_tests::{Binaries, Tool, stalls, wait};
+use cairn_tests::{Binaries, Running, Tool, stalls, wait};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
@@ -89,7 +89,7 @@ fn open(binaries: &Binaries, dir: &Path) -> Result<()> {
 
 /// A cluster's only engine, which ends with this value.
 struct Site {
-    engine: Child,
+    _engine: Running,
     cli: PathBuf,
     control_port: u16,
     /// As `NAME=VALUE`, for engine and command.
@@ -106,9 +106,8 @@ impl Site {
             .arg("--config")
             .arg(dir.join("engine.toml"));
         let log: File = File::create(dir.with_extension("log"))?;
-        let engine: Child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
         let site: Self = Self {
-            engine,
+            _engine: Running(command.stdout(log.try_clone()?).stderr(log).spawn()?),
             cli: binaries.cli.clone(),
             control_port,
             environment,
@@ -144,13 +143,6 @@ impl Site {
             "{volume} does not hold '{word}'"
         );
         client.disconnect()
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        let _ = self.engine.kill();
-        let _ = self.engine.wait();
     }
 }
 

@@ -76,12 +76,7 @@ fn apply(cluster: &Cluster, volume: &str, copy: &mut Vec<u8>, snapshots: &[&str]
 }
 
 fn whole(cluster: &Cluster, export: &str) -> Result<Vec<u8>> {
-    let mut reader = Client::connect(&cluster.engines[2].nbd_tcp(), export)?;
-    let mut bytes = Vec::new();
-    for offset in (0..reader.size).step_by(1 << 20) {
-        bytes.extend(reader.read(offset, 1 << 20)?);
-    }
-    Ok(bytes)
+    Client::connect(&cluster.engines[2].nbd_tcp(), export)?.read_all()
 }
 
 /// Four snapshots, the volume grown after the second, and that one deleted: rebuilt from the first, step by step.

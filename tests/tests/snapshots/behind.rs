@@ -21,9 +21,7 @@ fn only_the_leader_says_that_something_does_not_exist() -> Result<()> {
 
 fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
     cluster.create_volume("old", BYTES)?;
-    let mut writer: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "old")?;
-    writer.write(0, &BLOCK)?;
-    writer.disconnect()?;
+    cluster.engines[0].write_once("old", 0, &BLOCK)?;
     cluster.engines[0].terminate(TIMEOUT)?;
     for line in [
         "snapshot create old --name new --keep-existing",

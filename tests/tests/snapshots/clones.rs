@@ -178,9 +178,7 @@ fn a_clone_of_an_encrypted_volume_keeps_its_key_when_that_of_its_source_is_erase
         cluster.json(&["volume", "delete", "secret", "--force", "--now"])?;
         cluster.cairn().args(["volume", "rewrap", "again"]).ok()?;
         ensure!(!is_whole(cluster, "again")?, "nothing would be tested");
-        let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "copy")?;
-        client.write(30 * MIB + 1000, b"a part of a block")?;
-        client.disconnect()?;
+        cluster.engines[0].write_once("copy", 30 * MIB + 1000, b"a part of a block")?;
         cluster.restart_all()?;
         for volume in ["copy", "again"] {
             check_pieces(cluster, &[0, 1, 2], volume, 3000)?;

@@ -13,9 +13,7 @@ fn snapshots_outlive_their_volume_and_take_its_name_until_they_are_gone() -> Res
     with_keys(|cluster| {
         let args = ["volume", "create", "lost", "--size", "16MiB", "--encrypted"];
         cluster.cairn().args(args).ok()?;
-        let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "lost")?;
-        client.write(MIB, &[7; 4096])?;
-        client.disconnect()?;
+        cluster.engines[0].write_once("lost", MIB, &[7; 4096])?;
         cluster.json(&["snapshot", "create", "lost", "--name", "last"])?;
         let refused = cluster.run(&["volume", "delete", "lost"])?;
         refused.exited_with(6, &["'last'"])?;
@@ -44,9 +42,7 @@ fn snapshots_outlive_their_volume_and_take_its_name_until_they_are_gone() -> Res
 fn a_reader_of_a_kept_snapshot_stays_connected_and_one_of_the_volume_does_not() -> Result<()> {
     with_keys(|cluster| {
         cluster.create_volume("closed", 16 * MIB)?;
-        let mut writer: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "closed")?;
-        writer.write(0, &[7; 4096])?;
-        writer.disconnect()?;
+        cluster.engines[0].write_once("closed", 0, &[7; 4096])?;
         cluster.json(&["snapshot", "create", "closed", "--name", "last"])?;
         let mut of_volume: Client = Client::connect(&cluster.engines[1].nbd_tcp(), "closed,access=read")?;
         let mut of_snapshot: Client = Client::connect(&cluster.engines[1].nbd_tcp(), "closed@last")?;

@@ -168,9 +168,7 @@ impl Inventory {
 
     fn write(&self, cluster: &Cluster, volume: &str, seed: u64) -> Result<()> {
         let volume: String = format!("{}-{volume}", self.name);
-        let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), &volume)?;
-        client.write(0, &bulk::noise(seed, DATA_BYTES as usize))?;
-        client.disconnect()?;
+        cluster.engines[0].write_once(&volume, 0, &bulk::noise(seed, DATA_BYTES as usize))?;
         fleet::await_detached(cluster, &volume)
     }
 

@@ -68,9 +68,7 @@ fn a_relayed_client_an_iscsi_export_and_a_sleeping_volume_survive_an_upgrade() -
 }
 
 fn put_to_sleep(cluster: &Cluster) -> Result<()> {
-    let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "sleeper")?;
-    client.write(0, &bulk::noise(1, DATA_BYTES as usize))?;
-    client.disconnect()?;
+    cluster.engines[0].write_once("sleeper", 0, &bulk::noise(1, DATA_BYTES as usize))?;
     fleet::await_detached(cluster, "sleeper")?;
     cairn(
         cluster,
@@ -93,10 +91,8 @@ fn upgrade_under_a_relayed_client(cluster: &mut Cluster) -> Result<()> {
     for engine in [1, 2] {
         fleet::install(cluster, engine, New, || load.goes_on(20, TIMEOUT))?;
     }
-    let mut outcome: Outcome = load.stop()?;
-    ensure!(outcome.failure.is_none(), "the client saw {:?}", outcome.failure);
-    verify::expect_clean(&outcome.mismatches)?;
-    verify::expect_clean(&verify::region(&cluster.engines[1].nbd_tcp(), "db", &mut outcome.ledger)?.mismatches)
+    let mut outcome: Outcome = load.stop_clean()?;
+    verify::intact(&cluster.engines[1].nbd_tcp(), "db", &mut outcome.ledger)
 }
 
 /// The target must accept its secret, and refuse a login without one.

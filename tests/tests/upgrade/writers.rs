@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome, Plan};
 use cairn_tests::{Cluster, keys, verify};
@@ -53,16 +53,8 @@ impl Writers {
         let done: T = work(cluster, &loads)?;
         loads.go_on()?;
         for ((load, volume), gateway) in loads.0.into_iter().zip(VOLUMES).zip(gateways) {
-            let mut outcome: Outcome = load.stop()?;
-            ensure!(
-                outcome.failure.is_none(),
-                "the client of {volume} saw {:?}",
-                outcome.failure
-            );
-            verify::expect_clean(&outcome.mismatches)?;
-            verify::expect_clean(
-                &verify::region(&cluster.engines[gateway].nbd_tcp(), volume, &mut outcome.ledger)?.mismatches,
-            )?;
+            let mut outcome: Outcome = load.stop_clean().context(volume)?;
+            verify::intact(&cluster.engines[gateway].nbd_tcp(), volume, &mut outcome.ledger)?;
             crate::fleet::await_detached(cluster, volume)?;
             self.0.push(outcome.ledger);
         }

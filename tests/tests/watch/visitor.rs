@@ -3,18 +3,17 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::Child;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::browser::Browser;
-use cairn_tests::{Cluster, Tool, wait};
+use cairn_tests::{Cluster, Running, Tool, wait};
 use serde_json::{Value, json};
 
 use crate::scene::{TIMEOUT, named_file};
 
 /// `cairn dashboard`, for as long as this lives.
 pub(crate) struct Server {
-    process: Child,
+    process: Running,
     pub(crate) port: u16,
     /// Of its first link.
     pub(crate) path: String,
@@ -23,23 +22,16 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn start(command: Tool) -> Result<Self> {
         let mut server = Self {
-            process: command.args(["-o", "json"]).start()?,
+            process: Running(command.args(["-o", "json"]).start()?),
             port: 0,
             path: String::new(),
         };
         let mut line: String = String::new();
-        BufReader::new(server.process.stdout.as_mut().context("no output")?).read_line(&mut line)?;
+        BufReader::new(server.process.0.stdout.as_mut().context("no output")?).read_line(&mut line)?;
         let mut link: Value = serde_json::from_str(&line).context("the dashboard has ended")?;
         server.port = serde_json::from_value(link["port"].take())?;
         server.path = serde_json::from_value(link["path"].take())?;
         Ok(server)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 
