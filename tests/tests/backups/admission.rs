@@ -7,7 +7,7 @@ use cairn_tests::{ClusterOptions, MIB, wait};
 use serde_json::Value;
 
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{add_vault, cairn, noisy, typed};
+use crate::user::{add_vault, cairn, noisy, share_vault, typed};
 
 #[test]
 fn a_standbys_own_label_does_not_stop_a_failover() -> Result<()> {
@@ -282,13 +282,8 @@ fn a_standby_gets_another_master_key_only_if_its_worker_names_it() -> Result<()>
     let east: &cairn_tests::Cluster =
         &cairn_tests::keys::cluster(&alone(), |own| Ok(std::fs::write(file(own), &team)?))?;
     let west: &cairn_tests::Cluster = &cairn_tests::keys::cluster(&alone(), |_| Ok(()))?;
-    for cluster in [east, west] {
-        let dir = east.dir().display();
-        typed(
-            cluster,
-            &format!("backup target add vault dir {dir}/vault --recovery-key-file {dir}/key"),
-        )?;
-    }
+    share_vault(east, east)?;
+    share_vault(east, west)?;
     typed(
         east,
         "volume create v --size 1MiB --replicas 1 --encrypted --key-name team",

@@ -6,23 +6,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::{Client, Command};
-use cairn_tests::s3::Server;
 use cairn_tests::{ClusterOptions, MIB};
 
-use crate::gate::{Gate, succeeds};
+use crate::gate::{add_bucket, succeeds};
 use crate::user::{backup, files, json, noisy, read};
 
 #[test]
 fn clients_do_not_wait_for_the_copy() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         let mut data: Vec<u8> = noisy(cluster, "data", 16 * MIB)?;
-        let server = Server::new(cluster.dir())?;
-        server.create_bucket("bucket", false)?;
-        let gate = Gate::before(server.port)?;
-        json(
-            cluster,
-            &format!("target add s3 s3 {}/bucket --recovery-key-file key", gate.url),
-        )?;
+        let (server, gate) = add_bucket(cluster, "s3", "bucket")?;
         json(cluster, "create data --to s3")?;
 
         // The copy stands still at its first request.

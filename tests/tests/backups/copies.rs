@@ -7,7 +7,7 @@ use cairn_tests::cluster::alone;
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
-use cairn_tests::{ClusterOptions, MIB, Running, Tool, wait};
+use cairn_tests::{Cluster, ClusterOptions, MIB, Running, Tool, wait};
 use serde_json::Value;
 
 use crate::sites::{Load, OUTAGE, Site, TIMEOUT, with_sites};
@@ -257,6 +257,15 @@ fn a_fenced_primary_is_exported_from_its_disk_with_the_writes_after_its_last_rou
     })
 }
 
+/// Fills the standby's disk, and sends a round that does not fit there.
+fn send_too_much(primary: &Site<'_>, standby: &Cluster) -> Result<()> {
+    noisy(standby, "spare", 4 * MIB)?;
+    ensure!(noisy(standby, "ballast", 256 * MIB).is_err(), "the disk is not full");
+    standby.json(&["volume", "delete", "spare", "--now", "--force"])?;
+    primary.load(2000)?.stop();
+    primary.round().map(drop)
+}
+
 #[test]
 fn a_standby_is_exported_from_its_disk_only_as_a_complete_round() -> Result<()> {
     with_sites(&alone().with_disks(256 * MIB), |[east, mut west], _| {
@@ -264,14 +273,7 @@ fn a_standby_is_exported_from_its_disk_only_as_a_complete_round() -> Result<()> 
         east.round().and_then(|_| west.round())?;
         let idle: Ran = export(&mut west, "data")?;
         ensure!(idle.code == Some(0), "{}", idle.text());
-        noisy(west.cluster, "spare", 4 * MIB)?;
-        ensure!(
-            noisy(west.cluster, "ballast", 256 * MIB).is_err(),
-            "the disk is not full"
-        );
-        west.cluster.json(&["volume", "delete", "spare", "--now", "--force"])?;
-        east.load(2000)?.stop();
-        east.round()?;
+        send_too_much(&east, west.cluster)?;
         ensure!(west.round().is_err(), "the round has found space");
         let half: Ran = export(&mut west, "data")?;
         let (_, advice): (&str, &str) = half.stderr.split_once("add @").with_context(|| half.text())?;
@@ -294,14 +296,7 @@ fn a_standby_that_fills_up_is_promoted_to_the_round_before() -> Result<()> {
     with_sites(&alone().with_disks(256 * MIB), |[east, west], _| {
         let complete: u64 = east.load(2000)?.stop();
         east.round().and_then(|_| west.round())?;
-        noisy(west.cluster, "spare", 4 * MIB)?;
-        ensure!(
-            noisy(west.cluster, "ballast", 256 * MIB).is_err(),
-            "the disk is not full"
-        );
-        west.cluster.json(&["volume", "delete", "spare", "--now", "--force"])?;
-        east.load(2000)?.stop();
-        east.round()?;
+        send_too_much(&east, west.cluster)?;
         let promoted = west.copy("promote s3/shop --force --yes").ok()?;
         ensure!(
             promoted.stderr.contains("No space") && west.last()? == complete,

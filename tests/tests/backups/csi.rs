@@ -18,7 +18,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
-use crate::user::{await_volume, cairn, files, json, listed, noisy, read, typed, write};
+use crate::user::{await_volume, cairn, files, json, listed, noisy, read, scrub, typed, write};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";
@@ -204,11 +204,7 @@ pub(crate) fn create_with_lost_block(cluster: &Cluster, name: &str) -> Result<()
         write(cluster, 0, name, number, &rot::marked(number))?;
     }
     rot::corrupt(&cluster.engines[0].config.disks[0], &rot::marked(1))?;
-    cairn(
-        cluster,
-        &format!("disk scrub {} --rate 1GiB --wait", cluster.disk_id(0)?),
-    )
-    .run()?;
+    scrub(cluster)?.run()?;
     await_volume(cluster, name, |volume| volume["lost"]["bytes"] == 4096)
 }
 

@@ -8,7 +8,10 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::{Tool, wait};
+use cairn_tests::s3::Server;
+use cairn_tests::{Cluster, Tool, wait};
+
+use crate::user::json;
 
 const FORBIDDEN: &str = "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
@@ -125,6 +128,15 @@ impl Gate {
         }
         server.shutdown(Shutdown::Write)
     }
+}
+
+/// Starts an S3 server with the bucket `bucket`, and adds a target at `path` on it, through a gate.
+pub(crate) fn add_bucket(cluster: &Cluster, target: &str, path: &str) -> Result<(Server, Gate)> {
+    let server = Server::new(cluster.dir())?;
+    server.create_bucket("bucket", false)?;
+    let gate = Gate::before(server.port)?;
+    let add: String = format!("target add {target} s3 {}/{path} --recovery-key-file key", gate.url);
+    json(cluster, &add).map(|_| (server, gate))
 }
 
 pub(crate) fn succeeds(child: Child) -> Result<()> {

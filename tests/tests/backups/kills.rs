@@ -13,7 +13,7 @@ use cairn_tests::s3::Server;
 use cairn_tests::{Cluster, ClusterOptions, MIB, verify, wait};
 use serde_json::Value;
 
-use crate::gate::{Gate, succeeds};
+use crate::gate::{Gate, add_bucket, succeeds};
 use crate::user::{backup, files, json, listed, noisy, read, restores};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -47,13 +47,7 @@ struct Scene<'a> {
 
 impl<'a> Scene<'a> {
     fn new(cluster: &'a mut Cluster) -> Result<Self> {
-        let server = Server::new(cluster.dir())?;
-        server.create_bucket("bucket", false)?;
-        let gate = Gate::before(server.port)?;
-        json(
-            cluster,
-            &format!("target add s3 s3 {}/bucket/prod --recovery-key-file key", gate.url),
-        )?;
+        let (server, gate) = add_bucket(cluster, "s3", "bucket/prod")?;
         Ok(Self {
             cluster,
             server,

@@ -8,7 +8,7 @@ use cairn_tests::{Cluster, ClusterOptions, rot, wait};
 use serde_json::{Value, json};
 
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{add_vault, await_volume, backup, cairn, json, typed, write};
+use crate::user::{add_vault, await_volume, backup, cairn, json, scrub, typed, write};
 
 fn options() -> ClusterOptions {
     alone().with_disks(128 << 20)
@@ -186,8 +186,7 @@ fn a_standby_repairs_its_own_loss_from_the_round() -> Result<()> {
         write_marked(east.cluster, "data", &[3, 4])?;
         east.round().and_then(|_| west.round())?;
         corrupt(west.cluster, 3)?;
-        let scrub: String = format!("disk scrub {} --rate 1GiB --wait", west.cluster.disk_id(0)?);
-        cairn(west.cluster, &scrub).exits_with(1, &["'data'"])?;
+        scrub(west.cluster)?.exits_with(1, &["'data'"])?;
         east.ok("demote s3/shop --force")?;
         west.ok("promote s3/shop")?;
         lacks(west.cluster, "data", &[3, 4], &[])

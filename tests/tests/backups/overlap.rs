@@ -5,12 +5,10 @@ use std::process::{Child, Output};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
-use cairn_tests::s3::Server;
 use cairn_tests::{Cluster, MIB};
-use serde_json::Value;
 
-use crate::gate::Gate;
-use crate::user::{backup, json, listed, noisy, restores};
+use crate::gate::{Gate, add_bucket};
+use crate::user::{backup, json, listed, noisy, restores, snapshots};
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct CreateSnapshotRequest {
@@ -18,16 +16,6 @@ struct CreateSnapshotRequest {
     volume: String,
     #[prost(string, tag = "2")]
     name: String,
-}
-
-/// Oldest first.
-fn snapshots(cluster: &Cluster) -> Result<Vec<String>> {
-    let all: Value = cluster.json(&["snapshot", "list", "data"])?;
-    let name = |snapshot: &Value| snapshot["name"].as_str().map(str::to_owned);
-    all["snapshots"]
-        .as_array()
-        .and_then(|all| all.iter().map(name).collect())
-        .context("no list of snapshots")
 }
 
 fn writes_pack(request: &str) -> bool {
@@ -55,7 +43,7 @@ fn replace_during(
     let worker: Child = gate
         .stop_at(backup(cluster, &create), step, 0)?
         .context("it did not wait")?;
-    let oldest: String = snapshots(cluster)?.remove(0);
+    let oldest: String = snapshots(cluster, "data")?.remove(0);
     cluster.json(&["snapshot", "delete", &format!("data@{oldest}")])?;
     write(cluster, data, 0xee)?;
     // Only another worker can use that name.
@@ -72,13 +60,7 @@ fn replace_during(
 fn a_backup_reads_no_namesake_of_its_snapshots_and_keeps_them_beside_others() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         let mut data: Vec<u8> = noisy(cluster, "data", MIB)?;
-        let server = Server::new(cluster.dir())?;
-        server.create_bucket("bucket", false)?;
-        let gate = Gate::before(server.port)?;
-        json(
-            cluster,
-            &format!("target add s3 s3 {}/bucket --recovery-key-file key", gate.url),
-        )?;
+        let (_server, gate) = add_bucket(cluster, "s3", "bucket")?;
 
         // Before it has connected, and after it has read everything.
         for step in [opens_session, writes_pack] {
@@ -122,13 +104,7 @@ fn a_backup_reads_no_namesake_of_its_snapshots_and_keeps_them_beside_others() ->
 fn a_worker_whose_backup_another_has_finished_leaves_no_failure() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         noisy(cluster, "data", MIB)?;
-        let server = Server::new(cluster.dir())?;
-        server.create_bucket("bucket", false)?;
-        let gate = Gate::before(server.port)?;
-        json(
-            cluster,
-            &format!("target add slow s3 {}/bucket --recovery-key-file key", gate.url),
-        )?;
+        let (server, gate) = add_bucket(cluster, "slow", "bucket")?;
         let direct: String = format!("http://127.0.0.1:{}/bucket", server.port);
         json(cluster, &format!("target add fast s3 {direct} --recovery-key-file key"))?;
         let slow = backup(cluster, "create data --to slow --name night");

@@ -137,6 +137,13 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
     })
 }
 
+/// A shell script in a mount namespace of its own, in which `$0` is `cairn`.
+fn with_own_mounts(cluster: &Cluster, script: &str) -> Tool {
+    let shell = Tool::new("unshare").args(["--mount", "sh", "-c", script]);
+    let shell = s3::as_user(shell.arg(&cluster.binaries().cli), cluster.dir());
+    shell.env("CAIRN_ENGINE", cluster.engines[0].control_address())
+}
+
 #[test]
 fn a_full_directory_keeps_its_backups_and_can_be_emptied() -> Result<()> {
     with_fresh(&alone(), |cluster| {
@@ -155,12 +162,7 @@ fn a_full_directory_keeps_its_backups_and_can_be_emptied() -> Result<()> {
             backup collect small --give-up-after 0
             backup create new --to small --name again
             backup restore small/new back"#;
-        let shell = Tool::new("unshare")
-            .args(["--mount", "sh", "-c", script])
-            .arg(&cluster.binaries().cli);
-        s3::as_user(shell, cluster.dir())
-            .env("CAIRN_ENGINE", cluster.engines[0].control_address())
-            .exits_with(0, &["small is full"])?;
+        with_own_mounts(cluster, script).exits_with(0, &["small is full"])?;
         ensure!(read(cluster, "back")? == data);
         Ok(())
     })
@@ -228,11 +230,6 @@ fn no_backup_goes_into_memory_and_a_volume_sleeps_on_a_local_disk_only_if_told()
             cp -a near memory/copy && mount --bind memory/copy near || exit
             "$0" backup verify near/data || exit
             "$0" backup create data --to near"#;
-        let shell = Tool::new("unshare")
-            .args(["--mount", "sh", "-c", script])
-            .arg(&cluster.binaries().cli);
-        s3::as_user(shell, cluster.dir())
-            .env("CAIRN_ENGINE", cluster.engines[0].control_address())
-            .exits_with(2, &["near cannot hold backups, since it is on tmpfs"])
+        with_own_mounts(cluster, script).exits_with(2, &["near cannot hold backups, since it is on tmpfs"])
     })
 }

@@ -8,7 +8,7 @@ use cairn_tests::command::Ran;
 use cairn_tests::{Cluster, keys, rot};
 use serde_json::Value;
 
-use crate::user::{add_vault, await_volume, cairn, json, read, typed, write};
+use crate::user::{add_vault, await_volume, cairn, json, read, scrub, typed, write};
 
 /// The blocks that rot, in two chunks of a backup.
 const BLOCKS: [u64; 2] = [3, 200];
@@ -46,11 +46,7 @@ fn an_encrypted_volume_and_its_snapshot_take_only_the_blocks_that_match() -> Res
         for stored in [first, second] {
             rot::corrupt(&cluster.engines[0].config.disks[0], &stored)?;
         }
-        cairn(
-            cluster,
-            &format!("disk scrub {} --rate 1GiB --wait", cluster.disk_id(0)?),
-        )
-        .run()?;
+        scrub(cluster)?.run()?;
         await_volume(cluster, "v", |volume| volume["lost"]["bytes"] == 8192)?;
 
         let partly: Ran = cairn(cluster, "volume repair v --from vault/v@early").run()?;

@@ -6,25 +6,19 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
-use cairn_tests::s3::{self, Server};
-use cairn_tests::{Cluster, ClusterOptions, MIB, Tool, wait};
+use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
+use cairn_tests::{MIB, s3};
 use serde_json::Value;
 
-use crate::gate::{Gate, succeeds};
-use crate::sites::{TIMEOUT, with_sites};
+use crate::gate::{add_bucket, succeeds};
+use crate::sites::{Site, TIMEOUT, with_sites};
 use crate::user::{add_vault, await_volume, json, noisy, read, typed};
 
 #[test]
 fn a_restore_starts_over_after_a_salvage() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         let data: Vec<u8> = noisy(cluster, "data", 12 * MIB)?;
-        let server: Server = Server::new(cluster.dir())?;
-        server.create_bucket("bucket", false)?;
-        let gate: Gate = Gate::before(server.port)?;
-        json(
-            cluster,
-            &format!("target add s3 s3 {}/bucket --recovery-key-file key", gate.url),
-        )?;
+        let (_server, gate) = add_bucket(cluster, "s3", "bucket")?;
         json(cluster, "create data --to s3")?;
         json(cluster, "restore s3/data new --no-wait")?;
         await_volume(cluster, "new", |volume| volume["health"] == "healthy")?;
@@ -79,12 +73,7 @@ fn a_primary_that_was_salvaged_while_open_is_never_taken_for_a_standby() -> Resu
         ensure!((0..=16).any(|number| label(east.cluster, number).is_err()));
         typed(east.cluster, "volume salvage wal --yes")?;
         east.copy("demote s3/shop --force").ok()?;
-        let released: Value = east.copy("release data wal --yes").ok()?.json()?;
-        ensure!(
-            released["reset_to_unix_s"].is_null(),
-            "it went back to a round: {released}"
-        );
-        Ok(())
+        release_keeps_its_writes(&east)
     })
 }
 
@@ -99,12 +88,7 @@ fn a_primary_that_was_salvaged_after_its_lease_had_expired_is_never_taken_for_a_
         await_fences(east.cluster)?;
         east.cluster.engines[0].kill()?;
         salvage_from_first(east.cluster, &["data", "wal"])?;
-        let released: Value = east.copy("release data wal --yes").ok()?.json()?;
-        ensure!(
-            released["reset_to_unix_s"].is_null(),
-            "it went back to a round: {released}"
-        );
-        Ok(())
+        release_keeps_its_writes(&east)
     })
 }
 
@@ -166,6 +150,15 @@ fn an_unfinished_restore_keeps_its_writes_and_its_hold_in_the_bin() -> Result<()
         ensure!(read(cluster, "new")? == data);
         Ok(())
     })
+}
+
+fn release_keeps_its_writes(primary: &Site<'_>) -> Result<()> {
+    let released: Value = primary.copy("release data wal --yes").ok()?.json()?;
+    ensure!(
+        released["reset_to_unix_s"].is_null(),
+        "it went back to a round: {released}"
+    );
+    Ok(())
 }
 
 fn await_fences(cluster: &Cluster) -> Result<()> {

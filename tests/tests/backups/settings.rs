@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::label;
 use crate::sites::with_sites;
-use crate::user::{add_vault, cairn, json, typed, write};
+use crate::user::{add_vault, cairn, json, share_vault, typed, write};
 
 /// Those that every restore and standby inherits.
 const ALWAYS: &str =
@@ -112,11 +112,7 @@ fn a_restore_warns_of_placement_that_its_cluster_lacks() -> Result<()> {
         json(home, "restore vault/v again")?;
         has(home, "again", &settings(home, "v")?)?;
         with_fresh(&alone(), |away| {
-            let dir = home.dir().display();
-            json(
-                away,
-                &format!("target add vault dir {dir}/vault --recovery-key-file {dir}/key"),
-            )?;
+            share_vault(home, away)?;
             let said: String = cairn(away, "backup restore vault/v v").ok()?.stderr;
             ensure!(
                 said.contains("pool 'fast', cold-pool 'fast', cold-after '1d'"),
@@ -140,11 +136,7 @@ fn a_standby_names_the_zones_that_its_cluster_lacks_and_gets_its_rounds() -> Res
         typed(home, "volume create v --size 1Mi --replicas 1 --zones east")?;
         typed(home, "copy create vault/shop v")?;
         with_fresh(&in_zone("west"), |away| {
-            let dir = home.dir().display();
-            json(
-                away,
-                &format!("target add vault dir {dir}/vault --recovery-key-file {dir}/key"),
-            )?;
+            share_vault(home, away)?;
             for _ in 0..2 {
                 typed(home, "copy run vault/shop --once")?;
                 let said: Value = typed(away, "copy run vault/shop --once")?;

@@ -5,13 +5,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
-use cairn_tests::s3::Server;
 use cairn_tests::{Cluster, ClusterOptions, MIB, Running, Tool};
 use serde_json::{Value, json};
 
-use crate::gate::Gate;
+use crate::gate::add_bucket;
 use crate::label;
-use crate::user::{add_vault, backup, cairn, files, json, listed, noisy, read, typed};
+use crate::user::{add_vault, backup, cairn, files, json, listed, noisy, read, share_vault, typed};
 
 const SECTORS: &str = "cairn.storage/sector-size";
 
@@ -237,13 +236,7 @@ fn earlier_claims_of_a_volume_are_named() -> Result<()> {
 #[test]
 fn the_choice_of_a_namespaces_backups_reads_each_manifest_once() -> Result<()> {
     with_fresh(&alone(), |cluster| {
-        let server: Server = Server::new(cluster.dir())?;
-        server.create_bucket("bucket", false)?;
-        let gate: Gate = Gate::before(server.port)?;
-        json(
-            cluster,
-            &format!("target add nas s3 {}/bucket --recovery-key-file key", gate.url),
-        )?;
+        let (_server, gate) = add_bucket(cluster, "nas", "bucket")?;
         for volume in ["data", "other"] {
             cluster.create_volume(volume, MIB)?;
         }
@@ -308,11 +301,7 @@ fn a_missing_pool_is_refused_before_any_claim_or_standby_gets_a_volume() -> Resu
         typed(home, "copy create vault/shop data wal")?;
         typed(home, "copy run vault/shop --once")?;
         with_fresh(&with_pool("slow"), |away| {
-            let dir = home.dir().display();
-            json(
-                away,
-                &format!("target add vault dir {dir}/vault --recovery-key-file {dir}/key"),
-            )?;
+            share_vault(home, away)?;
             let claims: &str = "backup restore --claims --from vault --namespace shop";
             for words in [claims, "copy run vault/shop --once"] {
                 let ran = cairn(away, words).run()?;

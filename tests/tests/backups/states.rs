@@ -6,17 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::command::Ran;
-use cairn_tests::{Cluster, MIB, Running, Tool, wait};
+use cairn_tests::{MIB, Running, Tool, wait};
 use serde_json::Value;
 
 use crate::sites::{TIMEOUT, with_sites};
-use crate::user::{add_vault, await_volume, cairn, noisy, read, typed};
-
-fn snapshots(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
-    let listed: Value = typed(cluster, &format!("snapshot list {volume}"))?;
-    let all = listed["snapshots"].as_array().into_iter().flatten();
-    Ok(all.filter_map(|own| own["name"].as_str().map(str::to_owned)).collect())
-}
+use crate::user::{add_vault, await_volume, cairn, noisy, read, snapshots, typed};
 
 /// A time in whose second nothing else happens.
 fn quiet_moment() -> Result<String> {

@@ -5,20 +5,12 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::MIB;
 use cairn_tests::cluster::{alone, with_fresh};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, MIB};
 use serde_json::Value;
 
-use crate::user::{backup, files, json, noisy, restores};
-
-fn snapshots(cluster: &Cluster) -> Result<usize> {
-    let all: Value = cluster.json(&["snapshot", "list", "data"])?;
-    all["snapshots"]
-        .as_array()
-        .map(Vec::len)
-        .context("no list of snapshots")
-}
+use crate::user::{backup, files, json, noisy, restores, snapshots};
 
 #[test]
 fn status_0_means_saved_and_failures_leave_one_snapshot() -> Result<()> {
@@ -40,10 +32,8 @@ fn status_0_means_saved_and_failures_leave_one_snapshot() -> Result<()> {
         File::create(&packs)?;
         for night in 0..4 {
             backup(cluster, &format!("create data --to nas --name night-{night}")).exits_with(1, &["packs"])?;
-            ensure!(
-                snapshots(cluster)? == 2,
-                "not only the base and the last failure are left"
-            );
+            let left: Vec<String> = snapshots(cluster, "data")?;
+            ensure!(left.len() == 2, "not only the base and the last failure are left");
         }
         fs::remove_file(&packs)?;
         fs::rename(away, packs)?;
@@ -57,9 +47,9 @@ fn status_0_means_saved_and_failures_leave_one_snapshot() -> Result<()> {
         json(cluster, "verify nas/data@monday")?;
         ensure!(json(cluster, "show nas/data@monday")?["damaged"] == false);
         json(cluster, "create data --to nas")?;
-        ensure!(snapshots(cluster)? == 1);
+        ensure!(snapshots(cluster, "data")?.len() == 1);
         json(cluster, "target remove nas")?;
-        ensure!(snapshots(cluster)? == 0);
+        ensure!(snapshots(cluster, "data")?.is_empty());
         Ok(())
     })
 }

@@ -84,6 +84,27 @@ pub(crate) fn add_vault(cluster: &Cluster) -> Result<()> {
     .map(drop)
 }
 
+/// Adds the directory `vault` of `owner` as a target of `cluster`.
+pub(crate) fn share_vault(owner: &Cluster, cluster: &Cluster) -> Result<()> {
+    let dir = owner.dir().display();
+    let add: String = format!("target add vault dir {dir}/vault --recovery-key-file {dir}/key");
+    json(cluster, &add).map(drop)
+}
+
+/// The names of a volume's snapshots, oldest first.
+pub(crate) fn snapshots(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
+    let listed: Value = typed(cluster, &format!("snapshot list {volume}"))?;
+    let all = listed["snapshots"].as_array().context("no list of snapshots")?.iter();
+    all.map(|own| own["name"].as_str().map(str::to_owned).context("no name"))
+        .collect()
+}
+
+/// The command that scrubs the first engine's disk to its end.
+pub(crate) fn scrub(cluster: &Cluster) -> Result<Tool> {
+    let disk: String = cluster.disk_id(0)?;
+    Ok(cairn(cluster, &format!("disk scrub {disk} --rate 1GiB --wait")))
+}
+
 /// Writes a block through this engine.
 pub(crate) fn write(cluster: &Cluster, engine: usize, volume: &str, block: u64, data: &[u8]) -> Result<()> {
     let mut client: Client = Client::connect(&cluster.engines[engine].nbd_unix(), volume)?;

@@ -7,9 +7,8 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::MIB;
 
 use crate::kubelet::Kubelet;
-use crate::pod::{Pod, with_node, write};
+use crate::pod::{DRIVER, Pod, with_node, write};
 
-const DRIVER: [&str; 2] = ["--device", "fuse"];
 /// Every place where the driver can be made to end, in the order in which a pod's life comes by them.
 const PLACES: [&str; 11] = [
     "taken",

@@ -11,17 +11,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use cairn_history::rng::Rng;
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Controller, Node, Tool, wait};
+use cairn_tests::{Cluster, ClusterOptions, Node, Tool, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::runtime::{Builder, Runtime};
-use tonic::transport::Channel;
 
-use crate::pod::{Pod, write};
+use crate::pod::{DRIVER, Pod, write};
 use crate::protocol::csi;
-use crate::protocol::csi::controller_client::ControllerClient;
+use crate::sidecar;
 
-const DRIVER: [&str; 2] = ["--device", "fuse"];
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The volume `data`, mounted on a node that is named as its engine.
@@ -31,11 +28,12 @@ pub(crate) fn with_pod(
     work: impl FnOnce(&mut Cluster, &mut Pod<'_>) -> Result<()>,
 ) -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
+        let engine = &cluster.engines[0];
         let mut node: Node = Node::new(
             cluster.binaries(),
             &cluster.dir().join("k"),
-            &cluster.engines[0].config.name,
-            &cluster.engines[0],
+            &engine.config.name,
+            engine,
         )?;
         node.start_driver(&DRIVER)?;
         cluster.create_volume("data", bytes)?;
@@ -227,11 +225,7 @@ fn no_filesystem_stays_frozen_without_its_driver_or_freezer() -> Result<()> {
 #[test]
 fn a_class_can_require_the_freeze_and_groups_are_frozen_too() -> Result<()> {
     with_pod("ext4", 32 << 20, |cluster, pod| {
-        let controller: Controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
-        let runtime: Runtime = Builder::new_current_thread().enable_all().build()?;
-        let mut client: ControllerClient<Channel> = ControllerClient::new(runtime.block_on(
-            tonic::transport::Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?.connect(),
-        )?);
+        let (_controller, runtime, mut client) = sidecar::start(cluster)?;
         let mut take = |name: &str, freeze: &str| -> Result<()> {
             runtime.block_on(client.create_snapshot(csi::CreateSnapshotRequest {
                 source_volume_id: "data".to_owned(),

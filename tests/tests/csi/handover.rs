@@ -5,16 +5,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use cairn_tests::{MIB, Node, Stopwatch};
+use cairn_tests::{MIB, Stopwatch};
 
-use crate::pod::{Pod, with_node, write};
+use crate::pod::{Pod, start_node, with_node, write};
 
 #[test]
 fn a_node_waits_until_the_last_one_has_let_go() -> Result<()> {
     with_node(|cluster, node| {
         cluster.create_volume("moves", 64 * MIB)?;
-        let mut second = Node::new(cluster.binaries(), cluster.dir(), "node-2", &cluster.engines[1])?;
-        second.start_driver(&["--device", "fuse"])?;
+        let mut second = start_node(cluster, "node-2", 1)?;
         let first = Pod::new(node, "moves", "ext4")?;
         let next = Pod::new(&mut second, "moves", "ext4")?;
         first.start()?;
@@ -38,8 +37,7 @@ fn a_fenced_node_fails_at_once_and_changes_nothing() -> Result<()> {
     with_node(|cluster, node| {
         let stopwatch: Stopwatch = Stopwatch::with_disk(cluster.dir())?;
         cluster.create_volume("taken", 64 * MIB)?;
-        let mut second = Node::new(cluster.binaries(), cluster.dir(), "node-2", &cluster.engines[1])?;
-        second.start_driver(&["--device", "fuse"])?;
+        let mut second = start_node(cluster, "node-2", 1)?;
         let first = Pod::new(node, "taken", "ext4")?;
         let next = Pod::new(&mut second, "taken", "ext4")?;
         first.start()?;

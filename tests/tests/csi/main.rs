@@ -23,5 +23,6 @@ mod sanity;
 mod secrecy;
 mod sectors;
 mod shared;
+mod sidecar;
 mod silence;
 mod traces;

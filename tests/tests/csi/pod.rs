@@ -42,13 +42,19 @@ impl DerefMut for Pod<'_> {
     }
 }
 
+/// The driver's flags for FUSE devices.
+pub(crate) const DRIVER: [&str; 2] = ["--device", "fuse"];
+
+/// A node on this engine, whose driver uses FUSE.
+pub(crate) fn start_node(cluster: &Cluster, name: &str, engine: usize) -> Result<Node> {
+    let mut node = Node::new(cluster.binaries(), cluster.dir(), name, &cluster.engines[engine])?;
+    node.start_driver(&DRIVER).map(|()| node)
+}
+
 /// A cluster, and a node on its first engine whose driver uses FUSE.
 pub(crate) fn with_node(work: impl FnOnce(&mut Cluster, &mut Node) -> Result<()>) -> Result<()> {
-    let options = ClusterOptions::default();
-    cairn_tests::cluster::with_fresh(&options, |cluster| {
-        let dir = cluster.dir().to_owned();
-        let mut node = Node::new(cluster.binaries(), &dir, "node-1", &cluster.engines[0])?;
-        node.start_driver(&["--device", "fuse"])?;
+    cairn_tests::cluster::with_fresh(&ClusterOptions::default(), |cluster| {
+        let mut node = start_node(cluster, "node-1", 0)?;
         let result = work(cluster, &mut node);
         result.with_context(|| node.log())
     })

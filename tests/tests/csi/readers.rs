@@ -7,26 +7,17 @@ use std::os::unix::fs::FileExt as _;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{ClusterOptions, Controller, MIB, Node, stalls};
-use tokio::runtime::Builder;
-use tonic::transport::Endpoint;
+use cairn_tests::{ClusterOptions, MIB, stalls};
 
-use crate::pod::{Pod, write};
+use crate::pod::{Pod, start_node, write};
 use crate::protocol::csi;
-use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::access_mode::Mode;
-use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume};
+use crate::sidecar;
 
 #[test]
 fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_nobody_writes() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
-        let dir = cluster.dir().to_owned();
-        let mut nodes = Vec::new();
-        for (name, engine) in [("node-1", 0), ("node-2", 1)] {
-            let mut node = Node::new(cluster.binaries(), &dir, name, &cluster.engines[engine])?;
-            node.start_driver(&["--device", "fuse"])?;
-            nodes.push(node);
-        }
+        let mut nodes = [start_node(cluster, "node-1", 0)?, start_node(cluster, "node-2", 1)?];
         cluster.create_volume("data", 64 * MIB)?;
         {
             let writer = Pod::new(&mut nodes[0], "data", "ext4")?;
@@ -103,16 +94,9 @@ fn a_reader_s_device_outlasts_its_engine_and_not_a_revert() -> Result<()> {
 fn nodes_that_read_a_volume_are_listed_with_it() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         cluster.create_volume("data", 16 * MIB)?;
-        let controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
-        let address = format!("unix:{}", controller.socket().display());
-        let capability = csi::VolumeCapability {
-            access_mode: Some(AccessMode {
-                mode: Mode::MultiNodeReaderOnly.into(),
-            }),
-            access_type: Some(AccessType::Block(BlockVolume {})),
-        };
-        Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let mut client = ControllerClient::new(Endpoint::from_shared(address)?.connect().await?);
+        let (_controller, runtime, mut client) = sidecar::start(cluster)?;
+        let capability = sidecar::block_device(Mode::MultiNodeReaderOnly);
+        runtime.block_on(async {
             for node in ["b", "a"] {
                 let request = csi::ControllerPublishVolumeRequest {
                     volume_id: "data".to_owned(),

@@ -7,21 +7,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::{Cluster, MIB, Node, wait};
+use cairn_tests::{MIB, wait};
 
 use crate::kubelet::Kubelet;
-use crate::pod::{Pod, with_node, write};
+use crate::pod::{DRIVER, Pod, start_node, with_node, write};
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 
-const DRIVER: [&str; 2] = ["--device", "fuse"];
 /// In two looks, half a minute apart, a driver finds what was forgotten.
 const FOUND_WITHIN: Duration = Duration::from_secs(100);
-
-fn second(cluster: &Cluster) -> Result<Node> {
-    let mut node = Node::new(cluster.binaries(), cluster.dir(), "node-2", &cluster.engines[1])?;
-    node.start_driver(&DRIVER)?;
-    Ok(node)
-}
 
 /// A pod that cannot have its volume, and a part of the reason.
 type Refused = (&'static str, &'static str, fn(&mut Pod<'_>), &'static str);
@@ -45,7 +38,7 @@ fn another_node_can_have_what_one_could_not_stage() -> Result<()> {
         ("empty", "ext4", |pod| pod.mode = Mode::MultiNodeReaderOnly, "is empty"),
     ];
     with_node(|cluster, node| {
-        let mut second = second(cluster)?;
+        let mut second = start_node(cluster, "node-2", 1)?;
         for (volume, filesystem, spoil, reason) in REFUSED {
             cluster.create_volume(volume, 320 * MIB)?;
             if ["other-content", "misspelt"].contains(&volume) {
@@ -97,7 +90,7 @@ fn a_pod_keeps_its_volume_when_somebody_asks_for_it_wrongly() -> Result<()> {
 #[test]
 fn what_was_forgotten_while_it_was_staged_is_given_back() -> Result<()> {
     with_node(|cluster, node| {
-        let mut second = second(cluster)?;
+        let mut second = start_node(cluster, "node-2", 1)?;
         for place in ["taken", "mounted"] {
             cluster.create_volume(place, 32 * MIB)?;
             let once = cluster.dir().join(format!("{place}.once"));

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{ClusterOptions, Controller, wait};
-use tokio::runtime::Builder;
-use tonic::transport::Endpoint;
+use cairn_tests::{ClusterOptions, wait};
 
 use crate::pod::{Pod, with_node, write};
 use crate::protocol::csi;
-use crate::protocol::csi::controller_client::ControllerClient;
-use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
+use crate::protocol::csi::volume_capability::access_mode;
+use crate::sidecar;
 
 #[test]
 fn deleted_files_give_their_space_back_in_every_slice_and_others_stay() -> Result<()> {
@@ -58,17 +56,10 @@ fn deleted_files_give_their_space_back_in_every_slice_and_others_stay() -> Resul
     })
 }
 
-fn range(gib: i64) -> csi::CapacityRange {
-    csi::CapacityRange {
-        required_bytes: gib << 30,
-        limit_bytes: 0,
-    }
-}
-
 fn growth(volume: &str, gib: i64) -> csi::ControllerExpandVolumeRequest {
     csi::ControllerExpandVolumeRequest {
         volume_id: volume.to_owned(),
-        capacity_range: Some(range(gib)),
+        capacity_range: Some(sidecar::at_least(gib << 30)),
         ..csi::ControllerExpandVolumeRequest::default()
     }
 }
@@ -79,22 +70,10 @@ fn limits_for_each_gib_follow_growth_until_a_user_names_one() -> Result<()> {
         pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect()
     };
     with_fresh(&ClusterOptions::default(), |cluster| {
-        let controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
-        let endpoint = Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let mut client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
-        runtime.block_on(client.create_volume(csi::CreateVolumeRequest {
-            name: "data".to_owned(),
-            capacity_range: Some(range(1)),
-            parameters: map(&[("iopsPerGiB", "100"), ("iops", "250"), ("bandwidthPerGiB", "1MiB")]),
-            volume_capabilities: vec![csi::VolumeCapability {
-                access_type: Some(AccessType::Block(BlockVolume {})),
-                access_mode: Some(AccessMode {
-                    mode: access_mode::Mode::SingleNodeWriter.into(),
-                }),
-            }],
-            ..csi::CreateVolumeRequest::default()
-        }))?;
+        let (_controller, runtime, mut client) = sidecar::start(cluster)?;
+        let class = [("iopsPerGiB", "100"), ("iops", "250"), ("bandwidthPerGiB", "1MiB")];
+        let device = sidecar::block_device(access_mode::Mode::SingleNodeWriter);
+        runtime.block_on(client.create_volume(sidecar::volume("data", 1 << 30, device, &class)))?;
         cluster.json(&["volume", "set", "data", "--tenant", "shop"])?;
         for limit in ["--iops=200", "--capacity=6GiB"] {
             cluster.json(&["tenant", "set", "shop", "--default-iops=10", limit])?;
@@ -138,10 +117,7 @@ fn an_attributes_class_that_is_refused_drops_no_replica() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         cluster.json(&["volume", "create", "data", "--size=8MiB", "--tenant=shop"])?;
         cluster.json(&["tenant", "set", "shop", "--default-iops=10", "--iops=200"])?;
-        let controller: Controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
-        let endpoint: Endpoint = Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let mut client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
+        let (_controller, runtime, mut client) = sidecar::start(cluster)?;
         for (other, is_refused) in [
             (("pool", "typo"), true),
             (("iops", "900"), true),
@@ -175,10 +151,7 @@ fn an_attributes_class_that_is_refused_drops_no_replica() -> Result<()> {
 fn an_attributes_class_is_applied_only_when_its_replicas_are_there() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         cluster.json(&["volume", "create", "data", "--size=8MiB", "--replicas=1"])?;
-        let controller: Controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
-        let endpoint: Endpoint = Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let mut client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
+        let (_controller, runtime, mut client) = sidecar::start(cluster)?;
         for count in [3_usize, 1] {
             wait::until("the class is applied", Duration::from_secs(120), || {
                 runtime.block_on(client.controller_modify_volume(csi::ControllerModifyVolumeRequest {

@@ -6,12 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::{ClusterOptions, Controller, Node, keys};
-use tokio::runtime::Builder;
-use tonic::transport::Endpoint;
 
 use crate::pod::{Pod, write};
-use crate::protocol::csi;
-use crate::protocol::csi::controller_client::ControllerClient;
+use crate::sidecar;
 
 const VOLUME: &str = "secret-volume";
 const SECRET: &str = "what-only-the-storage-class-knows";
@@ -33,26 +30,9 @@ fn logs(dir: &Path) -> Result<Vec<PathBuf>> {
 
 /// Makes a volume as the provisioner does.
 pub(crate) fn create(controller: &Controller, pod: &Pod<'_>, name: &str, class: &[(&str, &str)]) -> Result<()> {
-    let request = csi::CreateVolumeRequest {
-        name: name.to_owned(),
-        capacity_range: Some(csi::CapacityRange {
-            required_bytes: 64 << 20,
-            limit_bytes: 0,
-        }),
-        volume_capabilities: vec![pod.capability()],
-        parameters: class
-            .iter()
-            .map(|&(key, value)| (key.to_owned(), value.to_owned()))
-            .collect(),
-        secrets: pod.secrets.clone(),
-        ..csi::CreateVolumeRequest::default()
-    };
-    let address = format!("unix:{}", controller.socket().display());
-    Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let mut client = ControllerClient::new(Endpoint::from_shared(address)?.connect().await?);
-        client.create_volume(request).await?;
-        Ok(())
-    })
+    let mut request = sidecar::volume(name, 64 << 20, pod.capability(), class);
+    request.secrets.clone_from(&pod.secrets);
+    sidecar::create(controller, request).map(drop)
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Volumes with sectors of 512 bytes, and their copies.
 
-use std::collections::HashMap;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
@@ -8,13 +7,11 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::{Controller, Tool};
-use tokio::runtime::Builder;
-use tonic::transport::Endpoint;
 
 use crate::pod::{Pod, with_node};
 use crate::protocol::csi;
-use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type, VolumeSource};
+use crate::sidecar;
 
 /// Two blocks.
 const SECTORS: u8 = 16;
@@ -50,43 +47,17 @@ fn write_at_once(device: &Path) -> Result<()> {
     })
 }
 
-/// Returns the volume's context.
-fn create(
-    controller: &Controller,
-    capability: &csi::VolumeCapability,
-    name: &str,
-    size: Option<&str>,
-    source: Option<Type>,
-) -> Result<HashMap<String, String>> {
-    let request = csi::CreateVolumeRequest {
-        name: name.to_owned(),
-        capacity_range: Some(csi::CapacityRange {
-            required_bytes: 1 << 20,
-            limit_bytes: 0,
-        }),
-        volume_capabilities: vec![capability.clone()],
-        parameters: size
-            .map(|size| ("sectorSize".to_owned(), size.to_owned()))
-            .into_iter()
-            .collect(),
-        volume_content_source: source.map(|source| csi::VolumeContentSource { r#type: Some(source) }),
-        ..csi::CreateVolumeRequest::default()
-    };
-    let address: String = format!("unix:{}", controller.socket().display());
-    Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let mut client = ControllerClient::new(Endpoint::from_shared(address)?.connect().await?);
-        let made = client.create_volume(request).await?.into_inner();
-        Ok(made.volume.context("no volume")?.volume_context)
-    })
-}
-
 #[test]
 fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
     with_node(|cluster, node| {
         let controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
         let capability: csi::VolumeCapability = Pod::new(node, "any", "")?.capability();
-        let create =
-            |name: &str, size: Option<&str>, source: Option<Type>| create(&controller, &capability, name, size, source);
+        let create = |name: &str, size: Option<&str>, source: Option<Type>| {
+            let class = size.map(|size| ("sectorSize", size));
+            let mut request = sidecar::volume(name, 1 << 20, capability.clone(), class.as_slice());
+            request.volume_content_source = source.map(|source| csi::VolumeContentSource { r#type: Some(source) });
+            sidecar::create(&controller, request)
+        };
         for (name, asked, expected) in [("plain", None, "4096"), ("small", Some("512"), "512")] {
             let mut pod = Pod::new(node, name, "")?;
             pod.context = create(name, asked, None)?;
@@ -98,19 +69,10 @@ fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
         }
         cluster.json(&["snapshot", "create", "small", "--name", "one"])?;
         let written: Vec<u8> = (1..=SECTORS).flat_map(|value| [value; 512]).collect();
+        let (volume_id, snapshot_id) = ("small".to_owned(), "small@one".to_owned());
         for (name, source) in [
-            (
-                "clone",
-                Type::Volume(VolumeSource {
-                    volume_id: "small".to_owned(),
-                }),
-            ),
-            (
-                "restored",
-                Type::Snapshot(SnapshotSource {
-                    snapshot_id: "small@one".to_owned(),
-                }),
-            ),
+            ("clone", Type::Volume(VolumeSource { volume_id })),
+            ("restored", Type::Snapshot(SnapshotSource { snapshot_id })),
         ] {
             let mut pod = Pod::new(node, name, "")?;
             pod.context = create(name, None, Some(source))?;

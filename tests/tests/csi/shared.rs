@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use anyhow::{Result, ensure};
 use cairn_tests::Node;
 
-use crate::pod::{Pod, with_node};
+use crate::pod::{Pod, start_node, with_node};
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 
 #[repr(align(4096))]
@@ -29,8 +29,7 @@ fn replace(pod: &Pod<'_>, old: u8, new: u8) -> Result<()> {
 fn the_later_node_takes_over_and_the_earlier_one_gets_the_volume_back() -> Result<()> {
     with_node(|cluster, node| {
         cluster.create_volume("vm", 64 << 20)?;
-        let mut other: Node = Node::new(cluster.binaries(), cluster.dir(), "node-2", &cluster.engines[1])?;
-        other.start_driver(&["--device", "fuse"])?;
+        let mut other: Node = start_node(cluster, "node-2", 1)?;
         let (mut first, mut second): (Pod<'_>, Pod<'_>) = (Pod::new(node, "vm", "")?, Pod::new(&mut other, "vm", "")?);
         (first.mode, second.mode) = (Mode::MultiNodeMultiWriter, Mode::MultiNodeMultiWriter);
         first.start()?;

@@ -3,8 +3,6 @@
 use anyhow::{Result, ensure};
 use cairn_tests::Cluster;
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::ledger::Ledger;
-use cairn_tests::load::Load;
 
 use crate::scene::{self, BLOCKS, GATEWAY, VOLUME};
 
@@ -20,13 +18,7 @@ fn a_volume_outlives_the_engine_that_it_began_on_and_ends_on_one() -> Result<()>
         let size = BLOCKS * 4096;
         let made = cluster.typed(&format!("volume create {VOLUME} --replicas 1 --size {size} --near a"))?;
         ensure!(made["replicas"][0]["node"] == "a", "{made}");
-        let load = Load::start(
-            &cluster.engines[GATEWAY].nbd_tcp(),
-            VOLUME,
-            Ledger::new(1, 0, BLOCKS),
-            scene::plan(),
-        )?;
-        scene::progresses(&load)?;
+        let load = scene::start_load(cluster, GATEWAY, VOLUME)?;
         set_replicas(cluster, 3)?;
         scene::progresses(&load)?;
         cluster.engines[0].kill()?;

@@ -7,7 +7,6 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{self, ClusterOptions};
 use cairn_tests::engine::Engine;
-use cairn_tests::ledger::Ledger;
 use cairn_tests::load::Load;
 use cairn_tests::{Binaries, Cluster, Tool, wait};
 use serde_json::Value;
@@ -133,13 +132,7 @@ fn a_node_that_shares_no_group_dials_on_demand_and_follows_a_failover() -> Resul
         .iter()
         .position(is_empty)
         .with_context(|| format!("no node is empty: {nodes}"))?;
-    let load: Load = Load::start(
-        &cluster.engines[outsider].nbd_tcp(),
-        VOLUME,
-        Ledger::new(1, 0, BLOCKS),
-        scene::plan(),
-    )?;
-    scene::progresses(&load)?;
+    let load: Load = scene::start_load(&cluster, outsider, VOLUME)?;
     let leader: usize = cluster.leader(VOLUME)?;
     cluster.engines[leader].kill()?;
     scene::progresses(&load)?;

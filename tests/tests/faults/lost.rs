@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::ledger::Ledger;
-use cairn_tests::load::Load;
 use cairn_tests::{Cluster, ClusterOptions, wait};
 
 use crate::scene::{self, GATEWAY, VOLUME};
@@ -42,20 +40,18 @@ fn whole(cluster: &Cluster) -> Result<BTreeMap<String, usize>> {
 
 /// An engine with a replica of the volume, but for the one that the client talks to.
 fn holder(cluster: &Cluster) -> Result<usize> {
-    let volume = cluster.volume(VOLUME)?;
-    let replicas = volume["replicas"].as_array().context("no replicas")?;
-    let holds = |name: &str| replicas.iter().any(|replica| replica["node"] == *name);
-    let mut others = (0..cluster.engines.len()).filter(|index| *index != GATEWAY);
+    let mut others = crate::lost_blocks::holders(cluster)?.into_iter();
     others
-        .find(|index| holds(&cluster.engines[*index].config.name))
+        .find(|index| *index != GATEWAY)
         .context("no other engine has a replica")
 }
 
-/// Whether the cluster has a node of this id.
-fn has_node(cluster: &Cluster, id: &str) -> Result<bool> {
-    let status = cluster.json(&["cluster", "status"])?;
-    let nodes = status["nodes"].as_array().context("no nodes")?;
-    Ok(nodes.iter().any(|node| node["node_id"] == *id))
+/// Waits until the cluster has no node of this id.
+fn await_forgotten(cluster: &Cluster, id: &str) -> Result<()> {
+    cluster.await_json("cluster status", scene::TIMEOUT, |status| {
+        let nodes = status["nodes"].as_array();
+        nodes.is_some_and(|nodes| nodes.iter().all(|node| node["node_id"] != *id))
+    })
 }
 
 fn node_id(cluster: &Cluster, engine: usize) -> Result<String> {
@@ -75,14 +71,12 @@ fn what_a_dead_node_held_is_spread_over_the_others_by_itself() -> Result<()> {
             .iter()
             .try_for_each(|name| cluster.create_volume(name, OTHERS_BYTES))?;
         cluster.create_volume(VOLUME, scene::BLOCKS * 4096)?;
-        let (nbd, ledger) = (cluster.engines[GATEWAY].nbd_tcp(), Ledger::new(1, 0, scene::BLOCKS));
-        let load = Load::start(&nbd, VOLUME, ledger, scene::plan())?;
-        scene::progresses(&load)?;
+        let load = scene::start_load(cluster, GATEWAY, VOLUME)?;
         let lost = holder(cluster)?;
         let id = node_id(cluster, lost)?;
         cluster.engines[lost].kill()?;
         scene::progresses(&load)?;
-        wait::until_true("the node is forgotten", scene::TIMEOUT, || Ok(!has_node(cluster, &id)?))?;
+        await_forgotten(cluster, &id)?;
         let count = whole(cluster)?;
         // No single disk could have taken them all: each of the others had some of these volumes already.
         ensure!(
@@ -135,9 +129,7 @@ fn a_new_machine_takes_the_name_and_the_replicas_of_one_that_is_gone() -> Result
         cluster.add_engine_called(&options, Some(&name))?;
         let count = whole(cluster)?;
         ensure!(count.values().all(|replicas| *replicas == 6), "{count:?}");
-        wait::until_true("the old node is forgotten", scene::TIMEOUT, || {
-            Ok(!has_node(cluster, &id)?)
-        })?;
+        await_forgotten(cluster, &id)?;
         scene::read_back(cluster, GATEWAY, &mut load.stop_clean()?.ledger)
     })
 }

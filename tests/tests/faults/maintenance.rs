@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Plan};
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
@@ -41,14 +40,7 @@ fn load(cluster: &Cluster, volume: &str) -> Result<Load> {
         depth: 2,
         ..scene::plan()
     };
-    let load = Load::start(
-        &cluster.engines[GATEWAY].nbd_tcp(),
-        volume,
-        Ledger::new(1, 0, 2048),
-        plan,
-    )?;
-    scene::progresses(&load)?;
-    Ok(load)
+    scene::run_load(cluster, GATEWAY, volume, 2048, plan)
 }
 
 fn verify(cluster: &Cluster, load: Load) -> Result<()> {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Plan};
 use cairn_tests::{Cluster, ClusterOptions, wait};
 
@@ -98,9 +97,7 @@ fn a_replacement_goes_on_when_the_meta_leader_is_killed_in_the_middle_of_it() ->
         cluster.create_volume(VOLUME, BLOCKS * 4096)?;
         let newcomer = cluster.add_engine(&options)?;
         // Through an engine outside the meta group, which is never the one that is killed.
-        let nbd = cluster.engines[newcomer].nbd_tcp();
-        let load = Load::start(&nbd, VOLUME, Ledger::new(1, 0, BLOCKS), plan())?;
-        scene::progresses(&load)?;
+        let load = scene::run_load(cluster, newcomer, VOLUME, BLOCKS, plan())?;
         let leader = cluster.meta_leader()?;
         let taken_out = (leader + 1) % 3;
         let old = cluster.disk_id(taken_out)?;

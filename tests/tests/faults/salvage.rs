@@ -11,6 +11,7 @@ use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, Engine, stalls, verify, wait};
 use serde_json::Value;
 
+use crate::maintenance::nodes;
 use crate::scene::{self, GATEWAY, TIMEOUT, VOLUME};
 
 /// Finds the missing replicas of the volume `data`, and salvages it, with the manual's commands.
@@ -31,11 +32,11 @@ fn follow_the_manual(cluster: &Cluster) -> Result<()> {
         .map(drop)
 }
 
-fn nodes_of(volume: &Value) -> Vec<&str> {
-    let replicas = volume["replicas"].as_array().into_iter().flatten();
-    let mut nodes: Vec<&str> = replicas.filter_map(|replica| replica["node"].as_str()).collect();
-    nodes.sort_unstable();
-    nodes
+/// Waits until the volume is healthy on the survivor and the two new nodes.
+fn await_rebuilt(cluster: &Cluster, name: &str) -> Result<()> {
+    cluster.await_volume(name, TIMEOUT, |volume| {
+        volume["health"] == "healthy" && nodes(volume) == "cde"
+    })
 }
 
 pub(crate) fn meta_members(cluster: &Cluster, count: usize) -> Result<()> {
@@ -48,9 +49,7 @@ pub(crate) fn meta_members(cluster: &Cluster, count: usize) -> Result<()> {
 fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volume_back() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         cluster.create_volume("data", scene::BLOCKS * 4096)?;
-        let ledger: Ledger = Ledger::new(1, 0, scene::BLOCKS);
-        let load: Load = Load::start(&cluster.engines[GATEWAY].nbd_tcp(), "data", ledger, scene::plan())?;
-        scene::progresses(&load)?;
+        let load: Load = scene::start_load(cluster, GATEWAY, "data")?;
         for refused in [
             &["cluster", "salvage", "--yes"][..],
             &["volume", "salvage", "data", "--yes"],
@@ -83,9 +82,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         for _ in 0..2 {
             cluster.add_engine(&scene::options())?;
         }
-        cluster.await_volume("data", TIMEOUT, |volume| {
-            volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"]
-        })?;
+        await_rebuilt(cluster, "data")?;
         meta_members(cluster, 3)?;
         scene::settled(cluster, &[2, 3, 4])?;
         let mut outcome: Outcome = load.stop_clean()?;
@@ -155,9 +152,7 @@ fn the_disk_of_a_retained_replica_is_not_removed_without_force() -> Result<()> {
         for _ in 0..2 {
             cluster.add_engine(&scene::options())?;
         }
-        cluster.await_volume(VOLUME, TIMEOUT, |volume| {
-            volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"]
-        })?;
+        await_rebuilt(cluster, VOLUME)?;
         cluster.start_engines()?;
         cluster.engines[0].await_log("a former replica is kept", TIMEOUT)?;
         let refused = stalls::refused("has a fenced replica", || {

@@ -56,14 +56,19 @@ pub(crate) fn load_with(cluster: &Cluster, plan: Plan) -> Result<Load> {
 pub(crate) fn load_on(cluster: &Cluster, blocks: u64, plan: Plan) -> Result<Load> {
     cluster.create_volume(VOLUME, BLOCKS * 4096)?;
     cluster.lead_elsewhere(VOLUME, GATEWAY)?;
-    let load = Load::start(
-        &cluster.engines[GATEWAY].nbd_tcp(),
-        VOLUME,
-        Ledger::new(1, 0, blocks),
-        plan,
-    )?;
-    progresses(&load)?;
-    Ok(load)
+    run_load(cluster, GATEWAY, VOLUME, blocks, plan)
+}
+
+/// Starts the usual load on a volume through this engine, and waits for its first answers.
+pub(crate) fn start_load(cluster: &Cluster, engine: usize, volume: &str) -> Result<Load> {
+    run_load(cluster, engine, volume, BLOCKS, plan())
+}
+
+/// [`start_load`] on the first blocks only, with another plan.
+pub(crate) fn run_load(cluster: &Cluster, engine: usize, volume: &str, blocks: u64, plan: Plan) -> Result<Load> {
+    let ledger = Ledger::new(1, 0, blocks);
+    let load = Load::start(&cluster.engines[engine].nbd_tcp(), volume, ledger, plan)?;
+    progresses(&load).map(|()| load)
 }
 
 /// The engine that leads the volume under this load, which is not the gateway. A leader whose disk stalls for a second may have handed

@@ -27,10 +27,7 @@ fn options() -> ClusterOptions {
 fn start_load(cluster: &Cluster) -> Result<Load> {
     cluster.ok(&format!("volume create {VOLUME} --size {} --replicas 2", BLOCKS * 4096))?;
     scene::healthy(cluster)?;
-    let ledger: Ledger = Ledger::new(1, 0, BLOCKS);
-    let load: Load = Load::start(&cluster.engines[WITNESS].nbd_tcp(), VOLUME, ledger, scene::plan())?;
-    scene::progresses(&load)?;
-    Ok(load)
+    scene::start_load(cluster, WITNESS, VOLUME)
 }
 
 fn members(volume: &Value, is_witness: bool) -> Vec<&Value> {

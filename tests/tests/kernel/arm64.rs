@@ -1,14 +1,14 @@
 //! Three engines and the driver of a release's image on an emulated arm64 machine. QEMU logs the instructions that programs reach.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::keys;
 use cairn_tests::vm::Machine;
 
-use crate::guest::{DRIVER, KUBELET_DIR, log, patiently};
+use crate::guest::{DRIVER, KUBELET_DIR, kubelet_for, log, patiently};
 use crate::kubelet::Kubelet;
 use crate::{start_writer, stop_writer, wait_for_more, written};
 
@@ -57,12 +57,7 @@ END"#
         &format!("socat TCP-LISTEN:{DRIVER},fork UNIX-CONNECT:{socket}"),
     )?;
     patiently(guest, &format!("test -S {socket}"))?;
-    Kubelet::new(
-        format!("http://127.0.0.1:{}", guest.port(DRIVER)?),
-        Path::new(KUBELET_DIR),
-        "volume",
-        "ext4",
-    )
+    kubelet_for(guest, "volume", "ext4")
 }
 
 /// Says what it has done.

@@ -50,8 +50,13 @@ pub(crate) fn serve_driver(guest: &Machine, engine: &str, device: &str) -> Resul
         &format!("UNIX-CONNECT:{}", socket()),
     )?;
     start_driver(guest, engine, device)?;
+    kubelet_for(guest, "volume", "ext4")
+}
+
+/// A kubelet that wants this volume from the guest's driver, as a device if `filesystem` is empty.
+pub(crate) fn kubelet_for(guest: &Machine, volume: &str, filesystem: &'static str) -> Result<Kubelet> {
     let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
-    Kubelet::new(driver, Path::new(KUBELET_DIR), "volume", "ext4")
+    Kubelet::new(driver, Path::new(KUBELET_DIR), volume, filesystem)
 }
 
 /// The end of what the guest's programs and its kernel have said.

@@ -20,7 +20,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::vm::{HOST, Kernel, Machine};
 use cairn_tests::{Cluster, ClusterOptions, MIB, wait};
-use guest::{DRIVER, KUBELET_DIR, forward, log, serve_driver, start_driver};
+use guest::{DRIVER, KUBELET_DIR, forward, kubelet_for, log, serve_driver, start_driver};
 use kubelet::{Kubelet, told};
 use protocol::csi::node_client::NodeClient;
 use tokio::runtime::Runtime;
@@ -189,8 +189,7 @@ fn ends(cluster: &Cluster, guest: &Machine, kubelet: &Kubelet, way: Way) -> Resu
 /// A volume with sectors of 512 bytes takes direct writes of one sector, and keeps the rest of their block.
 fn small_sectors(cluster: &Cluster, guest: &Machine) -> Result<()> {
     cluster.create_volume("small", 16 * MIB)?;
-    let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
-    let mut pod: Kubelet = Kubelet::new(driver, Path::new(KUBELET_DIR), "small", "")?;
+    let mut pod: Kubelet = kubelet_for(guest, "small", "")?;
     pod.context.insert("sectorSize".to_owned(), "512".to_owned());
     pod.start()?;
     guest.run(&format!(
@@ -206,8 +205,7 @@ fn small_sectors(cluster: &Cluster, guest: &Machine) -> Result<()> {
 /// does not.
 fn held_open(cluster: &Cluster, guest: &Machine) -> Result<()> {
     cluster.create_volume("held", 16 * MIB)?;
-    let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
-    let pod: Kubelet = Kubelet::new(driver, Path::new(KUBELET_DIR), "held", "")?;
+    let pod: Kubelet = kubelet_for(guest, "held", "")?;
     pod.start()?;
     guest.run("d=$(ls /dev/ublkb*); losetup /dev/loop7 $d; { setsid sleep 600 >/dev/null 2>&1 & } 3<$d; echo $! >/tmp/holder.pid")?;
     let refusal: String = format!("{:#}", pod.stop().err().context("it was unstaged")?);
