@@ -70,7 +70,7 @@ pub struct ClusterOptions {
     pub pools: Vec<&'static str>,
     /// In the environment of each engine.
     pub variables: Vec<(String, String)>,
-    /// A network of its own, with room for every engine; loopback if not set. Whoever talks to the engines then does so
+    /// A network of its own, with an address for every engine; loopback if not set. Whoever talks to the engines then does so
     /// from a thread that has entered it.
     pub fabric: Option<Arc<Fabric>>,
     /// Further top-level lines of each engine's configuration.

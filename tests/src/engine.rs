@@ -204,7 +204,7 @@ impl Engine {
         Ok((status, start.elapsed()))
     }
 
-    /// Waits for the process to end by itself.
+    /// Waits for the process to exit, without sending a signal.
     pub fn wait_exit(&mut self, limit: Duration) -> Result<ExitStatus> {
         let name = self.config.name.clone();
         let child = self

@@ -38,7 +38,7 @@ pub struct Job {
 /// What a job reached.
 #[derive(Debug, Clone, Copy)]
 pub struct Figures {
-    /// Requests a second.
+    /// I/O operations per second.
     pub iops: f64,
     /// MiB a second.
     pub mib_per_s: f64,

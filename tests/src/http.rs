@@ -5,14 +5,14 @@ use std::time::Duration;
 use ureq::Agent;
 
 /// A client that shows what the server itself answered: it ignores the environment's proxy and follows no redirect, and no
-/// status is an error. `patience` limits connecting and each read; `None` waits without a limit.
-pub(crate) fn agent(patience: Option<Duration>) -> Agent {
+/// status is an error. `timeout` limits connecting and each read; `None` waits without a limit.
+pub(crate) fn agent(timeout: Option<Duration>) -> Agent {
     Agent::config_builder()
         .proxy(None)
         .max_redirects(0)
         .http_status_as_error(false)
-        .timeout_connect(patience)
-        .timeout_per_read(patience)
+        .timeout_connect(timeout)
+        .timeout_per_read(timeout)
         .build()
         .into()
 }

@@ -112,9 +112,9 @@ impl Load {
     }
 
     /// Waits until so many more requests, and one, have been answered.
-    pub fn goes_on(&self, more: u64, patience: Duration) -> Result<()> {
+    pub fn goes_on(&self, more: u64, timeout: Duration) -> Result<()> {
         let before = self.answered();
-        wait::until("the load goes on", patience, || {
+        wait::until("the load goes on", timeout, || {
             ensure!(!self.has_ended(), "the load has ended");
             ensure!(
                 self.answered() > before + more,
@@ -130,7 +130,7 @@ impl Load {
         self.answered.load(Ordering::Relaxed)
     }
 
-    /// Whether it has ended by itself.
+    /// Whether the load has ended although nobody stopped it.
     pub fn has_ended(&self) -> bool {
         self.thread.is_finished()
     }
@@ -148,7 +148,7 @@ impl Load {
         verify::expect_clean(&outcome.mismatches).map(|()| outcome)
     }
 
-    /// Waits until it ends by itself.
+    /// Waits until a failure ends the load.
     pub fn join(self) -> Result<Outcome> {
         self.thread.join().map_err(|_| anyhow!("the load's thread panicked"))
     }

@@ -170,7 +170,7 @@ impl Node {
         .with_context(|| self.log())
     }
 
-    /// Whether the driver has ended by itself.
+    /// Whether the driver has exited, or was never started.
     pub fn has_driver_ended(&mut self) -> Result<bool> {
         match &mut self.driver {
             Some(driver) => Ok(driver.try_wait()?.is_some()),

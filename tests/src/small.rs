@@ -33,7 +33,7 @@ impl SmallFilesystem {
     }
 
     /// That log is removed.
-    pub fn make_room(&self) -> Result<()> {
+    pub fn free_space(&self) -> Result<()> {
         Ok(fs::remove_file(self.other_log())?)
     }
 }

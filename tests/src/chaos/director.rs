@@ -144,7 +144,7 @@ impl<'a> Director<'a> {
         }
     }
 
-    /// Looks for what must not be: a violation, or an engine that ended by itself.
+    /// Looks for what must not be: a violation, or an engine that exited unexpectedly.
     fn watch(&mut self) -> Result<()> {
         if let Some(violation) = self.stage.violation() {
             bail!("{violation}");
@@ -156,7 +156,7 @@ impl<'a> Director<'a> {
             };
             let Some(status) = status else { continue };
             if self.processes[index] != Process::Ending {
-                bail!("engine {} ended by itself with {status}", self.name(index));
+                bail!("engine {} exited unexpectedly with {status}", self.name(index));
             }
             // An engine that has just begun to start may not have come to minding signals yet, and has nothing to lose.
             if !status.success() && status.signal() != Some(Signal::SIGTERM as i32) {

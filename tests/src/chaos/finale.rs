@@ -81,7 +81,7 @@ pub(super) fn finish(director: &mut Director<'_>, load: Load) -> Result<()> {
     Ok(())
 }
 
-/// Starts the engines anew with leadership that follows writers, which the comparison needs.
+/// Restarts the engines with leadership that follows writers, which the comparison needs.
 fn let_leadership_follow(director: &mut Director<'_>, engines: &[usize]) -> Result<()> {
     for engine in engines {
         let engine = &mut director.cluster.engines[*engine];

@@ -75,7 +75,7 @@ impl Relay {
         let _ = from.shutdown(Shutdown::Read);
     }
 
-    /// All that was heard so far, each direction of each connection by itself and in order.
+    /// All that was heard so far, in order, with one entry for each direction of each connection.
     pub fn heard(&self) -> Vec<Vec<u8>> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

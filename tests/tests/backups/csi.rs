@@ -295,7 +295,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
             .map_or_else(|status| status.code(), |_| Code::Ok)
     };
     ensure!([restore("claim"), restore("claim")] == [Code::Ok; 2]);
-    // The controller finds this one by itself, as it does after a restart.
+    // The controller finds this restore without being told, as it does after a restart.
     json(cluster, &format!("restore {HANDLE} typed --no-wait"))?;
     for name in ["claim", "typed"] {
         ensure!(cluster.volume(name)?["labels"]["team"] == "red", "{name}");

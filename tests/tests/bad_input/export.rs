@@ -212,16 +212,16 @@ fn a_salvaged_volume_is_exported_with_its_later_writes() -> Result<()> {
         cluster.engines[2].kill()?;
         put(&mut Client::connect(&address, "v")?, &mut content, 0, b'a')?;
         cluster.engines[1].kill()?;
-        let patience: Duration = Duration::from_secs(120);
+        let timeout: Duration = Duration::from_secs(120);
         for words in [
             "cluster salvage --yes",
             "volume salvage v --yes",
             "snapshot create v --name s --keep-existing",
         ] {
-            wait::until(words, patience, || cluster.command_to(&[0], words).ok())?;
+            wait::until(words, timeout, || cluster.command_to(&[0], words).ok())?;
         }
         let snapshot: Vec<u8> = content.clone();
-        wait::until("it serves", patience, || {
+        wait::until("it serves", timeout, || {
             put(&mut Client::connect(&address, "v")?, &mut content, BLOCK, b'b')
         })?;
         cluster.engines[0].kill()?;

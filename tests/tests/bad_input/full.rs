@@ -104,11 +104,11 @@ fn wait_for_catalogue(cluster: &Cluster, is_unwritten: bool) -> Result<()> {
     Ok(())
 }
 
-fn serve_without_room(cluster: &mut Cluster, small: &[SmallFilesystem]) -> Result<()> {
+fn serve_without_space(cluster: &mut Cluster, small: &[SmallFilesystem]) -> Result<()> {
     cluster.create_volume("v", 16 << 20)?;
     let mut client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
     small.iter().try_for_each(SmallFilesystem::fill)?;
-    // Some room may be left in files that are there: so many changes of the catalogue take it.
+    // Some space may be left in files that are there: so many changes of the catalogue take it.
     for number in 0..40 {
         let name = format!("s{number}");
         cluster.command(&format!("snapshot create v --name {name}")).ok()?;
@@ -121,7 +121,7 @@ fn serve_without_room(cluster: &mut Cluster, small: &[SmallFilesystem]) -> Resul
     let mut other = Client::connect(&cluster.engines[2].nbd_tcp(), "v@s0")?;
     ensure!(other.read(0, 4096)? == [0; 4096], "the snapshot shows another content");
     client.write(0, &[2; 4096])?;
-    small.iter().try_for_each(SmallFilesystem::make_room)?;
+    small.iter().try_for_each(SmallFilesystem::free_space)?;
     wait_for_catalogue(cluster, false)
 }
 
@@ -134,6 +134,6 @@ fn a_full_data_directory_ends_no_engine_and_keeps_no_volume_from_serving() -> Re
         .map(|dir| SmallFilesystem::mount(dir))
         .collect::<Result<_>>()?;
     cluster.found(options.disk_bytes)?;
-    let result = serve_without_room(&mut cluster, &small);
+    let result = serve_without_space(&mut cluster, &small);
     result.with_context(|| cluster.story())
 }

@@ -23,7 +23,7 @@ const PLACES: [&str; 11] = [
     "let-go",
     "given-back",
 ];
-/// The kubelet asks for ever. A keeper that was left half made is given up after half a minute.
+/// The kubelet asks for ever. A keeper that was left half made is abandoned after half a minute.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Asks until it is done. A driver that has ended is started again, as Kubernetes does.

@@ -89,7 +89,7 @@ fn a_reader_s_device_outlasts_its_engine_and_not_a_revert() -> Result<()> {
     })
 }
 
-/// As the attacher compares its attachments with it: who is missing is attached anew each minute.
+/// As the attacher compares its attachments with it: a node that is missing is attached again each minute.
 #[test]
 fn nodes_that_read_a_volume_are_listed_with_it() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {

@@ -87,7 +87,7 @@ fn a_disk_keeps_the_reserve_grows_online_and_outlasts_a_full_filesystem() -> Res
 }
 
 #[test]
-fn a_missing_disk_is_not_created_anew_and_a_copy_is_opened_only_when_it_is_whole() -> Result<()> {
+fn a_missing_disk_is_not_recreated_and_a_copy_is_opened_only_when_it_is_complete() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         let [directory, away]: [PathBuf; 2] = ["pool", "away"].map(|name| cluster.dir().join(name));
         let command: String = add(&directory, "--size 100MiB --reserve 0%");

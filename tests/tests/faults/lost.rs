@@ -65,7 +65,7 @@ fn node_id(cluster: &Cluster, engine: usize) -> Result<String> {
 }
 
 #[test]
-fn what_a_dead_node_held_is_spread_over_the_others_by_itself() -> Result<()> {
+fn what_a_dead_node_held_is_spread_over_the_others_automatically() -> Result<()> {
     with_fresh(&options(4, Some(3)), |cluster| {
         OTHERS
             .iter()

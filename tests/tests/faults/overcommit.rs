@@ -10,7 +10,7 @@ use crate::life::cairn;
 
 #[test]
 fn no_request_takes_a_pool_past_its_limit() -> Result<()> {
-    // Each disk holds about 200 MiB, so there is room for two volumes of 400 MiB with three replicas.
+    // Each disk holds about 200 MiB, so there is capacity for two volumes of 400 MiB with three replicas.
     let options = ClusterOptions::default()
         .with_disks(256 << 20)
         .with_settings("overcommit_percent = 500\n");

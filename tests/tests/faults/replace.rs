@@ -23,7 +23,7 @@ fn options(keep_leadership: &[usize]) -> ClusterOptions {
     }
 }
 
-/// Slow enough to leave room on the disks for as long as a test takes: a new replica receives every entry there ever was.
+/// Slow enough to leave free space on the disks for as long as a test takes: a new replica receives every entry there ever was.
 fn plan() -> Plan {
     Plan {
         pause: Duration::from_millis(2),

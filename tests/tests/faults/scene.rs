@@ -23,7 +23,7 @@ const END_MAX: Duration = Duration::from_secs(10);
 /// How often the gateway is stopped so that another engine leads.
 const DEPOSITIONS_MAX: usize = 5;
 
-/// Three engines with room for a load of some 10 seconds.
+/// Three engines with disk space for a load of some 10 seconds.
 pub(crate) fn options() -> ClusterOptions {
     ClusterOptions {
         disk_bytes: 1 << 30,
@@ -32,7 +32,7 @@ pub(crate) fn options() -> ClusterOptions {
     }
 }
 
-/// A load that leaves the disk room: deep enough to batch, slow enough not to fill the log.
+/// A load that leaves free space on the disk: deep enough to batch, slow enough not to fill the log.
 pub(crate) fn plan() -> Plan {
     Plan {
         depth: 8,
@@ -140,7 +140,8 @@ pub(crate) fn settled(cluster: &Cluster, engines: &[usize]) -> Result<()> {
     in_step(cluster, engines)
 }
 
-/// Waits until every disk takes replicas. One that was given up while its engine was away does so only after the planner's next look.
+/// Waits until every disk takes replicas. A disk that was declared lost while its engine was down
+/// does so only after the planner's next pass.
 pub(crate) fn in_service(cluster: &Cluster) -> Result<()> {
     wait::until("every disk is in service", TIMEOUT, || {
         let listed: Value = cluster.json(&["disk", "list"])?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::keys;
 use cairn_tests::vm::Machine;
 
-use crate::guest::{DRIVER, KUBELET_DIR, kubelet_for, log, patiently};
+use crate::guest::{DRIVER, KUBELET_DIR, kubelet_for, log, retry};
 use crate::kubelet::Kubelet;
 use crate::{start_writer, stop_writer, wait_for_more, written};
 
@@ -43,7 +43,7 @@ END"#
         ))?;
     }
     start_engines(guest)?;
-    patiently(
+    retry(
         guest,
         "cairn cluster init --engine 127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420",
     )?;
@@ -56,7 +56,7 @@ END"#
         "socat",
         &format!("socat TCP-LISTEN:{DRIVER},fork UNIX-CONNECT:{socket}"),
     )?;
-    patiently(guest, &format!("test -S {socket}"))?;
+    retry(guest, &format!("test -S {socket}"))?;
     kubelet_for(guest, "volume", "ext4")
 }
 

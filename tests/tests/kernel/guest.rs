@@ -15,7 +15,7 @@ pub(crate) const KUBELET_DIR: &str = "/tmp/kubelet";
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs a script until it succeeds.
-pub(crate) fn patiently(guest: &Machine, script: &str) -> Result<String> {
+pub(crate) fn retry(guest: &Machine, script: &str) -> Result<String> {
     wait::until(script, TIMEOUT, || guest.run(&format!("sleep 1; {script}")))
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn start_driver(guest: &Machine, engine: &str, device: &str) -> Resul
         &format!("cairn-csi node --name guest --engine {engine} {flags} --device {device}"),
     )?;
     let listens: String = format!("test -S {}", socket());
-    patiently(guest, &format!("{listens} || ! kill -0 $(cat /tmp/driver.pid)"))?;
+    retry(guest, &format!("{listens} || ! kill -0 $(cat /tmp/driver.pid)"))?;
     guest.run(&listens).map(drop).context("the driver has exited")
 }
 

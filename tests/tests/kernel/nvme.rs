@@ -9,7 +9,7 @@ use cairn_tests::cluster::scratch_dir;
 use cairn_tests::vm::{Extras, Machine};
 use serde_json::{Value, json};
 
-use crate::guest::{log, patiently};
+use crate::guest::{log, retry};
 
 const DRIVE_BYTES: u64 = 96 << 20;
 /// The critical warning of each drive, and what must follow from it: none, too hot, and two that are failures.
@@ -43,12 +43,12 @@ fn boot(dir: &Path, binaries: &Binaries) -> Result<Machine> {
 
 fn check(guest: &Machine) -> Result<()> {
     const CAIRN: &str = "cairn --engine 127.0.0.1:7000";
-    patiently(guest, "ls /dev/nvme0n1 /dev/nvme1n1 /dev/nvme2n1")?;
+    retry(guest, "ls /dev/nvme0n1 /dev/nvme1n1 /dev/nvme2n1")?;
     guest.run("for drive in /dev/nvme?n1; do cairn disk format $drive || exit; done")?;
     guest.run(&format!("cat >/tmp/engine.toml <<END\n{CONFIG}\nEND"))?;
     guest.background("engine", "cairn-engine --config /tmp/engine.toml")?;
-    patiently(guest, &format!("{CAIRN} cluster init"))?;
-    let table: String = patiently(
+    retry(guest, &format!("{CAIRN} cluster init"))?;
+    let table: String = retry(
         guest,
         &format!("{CAIRN} disk list >/tmp/list; cat /tmp/list; test $(grep -c wear /tmp/list) = 3"),
     )?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::MIB;
 use cairn_tests::vm::Machine;
 
-use crate::guest::patiently;
+use crate::guest::retry;
 
 /// The memory that is left to the guest.
 const LEFT_MIB: u64 = 32;
@@ -81,7 +81,7 @@ impl<'a> Pressure<'a> {
             "bulk",
             &format!("{} >>{file} && sync {file}", pieces(self.written_mib, mib)),
         )?;
-        patiently(
+        retry(
             guest,
             &format!("test $(stat -c %s {file}) -ge {}", (self.written_mib + mib / 2) * MIB),
         )?;
@@ -113,7 +113,7 @@ fn start_neighbour(guest: &Machine) -> Result<()> {
     let command: String = format!("dash -c 'exec dd if=/dev/zero bs={NEIGHBOUR_MIB}M count=1 1<>/tmp/unread'");
     guest.background("neighbour", &command)?;
     guest.run(&format!("echo 1000 >{process}/oom_score_adj"))?;
-    patiently(guest, &is_resident).map(drop)
+    retry(guest, &is_resident).map(drop)
 }
 
 /// Fills all but [`LEFT_MIB`] with the neighbour, and a file that cannot be reclaimed.
@@ -157,7 +157,7 @@ fn start(guest: &Machine, name: &str, script: &str) -> Result<()> {
 
 /// Waits for such a script. It must print nothing.
 fn await_success(guest: &Machine, name: &str) -> Result<()> {
-    let output: String = patiently(guest, &format!("grep -B5 status /tmp/{name}.log"))?;
+    let output: String = retry(guest, &format!("grep -B5 status /tmp/{name}.log"))?;
     ensure!(output.trim() == "status 0", "{name}: {output}");
     Ok(())
 }

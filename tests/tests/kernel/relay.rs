@@ -8,7 +8,7 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::vm::{HOST, Machine};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, MIB, wait};
 
-use crate::guest::{DRIVER, TIMEOUT, forward, log, patiently, serve_driver, start_driver};
+use crate::guest::{DRIVER, TIMEOUT, forward, log, retry, serve_driver, start_driver};
 use crate::kubelet::Kubelet;
 use crate::pressure::Pressure;
 use crate::{Way, start_writer, stop_writer, wait_for_more};
@@ -87,7 +87,7 @@ END"#
         self.guest.run("rm -f /tmp/relay.log")?;
         self.guest
             .background("relay", "cairn-engine --config /tmp/engine.toml --relay")?;
-        patiently(self.guest, "grep 'the relay runs' /tmp/relay.log").map(drop)
+        retry(self.guest, "grep 'the relay runs' /tmp/relay.log").map(drop)
     }
 
     /// Stops a program as a kubelet does.
@@ -98,13 +98,13 @@ END"#
     fn end(&self, name: &str, signal: &str) -> Result<()> {
         self.guest.run(&format!("kill -{signal} $(cat /tmp/{name}.pid)"))?;
         let gone: String = format!("! grep -qs VmRSS /proc/$(cat /tmp/{name}.pid)/status");
-        patiently(self.guest, &gone).map(drop)
+        retry(self.guest, &gone).map(drop)
     }
 
     /// Replaces the engine, and then the pod with the relay and the driver. Writes must go on while the node has no engine.
     fn upgrade(&self) -> Result<()> {
         self.terminate("engine")?;
-        patiently(self.guest, "grep 'carrying a connection' /tmp/relay.log")?;
+        retry(self.guest, "grep 'carrying a connection' /tmp/relay.log")?;
         wait_for_more(self.guest, TIMEOUT).context("while the node has no engine")?;
         self.start_engine()?;
         // It ends once the engine has all connections back.

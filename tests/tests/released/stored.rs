@@ -37,7 +37,7 @@ struct Dev(Child);
 impl Drop for Dev {
     fn drop(&mut self) {
         if let Ok(pid) = i32::try_from(self.0.id()) {
-            // It ends its engines first. It may have ended by itself.
+            // It ends its engines first. It may have exited already.
             let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
         }
         let _ = self.0.wait();

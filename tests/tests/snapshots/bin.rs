@@ -1,4 +1,4 @@
-//! Deleted volumes and snapshots come back from the bin, and give way only to what waits for their space.
+//! Deleted volumes and snapshots come back from the bin, and are purged early only for what waits for their space.
 
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::{alone, with_fresh};
@@ -116,7 +116,7 @@ fn small(engines: usize) -> ClusterOptions {
 }
 
 #[test]
-fn a_full_bin_counts_as_free_and_gives_way_only_to_writes_oldest_first() -> Result<()> {
+fn a_full_bin_counts_as_free_and_yields_only_to_writes_oldest_first() -> Result<()> {
     with_fresh(&small(1), |cluster| {
         let largest = || {
             Ok::<_, anyhow::Error>(

@@ -117,7 +117,7 @@ fn a_snapshot_of_an_encrypted_volume_reads_as_it_was_written_through_every_engin
         cluster.json(&["snapshot", "create", "secret", "--name", "kept"])?;
         client.write(0, &block(3))?;
         client.write(8 * MIB, &block(4))?;
-        // Data keys are opened anew by whoever opens the export, also when the wrapping has changed since.
+        // Data keys are unwrapped again by whoever opens the export, also when the wrapping has changed since.
         cluster.cairn().args(["volume", "rewrap", "secret"]).ok()?;
         for engine in &cluster.engines {
             let mut reader = Client::connect(&engine.nbd_tcp(), "secret@kept")?;

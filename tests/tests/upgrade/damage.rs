@@ -122,7 +122,7 @@ fn lead_a_term_twice(cluster: &mut Cluster, learners: &[usize]) -> Result<()> {
     write(cluster, 1..ACKNOWLEDGED)?.disconnect()
 }
 
-/// Writes each block by itself, through the voter's engine.
+/// Writes each block in a request of its own, through the voter's engine.
 fn write(cluster: &Cluster, blocks: Range<u64>) -> Result<Client> {
     let mut client: Client = wait::until("the volume opens", TIMEOUT, || {
         Client::connect(&cluster.engines[VOTER].nbd_tcp(), "v")

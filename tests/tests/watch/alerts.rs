@@ -197,7 +197,7 @@ impl Trial {
                     .map(drop)
             })
         })?;
-        data_dir.make_room()?;
+        data_dir.free_space()?;
         self.fill()?;
         self.fires(&["CertificateEnds", "KeyTokenEnds"], |_| Ok(()))?;
 
