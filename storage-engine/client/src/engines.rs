@@ -24,7 +24,7 @@ use crate::words::without_errno;
 pub type Client = ControlClient;
 
 /// The largest answer that is accepted, in bytes: a catalogue of 100,000 volumes with five replicas fits.
-pub const ANSWER_BYTES_MAX: usize = 256 << 20;
+const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The timeout of one connection attempt. On any network that is fit for storage, a live engine accepts far sooner.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// The connection timeout of [`Engines::relay`], which lets two attempts end before a CSI sidecar's timeout of 10 s.

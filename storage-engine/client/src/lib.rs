@@ -25,7 +25,7 @@ pub mod watch;
 pub mod words;
 
 pub use attach::attach_from;
-pub use engines::{ANSWER_BYTES_MAX, Client, Engines};
+pub use engines::{Client, Engines};
 pub use engines::{NO_QUORUM, NODE_SILENT};
 pub use failure::{Failure, Kind, exit_code, report};
 pub use waiting::{Pauses, Silence, Waiting};
